@@ -5,12 +5,14 @@ leader that is busy. The handler does nothing but note when it was called. CPU i
 process alone, all threads, from the first run to the last answer.
 
     python -m bench.worker [--runs 20000] [--per-second 3300] [--frame 126] [--answer-ms 300]
+    python -m bench.worker --prefetch --slots 8 --frame 8 --answer-ms 2
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import subprocess
 import sys
 import tempfile
@@ -24,7 +26,6 @@ import grpc
 from bench._cluster import CLOCK_TICK_HZ, report, surroundings
 from tocsin.v1 import worker_pb2
 
-SLOTS = 5_000
 HEARTBEAT_ANSWER_S = 0.02
 PULSE_S = 0.5  # a worker leaves a leader that is silent
 PATIENCE_S = 120.0
@@ -38,10 +39,11 @@ class Leader:
     def __init__(self, options: argparse.Namespace) -> None:
         self.ready = asyncio.Event()  # the worker has asked for runs
         self.done = asyncio.Event()  # each run is reported, and each report answered
+        self.returned = 0  # prefetched runs that came back, and are not assigned again
         self._options = options
         self._outgoing: asyncio.Queue[_Frame | None] = asyncio.Queue()
         self._room = asyncio.Event()
-        self._free = 0
+        self._free = self._prefetch = 0
         self._unseen: dict[int, int] = {}  # runs by frame that the worker's credit does not know of
         self._answered = 0
 
@@ -63,13 +65,16 @@ class Leader:
         for seq, first in enumerate(range(0, self._options.runs, size), start=1):
             await asyncio.sleep(began + first / self._options.per_second - time.monotonic())
             numbers = range(first, min(first + size, self._options.runs))
-            while self._free < len(numbers):
+            while self._free + self._prefetch < len(numbers):
                 self._room.clear()
                 await self._room.wait()
             self._free -= len(numbers)
+            prefetched = self._free < 0
             self._unseen[seq] = len(numbers)
             group = _assigned(numbers, token=seq, due_s=due_s)
-            self._send(assignments=worker_pb2.Assignments(seq=seq, groups=[group]))
+            self._send(
+                assignments=worker_pb2.Assignments(seq=seq, groups=[group], prefetched=prefetched)
+            )
 
     def _send(self, **frame: Any) -> None:
         self._outgoing.put_nowait(_Frame(**frame))
@@ -85,6 +90,7 @@ class Leader:
             kind = frame.WhichOneof("msg")
             if kind == "hello":
                 welcome = worker_pb2.Welcome(node_id="n1", term=1, max_batch=250, reads_groups=True)
+                welcome.allows_prefetch = frame.hello.prefetches
                 self._send(welcome=welcome)
             elif kind == "credit":
                 self._take_credit(frame.credit)
@@ -103,6 +109,7 @@ class Leader:
         if seen:  # a frame's seq is also its token
             self._send(confirmed=worker_pb2.Confirmed(fencing_tokens=seen))
         self._free = credit.slots - sum(self._unseen.values())
+        self._prefetch = credit.prefetch
         self._room.set()
         self.ready.set()
 
@@ -110,10 +117,11 @@ class Leader:
         self._send(heartbeat_ack=worker_pb2.HeartbeatAck(seq=seq))
 
     def _answer(self, reports: worker_pb2.Completions) -> None:
-        if reports.items:
-            raise RuntimeError(f"some did not succeed: {reports.items[0]}")
+        if failed := [item for item in reports.items if not item.withdrawn]:
+            raise RuntimeError(f"some did not succeed: {failed[0]}")
         self._send(completion_acks=worker_pb2.CompletionAcks(seq=reports.seq, rest_applied=True))
-        self._answered += len(reports.successes.runs)
+        self.returned += len(reports.items)
+        self._answered += len(reports.successes.runs) + len(reports.items)
         if self._answered == self._options.runs:
             self.done.set()
 
@@ -160,9 +168,15 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     with tempfile.TemporaryDirectory(prefix="tocsin-bench-") as folder:
-        arguments = [f"127.0.0.1:{port}", "w1", str(SLOTS), f"{folder}/w1.starts"]
+        arguments = [f"127.0.0.1:{port}", "w1", str(options.slots), f"{folder}/w1.starts"]
+        environment = os.environ | {"TOCSIN_PREFETCH": str(options.prefetch)}
         worker = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "bench._worker", *arguments, stdin=subprocess.DEVNULL
+            sys.executable,
+            "-m",
+            "bench._worker",
+            *arguments,
+            stdin=subprocess.DEVNULL,
+            env=environment,
         )
         try:
             async with asyncio.timeout(PATIENCE_S):
@@ -175,7 +189,10 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
             worker.terminate()
             await worker.wait()
             await server.stop(None)
-    return {"cpu_us_per_run": round(used_s * 1e6 / options.runs, 1)}
+    return {
+        "cpu_us_per_run": round(used_s * 1e6 / (options.runs - leader.returned), 1),
+        "returned": leader.returned,
+    }
 
 
 def main() -> None:
@@ -184,8 +201,12 @@ def main() -> None:
     parser.add_argument("--per-second", type=int, default=3_300)
     parser.add_argument("--frame", type=int, default=126, help="runs in one frame")
     parser.add_argument("--answer-ms", type=int, default=300, help="until a report is answered")
+    parser.add_argument("--slots", type=int, default=5_000)
+    parser.add_argument("--prefetch", action="store_true", help="the worker prefetches")
     parser.add_argument("--json", action="store_true", help="one JSON line")
     options = parser.parse_args()
+    if options.frame > options.slots:
+        parser.error("--frame must not exceed --slots")
     sizes = {key: value for key, value in vars(options).items() if key != "json"}
     found = {"bench": "worker", **sizes, **surroundings()}
     report(found | asyncio.run(measure(options)), as_json=options.json)

@@ -154,7 +154,7 @@ class RaftGroup:
         return Load(
             workers=len(workers),
             slots=sum(worker.slots for worker in workers),
-            busy=sum(holders.count(each) for each in holders if workers.get(each)),
+            busy=sum(map(workers.busy, filter(None, map(workers.get, holders)))),
             # A stuck slot is also busy until its lease has expired.
             stuck=sum(max(0, min(each.stuck, each.slots - each.busy)) for each in stuck),
             oldest_due_time_ms=self.dispatcher.oldest_due_time_ms(),

@@ -187,7 +187,8 @@ async def test_gauges_are_served_under_metrics(
 async def test_what_the_pages_name_is_measured() -> None:
     async with Node() as node:
         slices = Slices(node.replica.clock)
-        usage = UsageMetrics(UsageService(node.replica, slices), slices)
+        service = UsageService(node.replica, slices, node.dispatcher.sessions.awaits_slot)
+        usage = UsageMetrics(service, slices)
         families = [*metrics(node).registry.collect(), *await usage.of_queues()]
         families += await usage.of_namespaces()
         workers = WorkerService(node.replica, node.dispatcher, node.leases)

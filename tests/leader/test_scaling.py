@@ -32,7 +32,7 @@ def attach_worker(node, name, queues, handlers, slots):
         node.dispatcher.sessions.credit(session, slots=slots, seen_assign_seq=seq)
 
     stream = SimpleNamespace(
-        assign=lambda *frame: tasks.append(asyncio.ensure_future(report(*frame))),
+        assign=lambda *frame, prefetched: tasks.append(asyncio.ensure_future(report(*frame))),
         backlog_bytes=lambda: 0,
         redirect=lambda: None,
     )

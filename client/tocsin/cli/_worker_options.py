@@ -66,6 +66,12 @@ def serving_options(command: _F) -> _F:
     option = functools.partial(click.option, expose_value=False, callback=_keep)
     for add in (
         option(
+            "--prefetch/--no-prefetch",
+            default=None,
+            help="Hold up to 100 short runs beyond the slots. Each uses an attempt if the worker "
+            "dies.  [default: $TOCSIN_PREFETCH, or no]",
+        ),
+        option(
             "--echo-output/--no-echo-output",
             default=None,
             help="Also copy run logs to this worker's log.  [default: $TOCSIN_ECHO_OUTPUT, or no]",

@@ -360,6 +360,7 @@ class Hello(_message.Message):
     READS_SHARDS_FIELD_NUMBER: _builtins.int
     READS_PACE_FIELD_NUMBER: _builtins.int
     FLEET_RETURN_FIELD_NUMBER: _builtins.int
+    PREFETCHES_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Required. A display name, such as the host and process ID. 1 to 128 printable characters."""
     instance_id: _builtins.str
@@ -396,6 +397,8 @@ class Hello(_message.Message):
     """
     reads_pace: _builtins.bool
     """The worker follows `Pace` and `HeartbeatAck.prompt`, which makes it much cheaper while idle."""
+    prefetches: _builtins.bool
+    """The worker would like to hold runs beyond its slots. See `Credit.prefetch`."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The queues to take runs from, at most 1,000. Default: `default`."""
@@ -443,10 +446,11 @@ class Hello(_message.Message):
         reads_shards: _builtins.bool = ...,
         reads_pace: _builtins.bool = ...,
         fleet_return: _duration_pb2.Duration | None = ...,
+        prefetches: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_shards", b"reads_shards", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "prefetches", b"prefetches", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_shards", b"reads_shards", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -519,6 +523,7 @@ class Welcome(_message.Message):
     RELAYED_FIELD_NUMBER: _builtins.int
     HOST_REFUSAL_FIELD_NUMBER: _builtins.int
     PACE_FIELD_NUMBER: _builtins.int
+    ALLOWS_PREFETCH_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The leader's node ID."""
     term: _builtins.int
@@ -543,6 +548,8 @@ class Welcome(_message.Message):
     """Why the roster has no room for `Hello.host`; empty if it has. The worker then gets no `each_host`
     runs, and is redirected when there is room.
     """
+    allows_prefetch: _builtins.bool
+    """The node reads `Credit.prefetch`. Set only if Hello sets `prefetches`."""
     @_builtins.property
     def heartbeat_interval(self) -> _duration_pb2.Duration:
         """The longest allowed time between heartbeats."""
@@ -580,10 +587,11 @@ class Welcome(_message.Message):
         relayed: _builtins.bool = ...,
         host_refusal: _builtins.str = ...,
         pace: Global___Pace | None = ...,
+        allows_prefetch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "pace", b"pace", "shards", b"shards"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "reads_groups", b"reads_groups", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_prefetch", b"allows_prefetch", "heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "reads_groups", b"reads_groups", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -663,19 +671,31 @@ class Credit(_message.Message):
 
     SLOTS_FIELD_NUMBER: _builtins.int
     SEEN_ASSIGN_SEQ_FIELD_NUMBER: _builtins.int
+    PREFETCH_FIELD_NUMBER: _builtins.int
+    PREFETCH_HANDLERS_FIELD_NUMBER: _builtins.int
     slots: _builtins.int
     """The slots that are free after the assignments up to `seen_assign_seq`, 0 to 10,000."""
     seen_assign_seq: _builtins.int
     """The highest `Assignments.seq` received on this stream. This acknowledges those assignments."""
+    prefetch: _builtins.int
+    """How many runs may be assigned beyond `slots`, to wait in the worker, 0 to 1,000. Only if Welcome
+    sets `allows_prefetch`.
+    """
+    @_builtins.property
+    def prefetch_handlers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The handlers that those runs may have, at most 1,000."""
+
     def __init__(
         self,
         *,
         slots: _builtins.int = ...,
         seen_assign_seq: _builtins.int = ...,
+        prefetch: _builtins.int = ...,
+        prefetch_handlers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["seen_assign_seq", b"seen_assign_seq", "slots", b"slots"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefetch", b"prefetch", "prefetch_handlers", b"prefetch_handlers", "seen_assign_seq", b"seen_assign_seq", "slots", b"slots"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -920,8 +940,11 @@ class Assignments(_message.Message):
     SEQ_FIELD_NUMBER: _builtins.int
     ITEMS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
+    PREFETCHED_FIELD_NUMBER: _builtins.int
     seq: _builtins.int
     """Counts the Assignments frames of this stream, from 1."""
+    prefetched: _builtins.bool
+    """These runs use `Credit.prefetch`. Start them after all others, or report them as `withdrawn`."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Assignments.Item]:
         """Runs that are sent individually. With those in `groups`, at most `Welcome.max_batch`."""
@@ -936,10 +959,11 @@ class Assignments(_message.Message):
         seq: _builtins.int = ...,
         items: _abc.Iterable[Global___Assignments.Item] | None = ...,
         groups: _abc.Iterable[Global___Assignments.Group] | None = ...,
+        prefetched: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "items", b"items", "seq", b"seq"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "items", b"items", "prefetched", b"prefetched", "seq", b"seq"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1149,8 +1173,8 @@ class Completions(_message.Message):
         retryable: _builtins.bool
         """For `error`: the run may be retried. Default: false, which fails the run."""
         withdrawn: _builtins.bool
-        """For `released`: the slot had been offered to another shard. Such a release never uses an
-        attempt. Ignored in a cluster without shards.
+        """For `released`: the run was prefetched, or its slot had been offered to another shard. Such a
+        release never uses an attempt. Ignored without shards, unless Welcome sets `allows_prefetch`.
         """
         @_builtins.property
         def lease(self) -> Global___Lease:
@@ -1572,7 +1596,7 @@ class Worker(_message.Message):
     slots: _builtins.int
     """The most attempts that it runs at once."""
     busy: _builtins.int
-    """The number of leases that it holds."""
+    """The number of leases that it holds, without prefetched runs that wait for a slot."""
     draining: _builtins.bool
     """It takes no more runs."""
     sdk: _builtins.str

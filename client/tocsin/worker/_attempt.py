@@ -546,7 +546,7 @@ class Attempt(Control):
     # Reports
 
     def _unstarted(self) -> Item:
-        return Item(lease=wire_lease(self._lease), released=True)
+        return Item(lease=wire_lease(self._lease), released=True, withdrawn=self._lease.prefetched)
 
     def failed(
         self,

@@ -6,6 +6,7 @@ This module reads no clock.
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 
 from tocsin.v1 import worker_pb2
 
@@ -31,13 +32,16 @@ def room(leases: int, unsent_reports: int) -> int:
 class Credit:
     """The credit that one stream has sent. Each method takes the current credit as `slots`."""
 
-    def __init__(self) -> None:
+    def __init__(self, handlers: Collection[str] = ()) -> None:
         self.assign_seq = 0  # the number of the last assignment frame received
-        self._sent: tuple[int, int] | None = None  # the last credit sent, and its `assign_seq`
+        self.allows_prefetch = False
+        self.prefetch = 0  # the current credit beyond the slots
+        self._handlers = handlers  # a live view of those that may be prefetched
+        self._sent: tuple[int, int, int] | None = None  # the slots, `assign_seq` and `prefetch`
         self._sent_time = -math.inf
 
     def has_changed(self, slots: int) -> bool:
-        return self._sent != (slots, self.assign_seq)
+        return self._sent != (slots, self.assign_seq, self.prefetch)
 
     def due(self, slots: int, *, is_shared: bool, reports_follow: bool) -> float:
         """Returns when the credit is due in a frame of its own.
@@ -47,19 +51,22 @@ class Credit:
             reports_follow: a frame of reports will soon carry the credit.
         """
         if self._sent is not None:
-            sent, seq = self._sent
+            sent, seq, prefetch = self._sent
             if seq != self.assign_seq:
                 # Assignments have arrived since the last credit frame. Send the next one at once:
                 # it acknowledges them, and they cannot start before that.
                 return -math.inf
-            if slots == sent:
+            if slots == sent and prefetch == self.prefetch:
                 return math.inf
             if slots < sent and is_shared:
                 return -math.inf  # withdraw at once the slots that went to another shard
-            if 0 <= (slots - sent) * 4 < max(1, slots):
+            if 0 < (slots - sent) * 4 < max(1, slots):
                 return self._sent_time + COALESCE_LITTLE
         return math.inf if reports_follow else self._sent_time + COALESCE
 
     def next_frame(self, slots: int, now: float) -> worker_pb2.Credit:
-        self._sent, self._sent_time = (slots, self.assign_seq), now
-        return worker_pb2.Credit(slots=slots, seen_assign_seq=self.assign_seq)
+        self._sent, self._sent_time = (slots, self.assign_seq, self.prefetch), now
+        frame = worker_pb2.Credit(slots=slots, seen_assign_seq=self.assign_seq)
+        if self.prefetch:
+            frame.prefetch, frame.prefetch_handlers[:] = self.prefetch, sorted(self._handlers)
+        return frame

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from tocsin.v1 import worker_pb2
+from tocsin.worker._lease import Key, LeaseTable
+from tocsin.worker._reports import wire_lease
 
 # The optional features that this worker supports.
 FEATURES = ("params", "fan-out", "http-services", "http-services-2", "scripts")
@@ -23,6 +25,7 @@ class Identity:
     labels: Mapping[str, str]
     sdk: str
     host: str = ""
+    prefetches: bool = False
 
     def hello(
         self, held: Sequence[worker_pb2.Lease], incarnation: str, forgotten_token: int
@@ -43,6 +46,21 @@ class Identity:
             reads_confirmations=True,
             reads_shards=True,
             reads_pace=True,
+            prefetches=self.prefetches,
             features=FEATURES,
             forgotten_token=forgotten_token,
         )
+
+
+def to_be_kept(table: LeaseTable, open_: Iterable[Key], ended: set[Key]) -> list[worker_pb2.Lease]:
+    """Returns the leases to list in the Hello frame, which asks the leader to keep them.
+
+    `open_` are the attempts that run or await an acknowledgement. Unless the cluster has `ended`
+    them, they are listed even if they expired on this worker while there was no leader. The leader
+    would otherwise assume that they never arrived, and would not count them as attempts.
+    """
+    known = table.keys() | ended
+    given_up = [
+        worker_pb2.Lease(run=key[0], fencing_token=key[1]) for key in open_ if key not in known
+    ]
+    return [wire_lease(lease) for lease in table.held()] + given_up

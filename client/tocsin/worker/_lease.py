@@ -58,6 +58,7 @@ class Lease:
         failed: the attempt ended without success.
         dropped: the lease was removed from the table.
         shard: the shard that granted it.
+        prefetched: it was assigned beyond the worker's slots.
     """
 
     key: Key
@@ -73,6 +74,7 @@ class Lease:
     failed: bool = False
     dropped: bool = False
     shard: int = 0
+    prefetched: bool = False
 
     @property
     def run(self) -> str:

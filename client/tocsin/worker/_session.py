@@ -27,7 +27,7 @@ from tocsin.worker._connection import HOME, RESTING_TICK, TICK, Connection
 from tocsin.worker._credit import Credit, room
 from tocsin.worker._drain import DRAINING, LEASE_LOST, Drain
 from tocsin.worker._heartbeats import Heartbeats
-from tocsin.worker._identity import Identity
+from tocsin.worker._identity import Identity, to_be_kept
 from tocsin.worker._lease import START_WITHIN, End, Key, Lease, LeaseTable
 from tocsin.worker._pace import Pace, Stalls, pace_of, woken
 from tocsin.worker._peers import Attempt, Peers
@@ -80,7 +80,7 @@ class Session:
         self.welcomes = 0  # number of handshakes that a leader has accepted
         self.is_connected = False
         self.share = Share()  # this shard's part of the free slots, if the cluster has shards
-        self._worker = worker
+        self._worker, self._prefetch = worker, worker.prefetch
         self._shard = shard
         self._closed = False
         self._connection = Connection(pool, clock, shard, self._is_idle)
@@ -236,7 +236,7 @@ class Session:
     def taken_slots(self, now: float) -> int:
         """Counts the slots in use. Assignments that the shard is slow to confirm do not count."""
         unconfirmed = self.unstarted.unconfirmed
-        taken = len(self._running) + len(self.unstarted.waiting)
+        taken = len(self._running) + len(self.unstarted) - len(unconfirmed)
         if not unconfirmed or now - unconfirmed[0][0].received < self.share.patience:
             return taken + len(unconfirmed)
         if self._worker.sharing is not None:
@@ -249,7 +249,7 @@ class Session:
         self._wake_if_due()
 
     def start_if_waiting(self) -> None:
-        if self.unstarted.waiting:
+        if self.unstarted.waiting or self.unstarted.prefetched:
             self._start_waiting()
 
     def supersede(self, keys: Collection[Key]) -> None:
@@ -309,32 +309,17 @@ class Session:
         self._checkpoints.new_stream()
         self._heartbeats = Heartbeats(self.table)
         self._reports = Reports(self._unacknowledged, self._identity.slots)
-        self._credit = Credit()
+        self._credit = Credit(self._prefetch.handlers if self._prefetch else ())
         # When the `_write` task, if it is sleeping, will wake up without a call to `wake_up`.
         self._writer_wake_time = float("-inf")
         self.draining.is_sent = False
         self._has_backlog = False
 
     def _hello(self) -> worker_pb2.Hello:
-        return self._identity.hello(self._to_be_kept(), self._incarnation, self._forgotten_token)
-
-    def _to_be_kept(self) -> list[worker_pb2.Lease]:
-        """Returns the leases to list in the Hello frame, which asks the leader to keep them.
-
-        The list includes leases that expired on this worker while there was no leader, until their
-        reports are acknowledged. If those were left out, the leader would assume that their
-        assignments never arrived, and would not count them as attempts.
-        """
-        # `given_up` holds the leases that expired on this worker. It excludes those in `known`:
-        # leases that are still in the table (the return statement adds them), leases that the
-        # leader ended, and leases from an earlier incarnation.
-        known = self.table.keys() | self._lost | self._void
-        given_up = [
-            worker_pb2.Lease(run=run, fencing_token=token)
-            for run, token in {**self._running, **self._unacknowledged}
-            if (run, token) not in known
-        ]
-        return [wire_lease(lease) for lease in self.table.held()] + given_up
+        held = to_be_kept(
+            self.table, {**self._running, **self._unacknowledged}, self._lost | self._void
+        )
+        return self._identity.hello(held, self._incarnation, self._forgotten_token)
 
     def _accept(
         self, hello: worker_pb2.Hello, welcome: worker_pb2.Welcome, hello_sent: float
@@ -345,6 +330,7 @@ class Session:
         if self.stopping.attempts or self._worker.stuck_count():
             self._heartbeats.hurry()
         self._reports.welcomed(welcome)
+        self._credit.allows_prefetch = welcome.allows_prefetch
         self.table.proven(hello_sent)
         if self._incarnation and welcome.incarnation != self._incarnation:
             self._discard_incarnation()
@@ -548,9 +534,12 @@ class Session:
         return None
 
     def _next_due(self) -> float:
-        return min(self._heartbeats.due(), self._credit_due(), self._reports_due())
+        return_time = self.unstarted.return_time(self._prefetch)
+        return min(self._heartbeats.due(), self._credit_due(), self._reports_due(), return_time)
 
     def _reports_due(self) -> float:
+        if self.unstarted.prefetched and 2 * len(self._reports.unsent) < self._depth():
+            return float("inf")  # half of the queue is refilled at once, while the rest runs
         is_busy = self._worker.start_window.is_limiting and self.unstarted.count_unbegun() > 0
         return self._reports.due(is_busy=is_busy, running=self._count_running())
 
@@ -590,17 +579,27 @@ class Session:
         )
 
     def _current_credit(self) -> int:
-        """Returns how many more runs the leader may assign."""
+        """Returns how many more slots the leader may fill, and updates the credit beyond them."""
         if self.draining.reason is not None:
+            self._credit.prefetch = 0
             return 0
-        unstarted = len(self.unstarted)
+        unstarted, unsent = len(self.unstarted), len(self._reports.unsent)
         taken = len(self._running) + unstarted
-        most = room(taken + len(self._unacknowledged), len(self._reports.unsent))
+        most = room(taken + len(self._unacknowledged), unsent)
+        if self._credit.allows_prefetch:
+            self._credit.prefetch = max(0, min(self._depth() - unstarted - unsent, most))
+            most -= self._credit.prefetch
         if self._worker.sharing is not None:
             return max(0, min(self.share.credit, most))
         taken += self._reports.held_slots(self._count_running())
         free = max(0, min(self._identity.slots - taken, most))
         return self._worker.start_window.free(free, self.unstarted.count_unbegun() + unstarted)
+
+    def _depth(self) -> int:
+        """Returns how many runs of this shard may wait for a slot."""
+        now, sharing = self._clock(), self._worker.sharing
+        has_turn = sharing is None or sharing.may_prefetch(self.share, now)
+        return self._prefetch.depth(now) if self._prefetch and has_turn else 0
 
     # Attempts
 
@@ -634,6 +633,8 @@ class Session:
         started, leases = self.unstarted.start(free, now, self._release)
         if not started:
             return
+        if self._prefetch is not None:
+            self._prefetch.started(started)
         running = self._running
         for lease, attempt in zip(leases, self._start(started), strict=True):
             running[lease.key] = attempt
@@ -665,7 +666,9 @@ class Session:
                 self.wake_up()
 
     def _release(self, lease: Lease) -> None:
-        self._report(lease, Item(lease=wire_lease(lease), released=True))
+        self._report(
+            lease, Item(lease=wire_lease(lease), released=True, withdrawn=lease.prefetched)
+        )
 
     def _report(self, lease: Lease, report: Item) -> None:
         end = self._unacknowledged[lease.key] = lease, report
@@ -714,6 +717,9 @@ class Session:
             self._release_crossed(now)
         for lease in self.unstarted.take_overdue(now, START_WITHIN):
             self._release(lease)
+        if now >= self.unstarted.return_time(self._prefetch):
+            for lease in self.unstarted.take_prefetched():
+                self._release(lease)
 
     def _stop_drained(self) -> None:
         """Stops the running attempts once the drain deadline has passed."""

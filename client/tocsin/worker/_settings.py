@@ -40,6 +40,7 @@ PARSERS: Mapping[str, Callable[[Any], Any]] = {
     "drain_timeout": _drain_timeout,
     "log_format": _log_format,
     "echo_output": _switch,
+    "prefetch": _switch,
 }
 
 

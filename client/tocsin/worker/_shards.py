@@ -24,6 +24,7 @@ from tocsin.worker._flow_control import StartWindow
 from tocsin.worker._identity import Identity
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._peers import Attempt
+from tocsin.worker._prefetch import Prefetch
 from tocsin.worker._recycling import Lifetime
 from tocsin.worker._reports import Ended
 from tocsin.worker._session import Session
@@ -63,6 +64,7 @@ class ShardSessions:
     ) -> None:
         self.sharing: Sharing | None = None
         self.start_window = StartWindow(identity.slots)
+        self.prefetch = Prefetch(identity.slots) if identity.prefetches else None
         self._new_pool = new_pool
         self._pool = new_pool()
         pool = self._pool.endpoints
@@ -170,6 +172,8 @@ class ShardSessions:
 
     def ended(self, ends: Sequence[Ended]) -> None:
         """Frees the slots of attempts that have ended, and reports each to its shard."""
+        if self.prefetch is not None:
+            self.prefetch.ended(ends, self._clock())
         if self.sharing is None:
             self.home.ended(ends)
             return

@@ -99,6 +99,12 @@ class Sharing:
         share.credit, share.turn = 0, next(self._turns)
         share.late = share.silent = True
 
+    def may_prefetch(self, share: Share, now: float) -> bool:
+        """Whether it is a shard's turn. Its prefetched runs would otherwise starve the others."""
+        if share is self._current and now < self._turn_end:
+            return True
+        return [each for each in self.shares.values() if each.backlog_since is not None] == [share]
+
     def balance(self, free: int, now: float, portion: int = 1) -> None:
         """Redistributes credit among the shards, so that the total is at most `free`.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterator, KeysView, Sequence
 from itertools import compress
@@ -10,6 +11,7 @@ from tocsin.v1 import worker_pb2
 from tocsin.worker._assigned import Assigned, Assignment
 from tocsin.worker._flow_control import StartWindow
 from tocsin.worker._lease import Key, Lease, LeaseTable
+from tocsin.worker._prefetch import OVERRUN, Prefetch
 
 
 def _assignments_in(
@@ -26,16 +28,17 @@ def _assignments_in(
 
 
 class Unstarted:
-    """Three queues that each run passes in turn. The length counts the first two."""
+    """The queues that a run passes in turn. The length counts all but the last."""
 
     def __init__(self, table: LeaseTable, window: StartWindow, clock: Callable[[], float]) -> None:
         self.unconfirmed: list[Assigned] = []
+        self.prefetched: deque[Assigned] = deque()  # these get only the slots that no other needs
         self.waiting: deque[Assigned] = deque()  # confirmed runs that wait for a free slot
         self.unbegun: deque[Lease] = deque()  # queued for a handler thread or the async runner
         self._table, self._window, self._clock = table, window, clock
 
     def __len__(self) -> int:
-        return len(self.unconfirmed) + len(self.waiting)
+        return len(self.unconfirmed) + len(self.prefetched) + len(self.waiting)
 
     def add(
         self,
@@ -49,6 +52,7 @@ class Unstarted:
         Leases in `known` are skipped, and so are runs beyond the shortest of an assignment's lists.
         `lose` is called for each earlier lease on the same runs.
         """
+        prefetched = frame.prefetched
         for new, runs, payloads in _assignments_in(frame):
             token, timeouts = new.token, new.timeouts
             count = min(len(runs), len(payloads), len(timeouts), len(new.handlers))
@@ -62,7 +66,7 @@ class Unstarted:
                 indexes, new.attempt, duration=new.duration, timeout=timeouts[0], now=now
             )
             for lease, index in zip(leases, indexes.values(), strict=True):
-                lease.timeout = timeouts[index]
+                lease.timeout, lease.prefetched = timeouts[index], prefetched
                 self.unconfirmed.append((lease, new, payloads[index], index))
             yield leases
 
@@ -80,7 +84,7 @@ class Unstarted:
                 continue
             if lease.confirmed:
                 lease.received = now
-                self.waiting.append(assigned)
+                (self.prefetched if lease.prefetched else self.waiting).append(assigned)
             else:
                 self.unconfirmed.append(assigned)
 
@@ -90,9 +94,13 @@ class Unstarted:
         """Takes up to `free` waiting runs, with their leases. Releases those that may not start."""
         started: list[Assigned] = []
         leases: list[Lease] = []
-        while self.waiting and len(started) < free:
-            count = min(free - len(started), len(self.waiting))
-            turn = [self.waiting.popleft() for _ in range(count)]
+        while (queue := self.waiting or self.prefetched) and len(started) < free:
+            count = min(free - len(started), len(queue))
+            if queue is self.prefetched and self.unconfirmed:
+                reserved = sum(not each[0].prefetched for each in self.unconfirmed)
+                if (count := min(count, free - len(started) - reserved)) <= 0:
+                    break
+            turn = [queue.popleft() for _ in range(count)]
             found = [each[0] for each in turn]
             may_start = self._table.start(found, now)
             started += compress(turn, may_start)
@@ -105,7 +113,7 @@ class Unstarted:
 
     def withdraw(self, lease: Lease) -> bool:
         """Removes an assignment that has not started, and returns whether there was one."""
-        for unstarted in (self.unconfirmed, self.waiting):
+        for unstarted in (self.unconfirmed, self.prefetched, self.waiting):
             for index, assigned in enumerate(unstarted):
                 if assigned[0] is lease:
                     del unstarted[index]
@@ -116,8 +124,19 @@ class Unstarted:
         while self.waiting and now - self.waiting[0][0].received > within:
             yield self.waiting.popleft()[0]
 
+    def return_time(self, prefetch: Prefetch | None) -> float:
+        """When the prefetched runs must go back."""
+        if prefetch is None or not self.prefetched:
+            return math.inf
+        return min(prefetch.overrun_time(), self.prefetched[0][0].received + OVERRUN)
+
+    def take_prefetched(self) -> list[Lease]:
+        leases = [each[0] for each in self.prefetched if not each[0].dropped]
+        self.prefetched.clear()
+        return leases
+
     def take_all(self) -> list[Lease]:
-        leases = [each[0] for each in (*self.waiting, *self.unconfirmed)]
+        leases = [each[0] for each in (*self.waiting, *self.unconfirmed)] + self.take_prefetched()
         self.waiting.clear()
         self.unconfirmed.clear()
         return leases

@@ -125,6 +125,8 @@ class Worker(Application):
             `tocsin.output`. Default: `TOCSIN_ECHO_OUTPUT`, or else False.
         drain_timeout: Stop the attempts that still run this long after SIGTERM, SIGINT or `drain`,
             such as `"25s"`. At most 30 days. Default: `TOCSIN_DRAIN_TIMEOUT`, or else no limit.
+        prefetch: Hold up to 100 runs of short handlers beyond `slots`, which makes them faster. If
+            the worker dies, each uses an attempt. Default: `TOCSIN_PREFETCH`, or else False.
 
     Raises:
         ValueError: A limit is out of range, or a name cannot be encoded as UTF-8.
@@ -164,6 +166,7 @@ class Worker(Application):
         log_format: Literal["text", "json"] | None = None,
         echo_output: bool | None = None,
         drain_timeout: timedelta | str | None = None,
+        prefetch: bool | None = None,
     ) -> None:
         if not 1 <= slots <= 10_000:
             raise ValueError(f"slots is {slots}: it must be from 1 to 10000")
@@ -171,7 +174,7 @@ class Worker(Application):
             raise TypeError(f"queues must be a list, not a string: write [{queues!r}]")
         Lifetime(max_runs, max_memory, max_stuck)  # built only to validate the limits
         self.health_port, self.log_format, self.echo_output = health_port, log_format, echo_output
-        self.drain_timeout = drain_timeout
+        self.drain_timeout, self.prefetch = drain_timeout, prefetch
         self._drain_timeout: float | None = None  # the seconds in effect, once the worker runs
         for name in _settings.PARSERS:
             _settings.parsed(name, getattr(self, name))
@@ -478,7 +481,8 @@ class Worker(Application):
             session.drain(reason)
         else:
             session.drain(reason, self._environment.clock() + self._drain_timeout)
-            session.soon(lambda: self._services and self._services.hand_back())
+            if self._services is not None:
+                session.soon(self._services.hand_back)
 
     def abort(self) -> None:
         """Stops running attempts with `Draining`, then drains the worker. Thread-safe."""
@@ -592,6 +596,7 @@ class Worker(Application):
             slots=self.slots,
             labels=self.labels,
             host=self.host or "",
+            prefetches=bool(_settings.effective("prefetch", self.prefetch)),
             sdk=f"tocsin-python/{importlib.metadata.version('tocsin')}",
         )
 

@@ -82,7 +82,7 @@ class Services:
         self.overview = OverviewService(replica, slices, self.jobs.names, self.stalls, open_archive)
         self.workers = WorkerService(replica, dispatcher, group.leases)
         self.queues = QueueService(replica, slices, workers=lambda: list(dispatcher.sessions))
-        self.usage = UsageService(replica, slices)
+        self.usage = UsageService(replica, slices, dispatcher.sessions.awaits_slot)
         self.usage_metrics = UsageMetrics(self.usage, slices)
         self.access = AccessService(replica, slices)
         self.logs = LogService(replica, open_archive)

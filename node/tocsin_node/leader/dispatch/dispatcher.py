@@ -24,11 +24,11 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
-from tocsin_node.leader.dispatch import explain, features
+from tocsin_node.leader.dispatch import explain, features, prefetch
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.paces import Paces
 from tocsin_node.leader.dispatch.placement import Batch, Placement
-from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY
+from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY, Ticket
 from tocsin_node.leader.dispatch.returns import Returns
 from tocsin_node.leader.dispatch.sessions import (
     Assigned,
@@ -351,20 +351,30 @@ class Dispatcher(LeaderLoop):
     def _assign_all(self, batches: Iterable[Batch], results: Iterable[Result]) -> None:
         answers = iter(results)
         for batch in batches:
-            self._assign(batch, islice(answers, len(batch.tickets)))
+            at = len(batch.tickets) - batch.prefetched
+            self._assign(batch.session, batch.tickets[:at], answers, prefetched=False)
+            if batch.prefetched:
+                self._assign(batch.session, batch.tickets[at:], answers, prefetched=True)
 
-    def _assign(self, batch: Batch, results: Iterable[Result]) -> None:
+    def _assign(
+        self,
+        session: Session,
+        tickets: list[Ticket],
+        results: Iterator[Result],
+        *,
+        prefetched: bool,
+    ) -> None:
         """Sends a worker the runs that it was granted and still holds.
 
         A run may have been edited or retried between being picked and being granted. The assignment
         is therefore built from the stored run, not from the `Ticket` that was picked.
         """
-        session, state = batch.session, self._replica.state
+        state = self._replica.state
         there = self.sessions.get(session.instance_id) is session
         held: list[Assigned] = []
         lost: list[Release] = []
         size_bytes = 0
-        for ticket, result in zip(batch.tickets, results, strict=True):
+        for ticket, result in zip(tickets, islice(results, len(tickets)), strict=True):
             name = ticket.run
             if not isinstance(result, Applied):  # same as testing for `Rejected`, but faster
                 self._refused(name, result)
@@ -385,6 +395,8 @@ class Dispatcher(LeaderLoop):
                 lost.append(Release(name, token, stage.reason))
             elif may_differ and not session.serves(run, state.payload_of(run)):
                 lost.append(Release(name, token, "its definition changed"))
+            elif prefetched and not prefetch.may_wait(state, run):
+                lost.append(Release(name, token, "its definition changed", withdrawn=True))
             else:
                 payload = state.payload_of(run)
                 size_bytes += len(payload) + len(stage.checkpoint)
@@ -392,7 +404,7 @@ class Dispatcher(LeaderLoop):
                     size_bytes += extra_bytes(run)
                 held.append((run, spec, payload))
         if held:
-            session.send(held, size_bytes)
+            session.send(held, size_bytes, prefetched=prefetched)
         if lost:
             self._leases.end_soon(lost)
 

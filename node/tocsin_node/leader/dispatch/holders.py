@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import filterfalse
+from itertools import filterfalse, islice
 
 from tocsin_node.core.model import JobSpec
 from tocsin_node.replica import Replica
@@ -41,6 +41,11 @@ class Holders:
         """Returns the fencing token of each lease that a worker process holds, by run name."""
         tokens = self._replica.state.leases
         return {run: tokens[run] for run in self._held.get(instance_id, ()) if run in tokens}
+
+    def is_beyond(self, run: str, instance_id: str, count: int) -> bool:
+        """Whether a run's lease is newer than the oldest `count` that a worker process holds."""
+        held = self._held.get(instance_id, {})
+        return run in islice(reversed(held), max(0, len(held) - count))
 
     def not_held(self, names: Sequence[str]) -> Iterator[str]:
         return filterfalse(self._holder_of.__contains__, names)

@@ -6,7 +6,7 @@ Everything here derives from the replicated state and lasts for one term.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heapreplace
 
@@ -14,7 +14,7 @@ from tocsin_node.core.job_traits import has_gates
 from tocsin_node.core.model import CHILD_MARK, Job, JobSpec, Overlap, Run, Scope, namespace_of
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.store.pruned_heap import PrunedHeap
-from tocsin_node.leader.dispatch import features
+from tocsin_node.leader.dispatch import features, prefetch
 from tocsin_node.leader.dispatch.capacity import (
     JOB,
     Capacity,
@@ -71,6 +71,7 @@ class Batch:
     tickets: list[Ticket] = field(default_factory=list)
     reserved: dict[Scope, int] = field(default_factory=dict)
     size_bytes: int = 0  # total size of the runs' payloads and checkpoints
+    prefetched: int = 0  # how many of the last tickets have no free slot
 
     def count(self, runs: int, size_bytes: int) -> None:
         """Counts newly added runs against the worker's free slots and its limit of unsent bytes."""
@@ -375,11 +376,14 @@ class Placement:
         while turns and left:
             _, (load, _, session), offer = turns[0]
             batch = batches.get(session) or Batch(session)
-            free = session.free()
+            takes = None
+            if (free := session.free()) <= 0:
+                free, takes = session.room(), self._prefetches(sessions, session)
             most = min(left, free, max(turn_runs, 1 + free // share))
             if (session.resting or self.prompts.postponed) and self._waits(session, load, offer):
                 taken = 0
-            elif taken := self._fill(batch, offer, most, turn_runs, time_slice):
+            elif taken := self._fill(batch, offer, most, turn_runs, time_slice, takes=takes):
+                batch.prefetched += taken if takes else 0
                 left -= taken
                 batches[session] = batch
                 sessions.end_turn(session)
@@ -404,10 +408,36 @@ class Placement:
         first = found[0].tickets[0]
         return self.prompts.delays(session, load, self.ready.pool_of(first.spec, first.features))
 
+    def _prefetches(self, sessions: Sessions, session: Session) -> Callable[[Ticket], bool]:
+        """Returns the test of whether a run may wait in a worker that has no free slot."""
+        state, postponed = self._replica.state, self.prompts.postponed
+
+        def starts_elsewhere(pool: Pool) -> bool:
+            return any(each in postponed or sessions.has_free_slot(each) for each in pool.offers)
+
+        def takes(ticket: Ticket) -> bool:
+            return (
+                ticket.spec.handler in session.prefetch_handlers
+                and prefetch.may_wait(state, state.runs[ticket.run])
+                and not starts_elsewhere(self.ready.pool_of(ticket.spec, ticket.features))
+            )
+
+        return takes
+
     def _fill(
-        self, batch: Batch, offer: Offer, most: int, turn_runs: int, time_slice: TimeSlice
+        self,
+        batch: Batch,
+        offer: Offer,
+        most: int,
+        turn_runs: int,
+        time_slice: TimeSlice,
+        *,
+        takes: Callable[[Ticket], bool] | None,
     ) -> int:
-        """Adds up to `most` ready runs that the worker can take to its batch; returns how many."""
+        """Adds up to `most` ready runs that the worker can take to its batch; returns how many.
+
+        Prefetching stops at the first run that `takes` refuses, so that none overtakes it.
+        """
         ready, taken, size_bytes, resume = self.ready, 0, 0, False
         turn_length, free_bytes = ready.turn_length(turn_runs), batch.session.free_bytes()
         ready.skips_left = SKIPS_MAX
@@ -416,8 +446,10 @@ class Placement:
                 break
             queue, due_by_ms = found
             room = ready.room(queue)
+            if takes and (room < UNLIMITED or not takes(queue.tickets[0])):
+                break
             allowed = min(most - taken, room, max(1, turn_length - queue.turn.taken))
-            popped = ready.pop(queue, due_by_ms, allowed, free_bytes - size_bytes)
+            popped = ready.pop(queue, due_by_ms, allowed, free_bytes - size_bytes, takes)
             count, more_bytes = self._admit(batch, popped)
             if count and room < UNLIMITED:
                 self._reserve(batch, queue, count)
@@ -518,7 +550,7 @@ class Placement:
         if not free:
             return None
         (load, _, session), offer = min(free)
-        if self.prompts.delays(session, load, pool):
+        if session.free() <= 0 or self.prompts.delays(session, load, pool):
             return None
         return session if ready.next_queue(offer) is None and ready.skips_left > 0 else None
 

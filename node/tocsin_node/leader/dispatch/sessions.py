@@ -35,6 +35,7 @@ BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # a worker with more unsent payload bytes g
 # keeping it saves that work when the worker reconnects.
 UNUSED_OFFERS_MAX = 64
 RESTING_TURNS = 2**60  # puts a resting worker after the equally loaded ones that need no prompt
+PREFETCH_LOAD = 2**20  # puts a worker that can only prefetch after those with a free slot
 
 # a leased run, its job definition without the payload, and the payload
 Assigned = tuple[Run, JobSpec, bytes]
@@ -43,7 +44,7 @@ Assigned = tuple[Run, JobSpec, bytes]
 class WorkerStream(Protocol):
     """The outgoing side of a session. No method waits for its frame to be delivered."""
 
-    def assign(self, seq: int, runs: Sequence[Assigned]) -> None:
+    def assign(self, seq: int, runs: Sequence[Assigned], *, prefetched: bool) -> None:
         """Sends the worker a frame of runs that have been leased to it."""
 
     def cancel(self, run: str, attempt: int, token: int, reason: str) -> None:
@@ -99,6 +100,9 @@ class Session:
     assigned_ms: tuple[float, float] = (-math.inf, -math.inf)
     stuck: int = 0  # slots taken by handlers that have outlasted their leases
     credit: int = 0  # free slots as last reported by the worker; 0 until its first report
+    prefetches: bool = False
+    prefetch: int = 0  # how many runs it takes beyond `credit`, to wait for a slot
+    prefetch_handlers: frozenset[str] = frozenset()
     granting: int = 0
     granting_bytes: int = 0
     seq: int = 0  # sequence number of the last `Assignments` frame
@@ -116,6 +120,10 @@ class Session:
             return 0
         return self.credit - self.unseen_items - self.granting
 
+    def room(self) -> int:
+        """How many more runs the worker takes, in free slots or prefetched."""
+        return 0 if self.draining or self.quiet else self.free() + self.prefetch
+
     def free_bytes(self) -> int:
         return BACKLOG_BYTES_MAX - self.stream.backlog_bytes() - self.granting_bytes
 
@@ -129,15 +137,15 @@ class Session:
         return features.host_feature(self.host) in self.features
 
     def has_room(self) -> bool:
-        return self.free() > 0 and self.free_bytes() > 0
+        return self.room() > 0 and self.free_bytes() > 0
 
-    def send(self, runs: list[Assigned], total_bytes: int) -> None:
+    def send(self, runs: list[Assigned], total_bytes: int, *, prefetched: bool = False) -> None:
         """Sends granted runs to the worker, in several frames if they are too large for one."""
         for frame in _frames(runs) if total_bytes > FRAME_BYTES_MAX else (runs,):
             self.seq += 1
             self.unseen.append((self.seq, len(frame), frame[0][0].last_token))
             self.unseen_items += len(frame)
-            self.stream.assign(self.seq, frame)
+            self.stream.assign(self.seq, frame, prefetched=prefetched)
 
 
 @dataclass(frozen=True)
@@ -149,7 +157,7 @@ class WorkerInfo:
     queues: tuple[str, ...]
     handlers: tuple[str, ...]
     slots: int
-    busy: int  # number of leases that the worker holds
+    busy: int  # see `Sessions.busy`
     last_heartbeat_time_ms: int  # UTC milliseconds
     draining: bool
     sdk: str
@@ -312,7 +320,7 @@ class Sessions:
             self._fleets[offer].changed.add(session)
             if session.has_backlog and session.free() > 0:
                 self.backlogs.check(session)
-            if session.free() > 0 and (offer.item_ids or offer.notified):
+            if session.room() > 0 and (offer.item_ids or offer.notified):
                 self._ready.candidates[offer] = None
                 self._wake()
 
@@ -334,13 +342,16 @@ class Sessions:
         queues, handlers, own = _offer_names(session)
         offer = Offer(queues, handlers, own | {features.host_feature(session.host)})
         pools = self._ready.pools_with_runs(offer)
-        return any(not any(map(self.least_loaded, pool.offers)) for pool in pools)
+        return any(not any(map(self.has_free_slot, pool.offers)) for pool in pools)
+
+    def has_free_slot(self, offer: Offer) -> bool:
+        return (found := self.least_loaded(offer)) is not None and found[2].free() > 0
 
     def expects_runs(self, session: Session, *, soon: bool = True) -> bool:
         """Whether a grant to the session is in flight, or the dispatcher will consider it."""
         is_candidate = session.offer in self._ready.candidates
         is_candidate &= not (soon and self._ready.crowd.is_active)
-        return session.granting > 0 or (is_candidate and session.free() > 0)
+        return session.granting > 0 or (is_candidate and session.room() > 0)
 
     def end_turn(self, session: Session) -> None:
         """Puts a session that was just given runs last among the sessions with equal load."""
@@ -358,8 +369,8 @@ class Sessions:
             session = fleet.changed.pop()
             busy = self._holders.count(session.instance_id) + session.granting
             turn = session.turn + RESTING_TURNS if session.resting else session.turn
-            is_free = session.free() > 0 and not session.prompted
-            ranked = (busy / session.slots, turn, session) if is_free else None
+            load = busy / session.slots + (0 if session.free() > 0 else PREFETCH_LOAD)
+            ranked = (load, turn, session) if session.room() > 0 and not session.prompted else None
             ranks[session] = ranked
             if ranked is not None:
                 heappush(heap, ranked)
@@ -422,7 +433,7 @@ class Sessions:
             session.queues,
             session.handlers,
             session.slots,
-            self._holders.count(session.instance_id),
+            self.busy(session),
             session.last_heartbeat_time_ms,
             session.draining,
             session.sdk,
@@ -430,6 +441,17 @@ class Sessions:
             session.host,
             session.stuck,
         )
+
+    def busy(self, session: Session) -> int:
+        """Counts a worker's leases, without the prefetched runs that wait for a slot."""
+        count = self._holders.count(session.instance_id)
+        return min(count, session.slots) if session.prefetches else count
+
+    def awaits_slot(self, run: str, instance_id: str) -> bool:
+        """Whether a leased run is prefetched. Runs are assumed to start in the order of grants."""
+        if (session := self.get(instance_id)) is None or not session.prefetches:
+            return False
+        return self._holders.is_beyond(run, instance_id, session.slots)
 
     def lost(self) -> list[str]:
         """The instance ids of the disconnected workers that hold leases."""

@@ -48,16 +48,16 @@ class Backlog:
 
     Attributes:
         ready: counts of ready runs by queue and namespace, ignoring queue and namespace limits and
-            pauses.
+            pauses. Prefetched runs that wait for a slot count here, and not as running.
         deferred: counts by queue of the runs that were triggered for a time that has not come.
         oldest_due_ms: for each namespace, the earliest due time of a run that has never started.
     """
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
+    def __init__(self, replica: Replica, awaits_slot: Callable[[str, str], bool]) -> None:
+        self._replica, self._awaits_slot = replica, awaits_slot
         self.time_ms = replica.clock.now_ms()
         self.running: defaultdict[str, Counter[str]] = defaultdict(Counter)
-        self.ready: defaultdict[str, dict[str, int]] = defaultdict(dict)
+        self.ready: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self.delayed = _by_minute()
         self.deferred = Counter[str]()
         self.oldest_due_ms: dict[str, int] = {}
@@ -81,7 +81,9 @@ class Backlog:
                 if (own := state.waiting.get(run.name)) is not None:
                     self._add_waiting(state, own, run, taken)
                 elif run.stage.lease is not None:
-                    self.running[run.template.queue][namespace_of(run.job)] += 1
+                    waits = self._awaits_slot(run.name, run.stage.lease.instance_id)
+                    counts = self.ready if waits else self.running
+                    counts[run.template.queue][namespace_of(run.job)] += 1
             del names[-RUNS_PER_STEP:]
             yield
 
@@ -111,7 +113,7 @@ class Backlog:
             return
         is_alone = not spec.concurrency_key and len(own.pending) + len(own.active) == 1
         if is_alone or _take_room(state, own, run, taken):
-            ready[namespace] = ready.get(namespace, 0) + 1
+            ready[namespace] += 1
 
 
 def _take_room(state: State, own: RunIndex, run: Run, taken: Counter[Scope]) -> bool:
@@ -192,7 +194,7 @@ class Demand:
         It yields after each namespace, so that the caller can pause.
         """
         queue, backlog = demand.name, self._backlog
-        running, ready = backlog.running.get(queue, Counter()), backlog.ready.get(queue, {})
+        running, ready = (each.get(queue, Counter()) for each in (backlog.running, backlog.ready))
         sources = [each[queue] for each in (backlog.delayed, self._upcoming.due) if queue in each]
         minutes = range(self._now_ms // MINUTE_MS, (self._now_ms + lookahead_ms) // MINUTE_MS + 1)
         queue_most, admitted = self._most_per_minute((ScopeKind.QUEUE, queue)), Counter[int]()

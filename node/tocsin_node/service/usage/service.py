@@ -31,7 +31,9 @@ ORDERS_KEPT = 16  # most sort orders kept so that a list's later pages use the o
 
 
 class UsageService(ServiceBase):
-    def __init__(self, replica: Replica, slices: Slices) -> None:
+    def __init__(
+        self, replica: Replica, slices: Slices, awaits_slot: Callable[[str, str], bool]
+    ) -> None:
         super().__init__(replica)
         self._slices = slices
         self._lateness = Lateness()
@@ -39,7 +41,10 @@ class UsageService(ServiceBase):
         replica.subscribe(self._release_replaced_state)
         clock = replica.clock
         self._backlog = Shared(
-            clock, slices, lambda: Backlog(replica), rest_max_ms=_demand.BACKLOG_REST_MAX_MS
+            clock,
+            slices,
+            lambda: Backlog(replica, awaits_slot),
+            rest_max_ms=_demand.BACKLOG_REST_MAX_MS,
         )
         self._upcoming = Shared(
             clock, slices, lambda: Upcoming(replica), rest_max_ms=_demand.UPCOMING_REST_MAX_MS

@@ -66,7 +66,7 @@ def _check_runs(runs: Sequence[str], field: str) -> None:
 
 
 def commands_of(
-    frame: worker_pb2.Completions, *, result_bytes_max: int, is_sharded: bool = False
+    frame: worker_pb2.Completions, *, result_bytes_max: int, may_withdraw: bool = False
 ) -> list[Complete | Release | Successes]:
     """Converts the reports of a frame to commands, in order.
 
@@ -93,7 +93,7 @@ def commands_of(
             tokens = [item.lease.fencing_token for item in items]
             commands += _successes(runs, tokens, [item.result for item in items], result_bytes_max)
         else:
-            commands += [_command_of(item, is_sharded=is_sharded) for item in neighbours]
+            commands += [_command_of(item, may_withdraw=may_withdraw) for item in neighbours]
     listed = frame.successes
     if runs := listed.runs[:]:
         commands += _successes(runs, listed.fencing_tokens[:], listed.results[:], result_bytes_max)
@@ -158,7 +158,7 @@ def _successes(
         yield Successes(runs[start:], tokens[start:], results[start:])
 
 
-def _command_of(item: worker_pb2.Completions.Item, *, is_sharded: bool) -> Complete | Release:
+def _command_of(item: worker_pb2.Completions.Item, *, may_withdraw: bool) -> Complete | Release:
     """Converts one report to a command of its own.
 
     Raises:
@@ -184,8 +184,8 @@ def _command_of(item: worker_pb2.Completions.Item, *, is_sharded: bool) -> Compl
         )
     if kind == "cancelled":
         return Complete(run, token, AttemptOutcome.CANCELLED, details=details)
-    if kind == "released" and item.withdrawn and is_sharded:
-        return Release(run, token, "the worker had offered the slot to another shard", True)
+    if kind == "released" and item.withdrawn and may_withdraw:
+        return Release(run, token, "the worker had no free slot for the run", True)
     if kind == "released":
         return Release(run, token, "the worker released the run before starting it")
     raise refuse_field("completions.items.outcome", None, "result, error, cancelled or released")

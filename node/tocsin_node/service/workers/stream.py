@@ -34,6 +34,7 @@ from tocsin_node.core.result import Result
 from tocsin_node.core.rules.runs import CHECKPOINT_BYTES_MAX
 from tocsin_node.core.sharding import Shard, ShardState
 from tocsin_node.leader.dispatch.paces import Pace
+from tocsin_node.leader.dispatch.prefetch import PREFETCH_MAX
 from tocsin_node.leader.dispatch.sessions import Assigned, Session
 from tocsin_node.raft.errors import OperationTooLarge, RaftError
 from tocsin_node.runtime.tasks import cancel_and_wait, spawn
@@ -49,6 +50,7 @@ from tocsin_node.service.workers._drains import (
 )
 from tocsin_node.service.workers._heartbeats import STOPPING_MAX
 from tocsin_node.service.workers._hello import (
+    HANDLERS_MAX,
     HELD_MAX,
     SLOTS_MAX,
     session_of,
@@ -78,6 +80,7 @@ HEARTBEAT_MS_MIN = 200
 # proposed to Raft together.
 REPORTS_ADVISED = 500
 BATCHES_IN_FLIGHT_MAX = 64  # most frames of reports per worker that may wait to be applied
+WITHDRAWS_SINCE = 6  # the schema of `Release.withdrawn`, which returns prefetched runs
 
 log = logging.getLogger(__name__)
 
@@ -250,7 +253,7 @@ class SessionStream:
 
     def _awaits_grant(self) -> bool:
         """Whether the dispatcher's next pass will probably propose a grant to this worker."""
-        return self._session is not None and self._session.free() > 0 and self.expects_runs()
+        return self._session is not None and self._session.room() > 0 and self.expects_runs()
 
     def acknowledge(self, ack: worker_pb2.HeartbeatAck, *, urgent: bool) -> None:
         self._owes_ack = False
@@ -349,8 +352,9 @@ class SessionStream:
 
     # -- WorkerStream ------------------------------------------------------------------------------
 
-    def assign(self, seq: int, runs: Sequence[Assigned]) -> None:
+    def assign(self, seq: int, runs: Sequence[Assigned], *, prefetched: bool) -> None:
         frame = _Frame()
+        frame.assignments.prefetched = prefetched
         size_bytes = put_assignments(
             frame.assignments,
             seq,
@@ -470,6 +474,8 @@ class SessionStream:
         self._reads_groups, self._reads_columns = hello.reads_groups, hello.reads_columns
         welcome = self._welcome(hello, renewals)
         welcome.host_refusal = host_refusal
+        may_withdraw = service.replica.state.schema >= WITHDRAWS_SINCE
+        session.prefetches = welcome.allows_prefetch = hello.prefetches and may_withdraw
         self._choose_pace(session)
         self._put_pace(welcome)
         self._send(_Frame(welcome=welcome))
@@ -563,6 +569,13 @@ class SessionStream:
     def _take_credit(self, session: Session, credit: worker_pb2.Credit) -> None:
         if not 0 <= credit.slots <= SLOTS_MAX:
             raise refuse_field("credit.slots", credit.slots, f"0 to {SLOTS_MAX}")
+        if session.prefetches:
+            if not 0 <= credit.prefetch <= PREFETCH_MAX:
+                raise refuse_field("credit.prefetch", credit.prefetch, f"0 to {PREFETCH_MAX}")
+            if (count := len(credit.prefetch_handlers)) > HANDLERS_MAX:
+                raise refuse_field("credit.prefetch_handlers", count, f"at most {HANDLERS_MAX}")
+            session.prefetch = credit.prefetch
+            session.prefetch_handlers = frozenset(credit.prefetch_handlers)
         tokens = self._service.dispatcher.sessions.credit(
             session, slots=credit.slots, seen_assign_seq=credit.seen_assign_seq
         )
@@ -582,11 +595,14 @@ class SessionStream:
             self._start_report(completions, commands)
 
     def _commands_of(self, completions: worker_pb2.Completions) -> Sequence[Command | Group]:
-        replica = self._service.replica
+        replica, prefetches = (
+            self._service.replica,
+            bool(self._session and self._session.prefetches),
+        )
         reports = commands_of(
             completions,
             result_bytes_max=replica.config.limits.result_bytes,
-            is_sharded=replica.state.sharding.is_sharded,
+            may_withdraw=replica.state.sharding.is_sharded or prefetches,
         )
         reports = [for_schema(report, replica.state.schema) for report in reports]
         return ownership.screened(replica.state, self._context.caller, reports)
