@@ -62,7 +62,7 @@ test-system: .venv/.installed ## run the tests that need root, the packages in .
 test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kubernetes worker on a real control plane; needs micromamba
 	$(BIN)/python -m pytest tests/kubernetes --deselect $(LONG_HANDOVER) $(TIME_LIMIT) $(ARGS)
 
-test-containers: .venv/.installed .tools/compose/.installed .tools/containers/.installed ## build the image and run the Compose file on podman; needs root and the packages in .ci/packages
+test-containers: .venv/.installed .tools/compose/.installed .tools/containers/.installed .tools/kubernetes/.installed ## build the image and run the Compose file and the chart's pods on podman; needs root, micromamba and the packages in .ci/packages
 	$(BIN)/python -m pytest tests/containers $(TIME_LIMIT) $(ARGS)
 
 mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each

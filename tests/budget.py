@@ -37,6 +37,7 @@ UPGRADE = (
 OUTSIDE_SYSTEMS = (
     "browser/test_actions.py::test_search_retry_and_cancel_runs",
     "browser/test_sign_in.py",
+    "containers/test_compose.py::test_the_manual_leads_from_a_clone_to_a_first_job",
     "hosts/test_three_machines.py",
     "imports/test_celery.py",
     "interop/test_javascript.py",

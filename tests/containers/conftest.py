@@ -1,5 +1,6 @@
 import pytest
 
+from tests.containers.project import Project
 from tests.support import containers
 
 
@@ -12,3 +13,8 @@ def image():
 def engine(tmp_path, image):
     with containers.engine(tmp_path, image) as created:
         yield created
+
+
+@pytest.fixture
+def project(engine):
+    return Project(engine)

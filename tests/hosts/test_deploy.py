@@ -142,39 +142,6 @@ def check_queries(client):
     print(f"{len(panels)} dashboard queries, {len(alerts)} alerts")
 
 
-def test_the_compose_commands(network, client):
-    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
-    hosts = {name: network.add(name) for name in services}
-    published = {}
-    for name in NODES:
-        for ports in services[name]["ports"]:
-            _, outer, inner = ports.split(":")
-            published[outer] = f"{name}:{inner}"
-    forward_ports(client, [], published)
-    started = []
-    for line in follow(client, "docker compose"):
-        names = [word for word in line.split() if word in services]
-        for name in names:
-            host, service = hosts[name], services[name]
-            source, target, _ = service["volumes"][0].split(":")
-            mount(client.home / source, host, target)
-            started.append(
-                host.start(relocated(host, f"{shlex.join(ENTRYPOINT)} {service['command']}"))
-            )
-        for name in names if "--wait" in line else ():
-            until_succeeds(hosts[name], shlex.join(services[name]["healthcheck"]["test"][1:]))
-    run_a_job(client)
-    until_succeeds(client, "curl -fk https://localhost:7104/healthz")
-    stop(started[2:])
-
-    host, service = hosts["n3"], services["n3"]
-    host.run("rm -r var")
-    host.env["N3_FLAGS"] = "--rejoin"
-    rejoined = host.start(relocated(host, f"{shlex.join(ENTRYPOINT)} {service['command']}"))
-    until_succeeds(host, shlex.join(service["healthcheck"]["test"][1:]))
-    stop([*started[:2], rejoined])
-
-
 def start_pod(host, workload, secrets):
     pod = workload["spec"]["template"]["spec"]
     (container,) = pod["containers"]

@@ -64,11 +64,12 @@ def test_compose_accepts_the_file():
         "docker-compose",
         "-f",
         DEPLOY / "compose.yaml",
+        "--profile=http",
         "config",
         env=os.environ | {"TOCSIN_UID": "1234"},
     )
     services = yaml.safe_load(done.stdout)["services"].values()
-    assert [service["user"] for service in services] == ["1234:0"] * 4
+    assert [service["user"] for service in services] == ["1234:0"] * 5
     for service in services:
         assert Path(service["build"]["context"], service["build"]["dockerfile"]).is_file()
 
@@ -98,6 +99,7 @@ def test_the_manifests_match_the_kubernetes_schemas():
 def test_no_file_can_found_a_second_cluster():
     files = [
         DEPLOY / "compose.yaml",
+        DEPLOY / "compose-up.sh",
         DEPLOY / "Dockerfile",
         *DEPLOY.glob("systemd/*"),
         *DEPLOY.glob("kubernetes/*"),

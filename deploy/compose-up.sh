@@ -1,0 +1,64 @@
+#!/bin/sh
+# Sets up and starts the cluster of compose.yaml. Run it again to apply a change: it then replaces
+# one container at a time. Needs docker compose, and tocsin with the node extra.
+# Manual: docs/operations/containers.md
+set -eu
+cd "$(dirname "$0")"
+
+fail() {
+  echo "compose-up.sh: $*" >&2
+  exit 1
+}
+
+# Adds a setting to .env, unless it is there.
+remember() {
+  grep -qs "^$1=" .env || printf '\n%s=%s\n' "$1" "$2" >>.env
+}
+
+up() {
+  docker compose up --wait --wait-timeout 600 "$@" && return
+  docker compose logs --tail 10 >&2
+  fail "a container did not become ready; see its log above"
+}
+
+until_healthy() {
+  for _ in $(seq "${TRIES:-60}"); do
+    tocsin cluster status >/dev/null 2>&1 && return
+    sleep 1
+  done
+  tocsin cluster status >&2 || fail "the cluster is not healthy, so $1 was not replaced"
+}
+
+command -v tocsin >/dev/null || fail "tocsin is not on PATH; install it with: pip install '.[node]'"
+docker compose version >/dev/null || fail "docker compose is required"
+
+# The CA's key and the admin credential are created here, and no container ever mounts them.
+new=
+if [ ! -e prod/n1/cluster.yaml ]; then
+  tocsin cluster init prod n1=n1 n2=n2 n3=n3 >/dev/null
+  remember TOCSIN_DRAIN_TIMEOUT "${TOCSIN_DRAIN_TIMEOUT:-25s}"
+  new=yes
+fi
+remember TOCSIN_UID "${TOCSIN_UID:-$(id -u)}"
+cat >prod/admin.env <<END
+export TOCSIN_CREDENTIALS='$(printf %s "$PWD" | sed "s/'/'\\\\''/g")/prod/admin.cred'
+export TOCSIN_ENDPOINTS=localhost:7102,localhost:7202,localhost:7302
+export TOCSIN_WEB_URLS=https://localhost:7104,https://localhost:7204,https://localhost:7304
+END
+. ./prod/admin.env
+
+docker compose build
+up --no-recreate n1 n2 n3
+[ -e prod/worker/default.cred ] ||
+  tocsin token create workers --role worker:default --file prod/worker/default.cred
+docker compose up --detach --no-recreate
+
+for node in n1 n2 n3; do
+  [ -z "$new" ] || break
+  until_healthy "$node"
+  up "$node"
+done
+up
+
+echo "The cluster is ready. To use it, run: . $(dirname "$0")/prod/admin.env"
+echo "Keep $(dirname "$0")/prod private and backed up: it holds the CA key and the admin credential."
