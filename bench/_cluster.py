@@ -1,8 +1,8 @@
 """A cluster of real processes for benchmarks: nodes and workers, and what they cost.
 
-Nodes run the configuration as shipped: mutual TLS between them, fdatasync before each
-acknowledgement, history, ledger and request ids. Workers are processes of `bench._worker`, one
-handler call per run. Every process is started here and ended by its own id.
+Nodes run the configuration of a new cluster: mutual TLS between them, fdatasync before each
+acknowledgement, history, ledger, request ids and the archive. Workers are processes of
+`bench._worker`, one handler call per run. Every process is started here and ended by its own id.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,7 @@ PATIENCE_S = 120.0
 CLOCK_TICK_HZ = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 CALIBRATION_STEPS = 1_000_000
+HAS_ARCHIVE = find_spec("tocsin_node.archive") is not None  # An older Tocsin may be under test.
 # Processes start from compiled modules, as in an installation, whatever the caller's environment.
 COMPILED = {
     "PYTHONDONTWRITEBYTECODE": "",
@@ -71,7 +73,11 @@ class Cluster:
         secured: bool = False,
         web: bool = False,
         metrics: bool = False,
+        archive: bool = True,
     ) -> None:
+        self.has_archive = archive and HAS_ARCHIVE
+        if self.has_archive and "archive:" not in settings:
+            settings += "archive: {enabled: true}\n"
         self.scratch = Scratch(folder, [f"n{number + 1}" for number in range(nodes)], settings)
         if web:
             _add_addresses(self.scratch.config, "web")
@@ -231,6 +237,8 @@ class Cluster:
 
     async def until_archived(self, client: AsyncClient, patience_s: float = PATIENCE_S) -> None:
         """Waits until every archive has what its node had applied at the call."""
+        if not self.has_archive:
+            return
         began_s, nodes = time.time(), set(self.scratch.node_ids) - set(self.scratch.dead())
 
         async def is_written() -> bool:
@@ -289,10 +297,13 @@ def running(
     probed: bool = False,
     secured: bool = False,
     web: bool = False,
+    archive: bool = True,
 ) -> Iterator[Cluster]:
     """A started cluster in a temporary folder that is gone in the end."""
     with tempfile.TemporaryDirectory(dir=folder, prefix="tocsin-bench-") as scratch:
-        cluster = Cluster(Path(scratch), nodes, settings, probed=probed, secured=secured, web=web)
+        cluster = Cluster(
+            Path(scratch), nodes, settings, probed=probed, secured=secured, web=web, archive=archive
+        )
         try:
             cluster.start()
             yield cluster
@@ -384,6 +395,7 @@ def parser(doc: str | None, **sizes: int) -> argparse.ArgumentParser:
     made.add_argument("--nodes", type=int, default=3)
     for name, default in sizes.items():
         made.add_argument("--" + name.replace("_", "-"), type=int, default=default)
+    made.add_argument("--archive", action=argparse.BooleanOptionalAction, default=True)
     made.add_argument("--folder", type=Path, help="where the data goes; else a temporary folder")
     made.add_argument("--json", action="store_true", help="one JSON line")
     return made
@@ -415,9 +427,8 @@ def run(
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     found = {"bench": name, **sizes, **surroundings()}
     before = _machine_ticks()
-    with running(
-        options.nodes, settings, options.folder, probed=probed, secured=secured, web=web
-    ) as cluster:
+    kinds = {"probed": probed, "secured": secured, "web": web, "archive": options.archive}
+    with running(options.nodes, settings, options.folder, **kinds) as cluster:
         found |= asyncio.run(measure(cluster, options))
     found["load_average_after"] = round(os.getloadavg()[0], 2)
     found["stolen_percent"] = _stolen_percent(before, _machine_ticks())

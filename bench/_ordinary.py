@@ -25,6 +25,8 @@ from urllib.parse import urlsplit
 
 COMMAND = "echo hi"
 SLOW_S = (0.05, 0.5)
+# The HTTPS key exchange is P-256. A machine's OpenSSL settings may prefer a much slower one.
+CURVE = "prime256v1"
 
 log = logging.getLogger("app")
 _thread = threading.local()
@@ -95,6 +97,7 @@ async def _site(port: str, pem: str = "") -> None:
     if pem:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(pem)
+        tls.set_ecdh_curve(CURVE)
     server = await asyncio.start_server(answer, "127.0.0.1", int(port), backlog=1000, ssl=tls)
     await server.serve_forever()
 

@@ -39,8 +39,7 @@ async def measure(options: argparse.Namespace, apart_s: int = 0) -> dict[str, fl
     """Returns the first midnight's figures. With `apart_s`, there is an archive and a second."""
     jobs, queue = options.jobs, "common" if options.workers < options.teams else ""
     settings = f"limits: {{finished_runs: {jobs * 5 // 6}}}\n"
-    settings += "archive: {enabled: true}\n" * bool(apart_s)
-    async with running(options.teams, settings=settings) as company:
+    async with running(options.teams, settings=settings, archive=bool(apart_s)) as company:
         await company.start_tick()
         fleet = await company.start_workers(options.workers, queue=queue, echo=True).connected()
         due_s = int(time.time() + LEAD_S + jobs / options.store_rate / (1 if apart_s else 2))

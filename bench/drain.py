@@ -28,10 +28,12 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             return await cluster.active(client) == options.jobs
 
         await _cluster.until(f"{options.jobs} waiting runs", all_wait)
+        await cluster.until_archived(client)
         cpu_before = cluster.cpu_s()
         for _ in range(options.workers):
             cluster.start_worker(options.slots)
         ended_s = await cluster.until_drained(client, options.jobs, 60 + options.jobs / 500)
+        await cluster.until_archived(client)
         cpu_after = cluster.cpu_s()
         # One worker can drain a small backlog before the other is ready for SIGTERM.
         await cluster.until_workers(client, options.workers)

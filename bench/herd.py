@@ -37,7 +37,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
     async with cluster.client() as client:
         await cluster.leader(client)
         await _access.onboard(cluster.scratch, client, "herd")
-        due_s = _load.instant_for(options.jobs)
+        due_s = _load.instant_for(options.jobs * (3 if cluster.has_archive else 1))
         make = _load.one_off_jobs if options.one_off else _load.herd_jobs
         jobs = make(options.jobs, due_s)
         stored_s = await _load.store(client, jobs)
@@ -45,6 +45,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         for _ in range(options.workers):
             cluster.start_worker(options.slots)
         await cluster.until_workers(client, options.workers)
+        await cluster.until_archived(client)
         if time.time() > due_s - 1:
             raise RuntimeError(f"storing {options.jobs} jobs took too long; they are due already")
         await asyncio.sleep(max(0.0, due_s - 0.5 - time.time()))
@@ -56,7 +57,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
                 await cluster.kill_after(leader, options.jobs // 3)
             patience_s = 60 + options.jobs / 500
             ended_s = await cluster.until_drained(client, options.jobs, patience_s)
-            cpu_after = cluster.cpu_s()
+        await cluster.until_archived(client, patience_s)
+        cpu_after = cluster.cpu_s()
         leader, term_after = await cluster.leader(client)
         found = {
             "stored_s": round(stored_s, 2),

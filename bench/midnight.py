@@ -30,15 +30,18 @@ def main() -> None:
     add("--workers", type=int, default=2_000, help="each has 8 slots")
     add("--aged", action="store_true", help="then time doctor, and a restart of all nodes")
     add("--rest", type=float, default=25, help="seconds between the herd and those")
-    add("--store-rate", type=int, default=5_000, help="jobs per second to allow for storing")
+    add("--store-rate", type=int, default=2_500, help="jobs per second to store and archive")
     add("--version", default="", help="a commit or checkout whose nodes to run")
     add("--settings", default="", help="YAML to append to the cluster file")
+    add("--archive", action=argparse.BooleanOptionalAction, default=True)
     asyncio.run(measure(parser.parse_args()))
 
 
 async def measure(options: argparse.Namespace) -> None:
-    settings = options.settings + "\n"
-    async with running(options.teams, version=options.version, settings=settings) as company:
+    settings, version, archive = options.settings + "\n", options.version, options.archive
+    async with running(
+        options.teams, version=version, settings=settings, archive=archive
+    ) as company:
         await company.start_tick()
         await herd(company, options)
         if options.aged:
@@ -53,6 +56,7 @@ async def herd(company: Company, options: argparse.Namespace) -> None:
     fleet = await company.start_workers(options.workers, queue=queue).connected()
     due_s = int(time.time() + LEAD_S + options.jobs / options.store_rate)
     await store(company, options.jobs, queue, due_s)
+    await company.cluster.until_archived(company.client, PATIENCE_S)
     term, before = (await company.status()).term, fleet.counts()
     if (spare_s := due_s - time.time()) < 0:
         raise SystemExit("the jobs came due while they were being stored; lower --store-rate")

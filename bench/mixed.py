@@ -29,6 +29,8 @@ FAULTS = ("lost", "early", "stale_accepted")
 EXIT_SET_UP_LATE = 75  # EX_TEMPFAIL
 SAMPLE_JOBS = 1_000  # stored first, to estimate how long storing all will take
 AGED_BATCH = 20
+ARCHIVE_FACTOR = 1.5  # storing and archiving, against storing alone
+ARCHIVE_WAIT_S = 2  # until the last records are written
 
 
 def main() -> None:
@@ -112,7 +114,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         await prepare(cluster, client, workload, options)
         _, term = await cluster.leader(client)
         empty_mb = cluster.rss_mb()
-        due_s, timing = await store_jobs(client, workload, options)
+        due_s, timing = await store_jobs(cluster, client, workload, options)
         gc.freeze()
         await asyncio.sleep(due_s - 0.5 - time.time())
         if await cluster.active(client):
@@ -124,7 +126,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             if options.kill_leader:
                 await cluster.kill_after(leader, runs - options.jobs * 2 // 3)
             ended_s = await cluster.until_drained(client, runs, patience_s)
-            cpu = cpu_before, cluster.cpu_s()
+        await cluster.until_archived(client, patience_s)
+        cpu = cpu_before, cluster.cpu_s()
         nodes = [*cluster.scratch.node_ids, *cluster.shard_pids]
         used_s, full_mb = _cluster.used_s(*cpu), cluster.rss_mb()
         grown_mb = {
@@ -176,12 +179,13 @@ async def prepare(
 
 
 async def store_jobs(
+    cluster: Cluster,
     client: AsyncClient,
     workload: Workload,
     options: argparse.Namespace,
     extra_jobs: Callable[[int], Sequence[Job]] = lambda due_s: (),
 ) -> tuple[int, dict[str, float]]:
-    """Stores the jobs. Returns the last due time, and the seconds used and left over.
+    """Stores and archives the jobs. Returns the last due time, and the seconds used and left over.
 
     Args:
         extra_jobs: given the first due time, returns jobs to spread evenly among the workload's.
@@ -200,13 +204,18 @@ async def store_jobs(
         sample = min(options.jobs, max(SAMPLE_JOBS, options.jobs // 50))
         sample_s = await store(workload.jobs(sample, [int(time.time()) + _load.NOT_YET_S]))
         allowed_s = options.margin * (1 + sample_s * options.jobs / sample)
+        if cluster.has_archive:
+            allowed_s = ARCHIVE_FACTOR * allowed_s + ARCHIVE_WAIT_S
     first_s = int(time.time() + allowed_s) + 2
     minutes_apart = 1 + int(options.jitter + options.margin * options.jobs / 6_000) // 60
     due_times_s = [first_s + 60 * minutes_apart * firing for firing in range(options.firings)]
     jobs = workload.jobs(options.jobs, due_times_s)
     if getattr(options, "by_team", False):
         jobs = iter(sorted(jobs, key=lambda job: job.name.partition("/")[0]))
-    stored_s = await store(_interleaved(jobs, options.jobs, extra_jobs(first_s)))
+    began_s = time.monotonic()
+    await store(_interleaved(jobs, options.jobs, extra_jobs(first_s)))
+    await cluster.until_archived(client)  # Otherwise the herd would also pay for the definitions.
+    stored_s = time.monotonic() - began_s
     if time.time() > first_s - 0.6:
         raise set_up_late(f"storing the jobs took {stored_s:.0f} s")
     timing = {"stored_s": round(stored_s, 1), "waited_s": round(first_s - time.time(), 1)}

@@ -54,6 +54,7 @@ def main() -> None:
         return
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     found: dict[str, Any] = {"bench": "ordinary", "jobs": options.jobs, **_cluster.surroundings()}
+    found |= {"archive": options.archive, "https_key_exchange": _ordinary.CURVE}
     for shape in options.shapes:
         found[shape] = _rounds(shape, options)
     _cluster.report(found, as_json=options.json)
@@ -67,7 +68,8 @@ def _rounds(shape: str, options: argparse.Namespace) -> dict[str, Any]:
     results: dict[str, list[dict[str, float]]] = {name: [] for name in pythons}
     for number in range(options.rounds):
         for name in reversed(pythons) if number % 2 else pythons:
-            results[name].append(run_once(shape, options.jobs, options.nodes, pythons[name]))
+            sizes = options.jobs, options.nodes
+            results[name].append(run_once(shape, *sizes, pythons[name], archive=options.archive))
             print(f"{shape}, {name}: {json.dumps(results[name][-1])}", file=sys.stderr, flush=True)
     medians = {
         name: {figure: median(each[figure] for each in rounds) for figure in rounds[0]}
@@ -81,10 +83,16 @@ def _rounds(shape: str, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def run_once(
-    shape: str, jobs: int, nodes: int = 3, python: Path = Path(sys.executable)
+    shape: str,
+    jobs: int,
+    nodes: int = 3,
+    python: Path = Path(sys.executable),
+    *,
+    archive: bool = True,
 ) -> dict[str, float]:
     """Measures one shape in a process of its own, with the Tocsin that `python` has installed."""
     options = [shape, f"--jobs={jobs}", f"--nodes={nodes}", "--once", "--json"]
+    options.append("--archive" if archive else "--no-archive")
     # On a signal, `subprocess.run` would kill it before it has stopped its nodes.
     with subprocess.Popen(
         [python, "-m", "bench.ordinary", *options], stdout=subprocess.PIPE
@@ -112,14 +120,16 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             scratch.start(name, _worker_command(kind, str(scratch.config), slots, pem))
         await cluster.until_workers(client, int(workers))
         await _until_quiet(cluster)
-        due = datetime.fromtimestamp(_load.instant_for(count, lead_s=5), UTC)
+        due = datetime.fromtimestamp(_load.instant_for(count, lead_s=7), UTC)
         await _load.store(client, [_job(kind, number, due, url) for number in range(count)])
+        await cluster.until_archived(client)
         if time.time() > due.timestamp() - 0.5:
             raise RuntimeError(f"storing {count} jobs took too long; they are due already")
         leader, _ = await cluster.leader(client)
         await asyncio.sleep(due.timestamp() - 0.1 - time.time())
         before = tree_cpu_s(cluster.pids())
         await _until_finished(cluster, client, count)
+        await cluster.until_archived(client)
         await _until_quiet(cluster)
         used = used_s(before, tree_cpu_s(cluster.pids()))
         runs = [run async for run in client.list_runs()]

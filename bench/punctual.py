@@ -10,7 +10,7 @@ They have a queue and an idle worker of their own. The `share` of each kind is i
 lateness divided by the herd's duration. The exit code is 1 if a run was lost or started early.
 
     python -m bench.punctual [--jobs 10000] [--namespaces 5] [--urgent-in-largest] [--jitter 20]
-                             [--kill-leader] [--shared-workers] [--archive]
+                             [--kill-leader] [--shared-workers] [--no-archive]
 """
 
 from __future__ import annotations
@@ -45,13 +45,9 @@ def main() -> None:
     add("--urgent-in-largest", action="store_true", help="the urgent jobs are the largest team's")
     add("--shared-workers", action="store_true", help="use a queue and the workers of the herd")
     add("--kill-leader", action="store_true", help="kill -9 it just before the due time")
-    add("--archive", action="store_true", help="turn on the nodes' archives")
     parser.set_defaults(firings=1, sessions=0)
     options = mixed.checked_options(parser, sys.argv[1:])
-    if options.archive:
-        options.margin *= 2  # The archives must also store the jobs before they are due.
-    settings = "archive: {enabled: true}\n" if options.archive else ""
-    found = _cluster.run("punctual", options, measure, settings)
+    found = _cluster.run("punctual", options, measure)
     sys.exit(any(found[fault] for fault in FAULTS))
 
 
@@ -65,11 +61,13 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             cluster.start_worker(OWN_SLOTS, queues=[[queue]], handlers=[], probes=True)
         await mixed.prepare(cluster, client, workload, options, probes=options.shared_workers)
         due_s, timing = await mixed.store_jobs(
-            client, workload, options, lambda due_s: list(_small_jobs(due_s, urgent_team, queue))
+            cluster,
+            client,
+            workload,
+            options,
+            lambda at_s: [*_small_jobs(at_s, urgent_team, queue)],
         )
         await _load.store(client, [_steady_job(queue)])
-        if options.archive:  # Otherwise the herd would also pay for the jobs' definitions.
-            await cluster.until_archived(client)
         gc.freeze()
         await asyncio.sleep(due_s - 0.5 - time.time())
         leader, term = await cluster.leader(client)
@@ -81,10 +79,9 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             cluster.scratch.kill(leader)
         patience_s = 120 + options.jitter + options.jobs / 500
         ended_s = await cluster.until_drained(client, runs, patience_s)
-        if options.archive:
-            await cluster.until_archived(client, patience_s)
+        await cluster.until_archived(client, patience_s)
         cpu = cpu_before, cluster.cpu_s()
-        if options.archive:
+        if cluster.has_archive:
             timing |= await _archive_figures(cluster, client, ended_s, helpers_s)
         await _until_ticked(client, int(ended_s))
         found = timing | {"elections": (await cluster.leader(client))[1] - term}

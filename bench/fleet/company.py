@@ -59,6 +59,11 @@ def source_of(version: str) -> dict[str, str]:
     return source_of("") | {"PYTHONPATH": f"{folder}/client:{folder}/node"}
 
 
+def _has_archive(version: str) -> bool:
+    paths = source_of(version).get("PYTHONPATH", str(ROOT / "node")).split(":")
+    return any(Path(path, "tocsin_node/archive").is_dir() for path in paths)
+
+
 @dataclass
 class Fleet:
     """Workers that were started together."""
@@ -217,19 +222,28 @@ class Company:
 
 @contextlib.asynccontextmanager
 async def running(
-    teams: int = 2_000, *, version: str = "", settings: str = "", web: bool = False
+    teams: int = 2_000,
+    *,
+    version: str = "",
+    settings: str = "",
+    web: bool = False,
+    archive: bool = True,
 ) -> AsyncIterator[Company]:
     """A started company. At the end, its logs are in build/bench-fleet and the rest is gone.
 
     Args:
         version: a commit or checkout whose nodes to run.
         settings: sections to append to the cluster file.
+        archive: whether to turn it on, if that version has one.
     """
+    archive = archive and _has_archive(version)
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
     with tempfile.TemporaryDirectory(prefix="tocsin-bench-", ignore_cleanup_errors=True) as folder:
-        cluster = _cluster.Cluster(Path(folder), 3, settings, secured=True, web=web, metrics=True)
+        cluster = _cluster.Cluster(
+            Path(folder), 3, settings, secured=True, web=web, metrics=True, archive=archive
+        )
         company = Company(cluster, teams, version)
         try:
             cluster.start()

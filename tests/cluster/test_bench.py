@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from bench import _scripted, ordinary, punctual
+from bench import _cluster, _scripted, ordinary, punctual
 from bench._cluster import Start
 from bench.mixed import FAULTS, run_once
 from bench.peers.__main__ import compare
 from tocsin.v1 import worker_pb2
+from tocsin_node import config
 
 JOBS = 500
 ROOT = Path(__file__).resolve().parents[2]
@@ -41,6 +42,13 @@ def test_a_small_herd_runs_once_each_and_is_drawn(tmp_path: Path) -> None:
     assert f"{began} runs due at once" in picture.read_text()
 
 
+@pytest.mark.parametrize(("flags", "is_on"), [([], True), (["--no-archive"], False)])
+def test_the_archive_is_on_unless_turned_off(tmp_path, flags, is_on):
+    options = _cluster.parser("").parse_args(flags)
+    cluster = _cluster.Cluster(tmp_path, 1, "limits: {runs_per_job: 2}\n", archive=options.archive)
+    assert config.load(cluster.scratch.config).archive.enabled is is_on
+
+
 def test_a_small_mixed_herd_loses_nothing(monkeypatch):
     monkeypatch.chdir(ROOT)
     mix = "all,sync,pinned,rates,calendars,dependants"
@@ -55,6 +63,7 @@ def test_punctuality_is_measured_for_every_small_job(monkeypatch, shape):
     assert (found["lost"], found["early"]) == (0, 0)
     assert found["urgent"]["runs"] == found["ordinary"]["runs"] == 20
     assert found["steady"]["runs"] >= 1
+    assert found["archive_cpu_s"] > 0
     assert all(0 <= found[kind]["share"] <= 1 for kind in ("urgent", "ordinary"))
     assert found["elections"] >= ("--kill-leader" in shape)
 
