@@ -1,7 +1,7 @@
 """The work of `bench.ordinary`, and the processes that do it outside the built-in workers.
 
 python -m bench._ordinary site PORT [PEM]            answers every request with "ok"
-python -m bench._ordinary worker CONFIG SLOTS        runs the handlers `function`, `logs`, `slow`
+python -m bench._ordinary worker CONFIG SLOTS KIND   runs the plain functions
 python -m bench._ordinary bare KIND COUNT SLOTS URL PEM   does the work without Tocsin
 """
 
@@ -77,11 +77,14 @@ def _bare(kind: str, count: str, slots: str, url: str, pem: str) -> None:
     print(sum(os.times()[:4]) - used)
 
 
-def _worker(config: str, slots: str) -> None:
+def _worker(config: str, slots: str, kind: str) -> None:
     import tocsin  # noqa: PLC0415 - the bare work runs without it
 
     worker = tocsin.Worker(config, slots=int(slots))
+    if kind == "prefetch":  # Older releases lack the option.
+        worker.prefetch = True
     worker.add_handler("function", lambda context: function())
+    worker.add_handler("prefetch", lambda context: function())
     worker.add_handler("logs", lambda context: logs())
     worker.add_handler("slow", lambda context, number: slow(number))
     worker.run()

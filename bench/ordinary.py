@@ -32,13 +32,13 @@ from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.runtime.ports import free_ports
 
 SHAPES = ("function:1x8", "function:10x8", "command:1x8", "http:1x8", "http:1x200", "https:1x8")
-SHAPES += ("reuse:1x8", "logs:1x8", "slow:1x8")
+SHAPES += ("reuse:1x8", "logs:1x8", "slow:1x8", "prefetch:1x8")
 TEAMS = 50
 SLOW_SHARE = 10  # `slow` runs this many times fewer jobs
 QUIET_CORES = 0.15  # below this, the uploads of logs have ended
 LOGS = {"logs": b"done\n", "command": b"hi\n"}
 LOGS_CHECKED = 20
-_SHAPE = re.compile(r"(function|logs|command|https?|reuse|slow):([1-9]\d?)x([1-9]\d{0,3})")
+_SHAPE = re.compile(r"(function|prefetch|logs|command|https?|reuse|slow):([1-9]\d?)x([1-9]\d{0,3})")
 
 
 def main() -> None:
@@ -144,8 +144,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
 
 
 def _worker_command(kind: str, config: str, slots: str, pem: Path) -> list[str]:
-    if kind in ("function", "logs", "slow"):
-        return ["-m", "bench._ordinary", "worker", config, slots]
+    if kind in ("function", "prefetch", "logs", "slow"):
+        return ["-m", "bench._ordinary", "worker", config, slots, kind]
     http = ["http", "--allow-network", "127.0.0.1/32", "--ca", str(pem)]
     if kind == "reuse":
         http.append("--reuse-connections")
