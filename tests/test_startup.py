@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from tests.support.cluster import running
+from tocsin_node.config import load
 
 COMMAND = """
 import atexit, gc, sys
@@ -54,6 +55,11 @@ def test_listing_jobs_loads_no_other_command_and_no_file_reader(node):
     unused = "tocsin.worker", "tocsin._imports", "tocsin._specs.job_fields", "tocsin_node"
     unused += "rich", "msgspec", "pydantic", "httpcore"
     assert [name for name in modules if name.startswith(unused)] == []
+
+
+def test_a_command_that_is_given_addresses_loads_no_yaml(node):
+    address = load(node.scratch.config).nodes[0].api_address
+    assert "yaml" not in tocsin(node, "job", "list", "--endpoints", address)[2]
 
 
 def test_help_loads_neither_the_public_types_nor_protobuf(node):

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
 
-from tocsin._input.documents import read, with_lines
 from tocsin._input.files import FileError, read_text
 from tocsin._input.tree import Fault, Tree, shown
 from tocsin._transport.addresses import is_address
@@ -87,6 +86,8 @@ def _from_list(source: str) -> ClusterFile:
 
 
 def _from_file(path: Path) -> ClusterFile:
+    from tocsin._input.documents import read, with_lines  # noqa: PLC0415 - addresses need no YAML
+
     try:
         text = read_text(path, "a cluster file")
     except FileError as error:
