@@ -48,6 +48,8 @@ is_observed() {
     [ "$(get "statefulset/$1" '{.status.observedGeneration}')" = "$generation" ]
 }
 
+exists() { get "pod/$1" '{.metadata.labels.controller-revision-hash}' >/dev/null; }
+
 is_current() {
   revision=$(echo "$revisions" | awk -v set="${1%-*}" '$1 == set { print $2 }')
   [ "$(get "pod/$1" '{.metadata.labels.controller-revision-hash}')" = "$revision" ]
@@ -113,6 +115,8 @@ for set in $sets; do
   replicas=$((replicas + count))
 done
 
+# A pod that is being replaced already must not count as outdated.
+for pod in $pods; do await "for $pod to exist" exists "$pod"; done
 outdated=$(for pod in $pods; do is_current "$pod" || echo "$pod"; done)
 while [ -n "$outdated" ]; do
   await "until a pod can be stopped safely" stop_one

@@ -48,7 +48,7 @@ class Operator:
         self.run(f"tocsin job create probe --update --command '{command}'")
         run = self.json("tocsin job trigger probe --wait")
         assert run["state"] == "RUN_STATE_SUCCEEDED"
-        return self.run(f"tocsin run logs {run['name']}").stdout
+        return self.run(f"tocsin logs {run['name']}").stdout
 
     def names(self, component):
         pods = [each["metadata"] for each in self.plane.pods("tocsin")]
@@ -135,7 +135,7 @@ def lose_every_volume(operator, install):
 
     def refuse():
         operator.pods.exits.clear()
-        until(lambda: all(2 in operator.pods.exits[node] for node in NODES))
+        until(lambda: all(1 in operator.pods.exits[node] for node in NODES))
         for node in NODES:
             assert "has no data, and raft.found_before" in operator.pods.log(node)
             assert not list(operator.pods.claim(f"data-{node}").iterdir())
