@@ -43,7 +43,7 @@ def main() -> None:
     elif options.rounds < 1 or options.jobs < 1_000:
         parser.error("--rounds must be at least 1, and --jobs at least 1000")
     else:
-        _cluster.run("prefetch", options, measure, "archive: {enabled: true}\n", secured=True)
+        _cluster.run("prefetch", options, measure, secured=True)
 
 
 def _work(config: str, setting: str) -> None:
@@ -111,7 +111,7 @@ async def _backlog(
     await _load.store(client, jobs)
     if time.time() > due.timestamp() - 0.1:
         raise RuntimeError(f"storing {count} jobs took too long; they are due already")
-    before, index = tree_cpu_s(cluster.pids()), await _applied(client)
+    before, index = tree_cpu_s(cluster.pids()), await _commit_index(client)
     await asyncio.sleep(due.timestamp() + 0.15 - time.time())
     urgent = []
     for _ in range(URGENT_RUNS if handler == "short" else 0):
@@ -125,7 +125,7 @@ async def _backlog(
     await until("no run is active", none_active, patience_s=60 + count / 10, every_s=0.5)
     await cluster.until_archived(client)
     cpu_s = sum(used_s(before, tree_cpu_s(cluster.pids())).values())
-    entries = await _applied(client) - index
+    entries = await _commit_index(client) - index
     runs = [run async for run in client.list_runs(names[0].partition("/")[0])]
     outcomes = Counter((run.state, run.attempt_count) for run in runs)
     if outcomes != {(RunState.SUCCEEDED, 1): count}:
@@ -140,8 +140,8 @@ async def _backlog(
     return figures
 
 
-async def _applied(client: AsyncClient) -> int:
-    return max(node.applied_index for node in (await client.status()).nodes)
+async def _commit_index(client: AsyncClient) -> int:
+    return (await client.cluster_status()).commit_index
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ bench/README.md explains the three comparisons.
 
 *Ordinary* is the plain function of bench.ordinary, in one worker with 8 slots.
 graphile-worker has its default batching and polls every 100 ms. Celery's Redis syncs each write.
+Tocsin also runs with prefetching, and graphile-worker with its fast preset, on the same slots.
 
     make bench-peers [SIZES='--mixed 100000 --rounds 5 --own 0']
 """
@@ -64,6 +65,12 @@ NODES = {"tocsin_1": 1, "tocsin_3": 3}
 STANDBYS = {"graphile_1": 0, "graphile_3": 2}
 ORDER = ("tocsin_1", "graphile_1", "tocsin_3", "graphile_3")
 ROWS = (("tocsin_3", "graphile_1"), ("tocsin_1", "graphile_1"), ("tocsin_3", "graphile_3"))
+ORDINARY_ROWS = (
+    ("tocsin", "graphile"),
+    ("tocsin", "celery"),
+    ("tocsin_prefetch", "graphile"),
+    ("tocsin_prefetch", "graphile_fast"),
+)
 JOBS_TABLE = "graphile_worker._private_jobs"
 SKIP_BACKOFF = f"UPDATE {JOBS_TABLE} SET run_at = now() WHERE run_at > now() AND locked_at IS NULL"  # noqa: S608
 
@@ -116,14 +123,16 @@ def main() -> None:
 def ordinary(jobs: int, rounds: int) -> dict[str, Any]:
     """Plain functions on 8 slots: three nodes against each peer's single server, in turns."""
 
-    def own() -> dict[str, Any]:
-        found = run_ordinary(f"function:1x{SLOTS}", jobs)
+    def own(kind: str) -> dict[str, Any]:
+        found = run_ordinary(f"{kind}:1x{SLOTS}", jobs)
         took_s = jobs / found["runs_per_s"]
         return {"jobs_per_s": jobs / took_s, "drained_s": took_s, "cpu_us_per_job": found["all_us"]}
 
     systems: dict[str, Callable[[], dict[str, Any]]] = {
-        "tocsin": own,
+        "tocsin": lambda: own("function"),
         "graphile": lambda: herd(functools.partial(graphile, slots=SLOTS), jobs, workers=1),
+        "tocsin_prefetch": lambda: own("prefetch"),
+        "graphile_fast": lambda: herd(functools.partial(graphile, slots=SLOTS, fast=True), jobs, 1),
         "celery": lambda: herd(functools.partial(celery, slots=SLOTS), jobs, workers=1),
     }
     results: dict[str, list[dict[str, Any]]] = {name: [] for name in systems}
@@ -139,7 +148,7 @@ def ordinary(jobs: int, rounds: int) -> dict[str, Any]:
             if result.get("lost"):
                 raise RuntimeError(f"{name} lost jobs")
             results[name].append(result)
-    return {**compare(results, [("tocsin", "graphile"), ("tocsin", "celery")]), **missing}
+    return {**compare(results, ORDINARY_ROWS), **missing}
 
 
 def mixed(jobs: int, rounds: int) -> dict[str, Any]:
@@ -264,8 +273,10 @@ def _outcome(notes: Notes, jobs: int, took_s: float, cpu_s: float) -> dict[str, 
 
 
 @contextmanager
-def graphile(mixed_jobs: int = 0, standbys: int = 0, slots: int = 0) -> Iterator[Peer]:
-    """With `slots`, a worker has its default batching instead of the fast preset."""
+def graphile(
+    mixed_jobs: int = 0, standbys: int = 0, slots: int = 0, *, fast: bool = False
+) -> Iterator[Peer]:
+    """With `slots`, a worker has its default batching instead of the fast preset, unless `fast`."""
     import psycopg  # noqa: PLC0415 -- a tool of the tests, not of the project
 
     node = shutil.which("node")
@@ -288,7 +299,7 @@ def graphile(mixed_jobs: int = 0, standbys: int = 0, slots: int = 0) -> Iterator
 
         def work(number: int) -> Callable[[], Notes]:
             notes, log = folder / f"w{number}.json", folder / f"w{number}.log"
-            env = {"NO_LOG_SUCCESS": "1", "PEER_SLOTS": str(slots)}
+            env = {"NO_LOG_SUCCESS": "1", "PEER_SLOTS": str(slots), "PEER_FAST": "1" * fast}
             started = processes.start([node, program, "work", uri, notes, *plan], log, env=env)
 
             def end() -> Notes:

@@ -5,6 +5,7 @@
 //     node graphile.mjs work    CONNECTION NOTES          until SIGTERM; notes each start at its end
 //
 // A worker uses the fast preset, or the default batching if PEER_SLOTS is above 0.
+// With PEER_FAST as well, it uses the fast preset on that many slots.
 // A further argument names a folder with the mixed workload: jobs.json and tasks.json.
 import { readFileSync, writeFileSync } from "node:fs";
 import { makeWorkerUtils, run, runMigrations } from "graphile-worker";
@@ -45,10 +46,11 @@ async function work(notes, folder) {
     failJobBatchDelay: 0,
     ...(folder && { pollInterval: 100 }),
   };
+  const few = { ...(process.env.PEER_FAST && fast), concurrentJobs: slots, pollInterval: 100 };
   const runner = await run({
     connectionString,
     noHandleSignals: true,
-    preset: { worker: slots ? { concurrentJobs: slots, pollInterval: 100 } : fast },
+    preset: { worker: slots ? few : fast },
     taskList: Object.fromEntries(names.map((name) => [name, task])),
   });
   console.log("ready");
