@@ -5,6 +5,7 @@ classes and a command uses few of them, so that took a quarter of a command's CP
 """
 
 import dataclasses
+import sys
 from typing import TYPE_CHECKING, Any
 
 __all__ = ["dataclass"]
@@ -49,7 +50,8 @@ def _define(cls: Any, *, kw_only: bool) -> Any:
     return cls
 
 
-if TYPE_CHECKING:
+# This sets `__dataclass_params__`, which is undocumented, so untested Pythons get the standard.
+if TYPE_CHECKING or sys.version_info >= (3, 16):
     from dataclasses import dataclass
 else:
 
