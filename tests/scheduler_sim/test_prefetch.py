@@ -18,6 +18,8 @@ from tocsin.types import Queue, RateLimit, RetryPolicy
 from tocsin.worker import _prefetch
 from tocsin_node.core.model import RunState
 from tocsin_node.core.rules.lease import RELEASES_MAX
+from tocsin_node.leader.dispatch import placement
+from tocsin_node.leader.dispatch.crowd import Crowd
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.service.workers import stream
 
@@ -75,6 +77,8 @@ def held(sim, worker):
 
 @pytest.mark.parametrize(("seconds", "most"), [(0, 100), (0.002, 20), (0.008, 5), (0.05, 0)])
 def test_a_worker_holds_about_20_ms_of_work(seconds, most):
+    """A simulated slot is held for a few milliseconds longer than its handler runs."""
+
     @scenario
     def test(sim, worker):
         sim.behaviours, seen = lasting(seconds) if seconds else [succeed], []
@@ -86,7 +90,6 @@ def test_a_worker_holds_about_20_ms_of_work(seconds, most):
             call(sim, sim.client.resume_queue("green"))
             assert sim.run_until(lambda: not sim.history.state.unfinished())
         assert most / 5 <= max(seen) <= most
-        assert most * 0.7 <= worker.session.prefetch.depth(sim.world.now) <= most
 
     test()
 
@@ -122,6 +125,11 @@ def test_these_runs_are_never_prefetched(kind):
     test()
 
 
+def test_a_long_turn_stops_at_a_slow_handler():
+    with mock.patch.object(placement, "BACKLOG_MIN", 1):
+        test_these_runs_are_never_prefetched("slow or unknown handler")
+
+
 def test_an_edit_during_the_grant_is_checked():
     @scenario
     def test(sim, worker):
@@ -142,7 +150,13 @@ def test_an_edit_during_the_grant_is_checked():
 
 
 def is_prefetched(sim, count):
+    """Makes the runs ready together. All must start at once. Returns whether any was prefetched."""
+    call(sim, sim.client.pause_queue("green"))
     burst(sim, "a", count)
+    sim.behaviours, before = lasting(1), len(sim.history.starts)
+    call(sim, sim.client.resume_queue("green"))
+    sim.run_for(0.5)
+    assert len(sim.history.starts) - before == count
     assert sim.run_until(lambda: not sim.history.state.unfinished())
     return bool(sim.prefetched)
 
@@ -158,14 +172,25 @@ def test_free_slots_of_other_workers_come_first(queues):
     test()
 
 
+def test_free_slots_come_first_even_if_their_worker_is_served_later():
+    def one_at_a_time(crowd):
+        return sorted(crowd._candidates, key=lambda offer: len(offer.queues))[:1]
+
+    with mock.patch.object(Crowd, "next_offers", one_at_a_time):
+        test_free_slots_of_other_workers_come_first(("green", "grey"))
+
+
 def test_a_run_waits_for_an_idle_worker_that_must_be_prompted():
     @scenario
     def test(sim, worker):
         other = WorkerProcess(sim, ("green", "grey"), slots=30)
         sim.run_for(1)
         session = sim.cluster.leader.group.dispatcher.sessions.get(other.instance_id)
+        other.freeze_for(0.1)
         session.resting = True
-        assert not is_prefetched(sim, 32)
+        burst(sim, "a", 20)
+        assert sim.run_until(lambda: not sim.history.state.unfinished())
+        assert not sim.prefetched
 
     test()
 

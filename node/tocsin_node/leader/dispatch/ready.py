@@ -368,7 +368,7 @@ class ReadyOrder:
         reaches `most_bytes`, or before a later ticket that `takes` refuses. The caller must set the
         `place` of each returned ticket.
         """
-        heap, taken = queue.tickets, []
+        heap, taken = queue.tickets, list[Ticket]()
         due_time_ms, count = heap[0].due_time_ms, 0
         while heap and most and most_bytes > 0 and (first := heap[0]).place is READY:
             if takes and taken and not takes(first):
