@@ -1,4 +1,4 @@
-# Set-up: docs/operations/containers.md
+# Set-up: docs/operations/kubernetes.md
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: tocsin
