@@ -1,7 +1,8 @@
 """The state machine: `apply_entry` is the only place where the replicated state changes.
 
 It is deterministic and handles every command: a command is checked first, and then either changes
-the state, or returns `Rejected` and changes nothing. Every transition of a run goes through here:
+the state, or returns `Rejected` and has no effect. The refusal itself may be recorded, as for a
+worker's report with a stale token. Every transition of a run goes through here:
 
     PENDING ----Grant----> LEASED --Complete(SUCCEEDED)--> SUCCEEDED
        ^                     |----Complete(FAILED), Expire: attempts left ----> RETRY_WAIT

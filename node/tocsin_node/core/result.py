@@ -69,7 +69,7 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 
 
 class Rejected(msgspec.Struct, frozen=True, gc=False):
-    """The command was rejected, and changed nothing."""
+    """The command was rejected and had no effect, though the refusal may be recorded."""
 
     reason: Reason
     message: str

@@ -201,7 +201,8 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
 def _answer_without_lease(state: State, run: Run, token: int, outcome: AttemptOutcome) -> Result:
     """Handles a worker's report whose token is not that of the run's current lease.
 
-    A repeat of a report that was already recorded succeeds. Any other is rejected.
+    A repeat of a report that was already recorded succeeds. Any other is rejected, and added to the
+    run's refused reports.
     """
     for attempt in reversed(run.attempts):
         if attempt.token == token and attempt.outcome is outcome:
@@ -240,7 +241,8 @@ def end_lease(
 ) -> Run:
     """Ends a lease without a report from its worker, and returns the updated run.
 
-    The attempt is recorded as expired, and counts toward `max_attempts`.
+    The attempt is recorded as expired. It counts toward `max_attempts`, unless `kind` makes it one
+    of the job's uncounted drains.
     """
     ended = leases.end_attempt(
         run,
