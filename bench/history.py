@@ -4,6 +4,12 @@ Each size gets a one-node cluster with 250 jobs in 10 namespaces. Runs of the la
 3% failed, are written straight to its archive. Each read picks a random run, job or namespace.
 
     python -m bench.history [--runs 5000000] [--baseline 50000] [--reads 300]
+
+With `--against`, it instead compares searches with those of another commit. A node of that commit
+runs each job once, and both versions then serve a copy of its data. `--folder` keeps the data for
+the next call. Exits with 1 if a search of this version misses a run.
+
+    python -m bench.history --against COMMIT [--jobs 300000] [--folder DIR]
 """
 
 from __future__ import annotations
@@ -12,10 +18,13 @@ import argparse
 import asyncio
 import contextlib
 import random
+import shutil
 import statistics
+import subprocess
 import tempfile
 import time
 from collections import defaultdict
+from collections.abc import Callable
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -24,7 +33,7 @@ import msgspec
 
 from bench import _cluster
 from bench._cluster import Cluster
-from tocsin import AsyncClient, Job
+from tocsin import ArchiveReach, AsyncClient, Context, Job, Worker
 from tocsin.v1.run_pb2 import ListRunsRequest
 from tocsin_node import config
 from tocsin_node.archive import writing
@@ -40,10 +49,22 @@ PAGE_RUNS = 100
 ROUNDS = 10
 READS = "get", "job_page", "team_failures", "all_page"
 
+TEAMS, OWNERS, PAIRS = 2_000, 5_000, 5
+JOBS_AT_ONCE = 10_000
+PATIENCE_S = 900.0
+# Each filter, and which jobs it finds. The second is what the dashboard sends for a word.
+SEARCHES: dict[str, tuple[str, Callable[[int], bool]]] = {
+    "by_label": ("label.owner=o77", lambda number: number % OWNERS == 77),
+    "by_name": ("text=job-12345 delivery=false", lambda number: str(number).startswith("12345")),
+}
+
 
 def main() -> None:
-    options = _cluster.parser(__doc__, runs=5_000_000, baseline=50_000, reads=300).parse_args()
-    _cluster.report(asyncio.run(measure(options)), as_json=options.json)
+    parser = _cluster.parser(__doc__, runs=5_000_000, baseline=50_000, reads=300, jobs=300_000)
+    parser.add_argument("--against", metavar="COMMIT", help="compare searches with this commit")
+    options = parser.parse_args()
+    results = asyncio.run(compare(options) if options.against else measure(options))
+    _cluster.report(results, as_json=options.json)
 
 
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
@@ -93,6 +114,95 @@ async def read(client: AsyncClient, kind: str, size: int) -> None:
     )
     page = await client._pool.call(lambda s: s.runs.ListRuns, request, within=client.timeout)
     assert len(page.runs) == PAGE_RUNS, page.reach
+
+
+async def compare(options: argparse.Namespace) -> dict[str, Any]:
+    async with contextlib.AsyncExitStack() as stack:
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        older = await asyncio.to_thread(check_out, options.against, scratch)
+        settings = (
+            f"archive: {{enabled: true}}\nlimits: {{finished_runs: {options.jobs * 5 // 6}}}\n"
+        )
+
+        async def start(name: str, environment: dict[str, str]) -> tuple[Cluster, AsyncClient]:
+            cluster = Cluster(scratch / name, 1, settings)
+            cluster.scratch.environment["n1"] = _cluster.COMPILED | environment
+            stack.callback(cluster.scratch.stop)
+            if aged.exists():
+                await asyncio.to_thread(shutil.copytree, aged, scratch / name / "data")
+            cluster.start()
+            return cluster, await stack.enter_async_context(cluster.client(PATIENCE_S))
+
+        aged = (options.folder or scratch) / f"{options.against}-{options.jobs}"
+        if not aged.exists():
+            cluster, client = await start("aging", older)
+            await age(cluster, client, options.jobs)
+            cluster.scratch.stop()
+            await asyncio.to_thread(shutil.move, scratch / "aging/data", aged)
+        nodes = {"baseline_": await start("older", older), "": await start("this", {})}
+        for cluster, client in nodes.values():
+            await client.get_job("t0/job-0")
+            await cluster.until_archived(client, PATIENCE_S)
+        results = {}
+        for kind, (terms, finds) in SEARCHES.items():
+            figures = defaultdict[str, list[float]](list)
+            for _, (side, node) in product(range(PAIRS), nodes.items()):
+                for name, value in (await search(*node, terms)).items():
+                    figures[side + name].append(value)
+            if set(figures["found"]) != {expected := sum(map(finds, range(options.jobs)))}:
+                raise SystemExit(f"{terms} found {figures['found']} of {expected} runs")
+            for unit in "ms", "cpu_ms":
+                pairs = zip(figures[unit], figures[f"baseline_{unit}"], strict=True)
+                figures[f"{unit}_ratio"] = [new / max(old, 1) for new, old in pairs]
+            results[kind] = {k: round(statistics.median(v), 3) for k, v in figures.items()}
+        return results
+
+
+def check_out(commit: str, folder: Path) -> dict[str, str]:
+    """Returns the environment in which a process runs the commit's code."""
+    packed = subprocess.check_output(["git", "archive", commit, "client", "node"])
+    subprocess.run(["tar", "-x", "-C", folder], input=packed, check=True)
+    return {"PYTHONPATH": f"{folder}/client:{folder}/node"}
+
+
+async def age(cluster: Cluster, client: AsyncClient, count: int) -> None:
+    async def work(ctx: Context, account: int) -> dict[str, object]:
+        return {"account": account, "note": "x" * 150}
+
+    async def is_idle() -> bool:
+        return await cluster.active(client) == 0
+
+    worker = Worker(str(cluster.scratch.config), slots=2_000)
+    worker.add_handler("work", work)
+    serving = asyncio.create_task(worker.serve())
+    for start in range(0, count, JOBS_AT_ONCE):
+        jobs = [
+            Job(
+                name=f"t{number % TEAMS}/job-{number}",
+                handler="work",
+                payload=Job.json(account=number),
+                labels={"owner": f"o{number % OWNERS}"},
+            )
+            for number in range(start, min(count, start + JOBS_AT_ONCE))
+        ]
+        assert all(each.ok for each in await client.apply_jobs(jobs))
+        assert not (await client.trigger_many(job.name for job in jobs)).refused
+        await _cluster.until("the runs end", is_idle, patience_s=PATIENCE_S)
+    await cluster.until_archived(client, PATIENCE_S)
+    serving.cancel()
+    await asyncio.wait([serving])
+
+
+async def search(cluster: Cluster, client: AsyncClient, terms: str) -> dict[str, float]:
+    reaches: list[ArchiveReach] = []
+    cpu_s, began_s = cluster.cpu_s()["n1"], time.perf_counter()
+    found = client.list_runs(filter=terms, with_archived=True, on_reach=reaches.append)
+    return {
+        "found": len([run async for run in found]),
+        "ms": (time.perf_counter() - began_s) * 1_000,
+        "cpu_ms": (cluster.cpu_s()["n1"] - cpu_s) * 1_000,
+        "warnings": sum(bool(each.problem) for each in reaches),
+    }
 
 
 def fill(folder: Path, jobs: list[Job], size: int) -> None:

@@ -5,13 +5,14 @@ from datetime import timedelta
 
 import pytest
 
+from tests.support.searches import allow_queries
 from tocsin import Cron, FailedPrecondition, InvalidArgument, Job, NotFound, Permanent, Worker
 from tocsin.client import _history, _runs
 from tocsin.testing import Cluster
 from tocsin.v1 import overview_pb2
 from tocsin_node.archive import reading
 from tocsin_node.archive.archive import Archive
-from tocsin_node.archive.records import Coverage, TimedOut, Unavailable
+from tocsin_node.archive.records import Coverage, Unavailable
 from tocsin_node.embedded import cluster as embedded
 from tocsin_node.service.history import export, runs
 
@@ -251,21 +252,20 @@ async def test_every_past_state_of_a_namespace_can_be_read(cluster, monkeypatch)
 
 
 async def test_a_slow_search_continues_on_the_next_page(cluster, monkeypatch):
-    names, query, served = [await ran(cluster) for _ in range(6)], runs.Reading.query, []
-
-    async def once(self, *arguments):
-        if self in served:
-            raise TimedOut
-        served.append(self)
-        return await query(self, *arguments)
-
+    names, reaches = [await ran(cluster) for _ in range(6)], []
     monkeypatch.setattr(runs, "ROWS_MAX", 2)
-    monkeypatch.setattr(runs.Reading, "query", once)
-    reaches = []
+    allow_queries(monkeypatch, 2)
     assert await listed(cluster, on_reach=reaches.append) == names[::-1]
-    assert not any(each.problem for each in reaches)
     assert await listed(cluster, "", "queue=other", on_reach=reaches.append) == []
-    assert reaches[-1].problem
+    assert len(reaches) > 4
+    assert not any(each.problem for each in reaches)
+
+
+async def test_a_search_that_cannot_advance_ends_with_a_warning(cluster, monkeypatch):
+    _, new, reaches = await ran(cluster), await ran(cluster), []
+    allow_queries(monkeypatch, 0)
+    assert await listed(cluster, on_reach=reaches.append) == [new]
+    assert "time limit" in reaches[-1].problem
 
 
 async def test_a_damaged_record_does_not_fail_a_list(cluster, monkeypatch):

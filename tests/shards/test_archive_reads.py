@@ -1,8 +1,9 @@
 """Reads of the archive across shards, before and after a move."""
 
 from tests.support.api import DEADLINE_S
+from tests.support.searches import allow_queries
 from tests.support.shards import sharded
-from tests.support.spanning import move, names, user
+from tests.support.spanning import move, names, pages, user
 from tocsin_node.service.history import reading
 
 
@@ -35,3 +36,21 @@ async def test_each_archived_run_is_read_once_across_a_move(tmp_path, monkeypatc
             assert [change.kind for change in changes] == ["created"]
             past = await names(caller, "ListJobsAsOf", "jobs", parent="c", time=created.create_time)
             assert past == ["c/j"]
+
+
+async def test_a_search_of_several_shards_returns_when_one_has_used_its_time(tmp_path, monkeypatch):
+    monkeypatch.setattr(reading, "WITHIN_S", DEADLINE_S)
+    async with sharded(tmp_path, more="archive: {enabled: true}") as cluster:
+        caller, ended = user(cluster), []
+        for namespace, shard in {"a": 0, "b": 1}.items():
+            await cluster.place(namespace, shard)
+            await caller.create(f"{namespace}/rare", keep_runs=1)
+            await caller.create(f"{namespace}/j", keep_runs=1)
+        for job in ["a/rare", "b/rare", "b/j", "b/rare", "a/rare", *["a/j", "b/j"] * 4]:
+            ended.append(await caller.trigger(job))
+            await caller.call("CancelRuns", names=ended[-1:])
+        allow_queries(monkeypatch, 3, window=1)
+        found = await pages(caller, "ListRuns", "runs", with_archived=True, filter="text=rare")
+        assert found[0] == []
+        listed = await names(caller, "ListRuns", "runs", with_archived=True, filter="text=rare")
+        assert sorted(listed) == sorted(name for name in ended if "rare" in name)

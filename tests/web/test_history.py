@@ -1,17 +1,22 @@
 """The archive in commands, on pages and over HTTP, for teams on a real node."""
 
+import html
 import json
 import logging
+import re
 import threading
+from urllib.parse import urljoin
 
 import pytest
 
 from tests.support.api import DEADLINE_S, until
+from tests.support.searches import allow_queries
 from tests.support.spanning import names, pages
 from tests.support.web_cluster import web_cluster, working
 from tests.web.test_stalls import ended, page, tocsin
 from tocsin import Permanent, Worker
 from tocsin_node.archive import processes
+from tocsin_node.service._pages import decode_token
 from tocsin_node.service.history import reading
 
 OLD, NEW = "red/a/manual-old", "red/a/manual-new"
@@ -187,3 +192,31 @@ async def test_a_bad_deploy_is_found_and_undone(web, monkeypatch):
     await user.call("PauseJob", name="blue/pruned")
     found = await pages(user, "ListJobChanges", "changes", name="blue/pruned", page_size=1)
     assert [change.kind for (change,) in found] == ["paused", "created", "deleted", "created"]
+
+
+async def test_commands_and_pages_continue_a_search(web, monkeypatch):
+    await web.teams.root.create("red/b", keep_runs=1)
+    for _ in range(4):
+        await web.client.cancel_runs([(await web.client.trigger("red/b")).name])
+    allow_queries(monkeypatch, 3, window=1)
+    output = await tocsin(web, "run list --filter text=manual-old")
+    assert (output.count(OLD), "incomplete" in output) == (1, False)
+    shown = [await page(web, "/runs?q=manual-old")]
+    while link := re.search(r'rel="next" href="([^"]+)">Continue searching', shown[-1]):
+        shown.append(await page(web, urljoin("/runs", html.unescape(link[1]))))
+    assert "Nothing found yet" in shown[0]
+    assert sum(f"/runs/{OLD}" in each for each in shown) == 1
+    assert not any("Nothing matches" in each or "may be incomplete" in each for each in shown)
+
+
+async def test_a_page_token_does_not_show_what_a_payload_contains(web, monkeypatch):
+    viewer = await web.teams.user("viewer:red")
+    await web.client.cancel_runs([(await web.client.trigger("red/a")).name])
+    allow_queries(monkeypatch, 3, window=1)
+    for terms in "text=secret", "text=absent":
+        token, positions = "", []
+        while token := (
+            await viewer.call("ListRuns", filter=terms, with_archived=True, page_token=token)
+        ).next_page_token:
+            positions.append(decode_token(token, "ListRuns", "", terms))
+        assert {name for _, name in positions} == {""}

@@ -104,7 +104,12 @@ class RunFilter:
     reads_params: bool = False
     general_tests: tuple[RunTest, ...] = ()  # those that need only a run's job, cause and state
     key: str = ""  # if set, only runs with this key of a trigger match
-    terms: tuple[_Term, ...] = ()
+    terms: tuple[Term, ...] = ()
+
+    @property
+    def job(self) -> str:
+        """If not empty, only the runs of this job match."""
+        return next((full_job_name(each.value) for each in self.terms if each.key == "job"), "")
 
     def may_match_dropped(self, job: Job) -> bool:
         """Whether a failed triggered run of a job could have matched before it was dropped."""
@@ -119,6 +124,12 @@ class RunFilter:
             return False
         return all(test(run, spec) for test in self.tests)
 
+    def narrowed(self, runs: list[Run]) -> list[Run]:
+        """The runs that pass the tests. It is much faster than calling `matches` for each."""
+        for test in self.tests:
+            runs = [run for run in runs if test(run, run.template)]
+        return runs
+
 
 @dataclass(frozen=True, slots=True)
 class JobFilter:
@@ -129,7 +140,7 @@ class JobFilter:
 
 
 @dataclass(frozen=True, slots=True)
-class _Term:
+class Term:
     key: str  # for `label.team=pay`, this is "label." and `label` is "team"
     operator: str
     value: str
@@ -174,7 +185,7 @@ def run_filter(
             if term.key in ("job", "namespace", "queue", "handler", "cause", "state", LABEL):
                 general.append(test)
     if words:
-        tests.append(lambda run, spec: all(map(_run_text(run, spec, operates).__contains__, words)))
+        tests.append(_text_test(tuple(words), operates))
     reads_params = any(each.key == PARAM for each in terms)
     return RunFilter(
         tuple(tests),
@@ -226,19 +237,25 @@ def queue_filter(text: str, faults: Violations) -> QueueTest:
     return lambda gate: all(flag(gate) is value for flag, value in wanted)
 
 
-def _run_text(run: Run, spec: JobSpec, operates: Callable[[str], bool]) -> str:
-    """Returns the text of a run that a `text=` term searches.
+def _text_test(words: tuple[str, ...], operates: Callable[[str], bool]) -> RunTest:
+    """Returns the test for `text=` terms.
 
     Error messages are left out, because callers with only the viewer role may not see them.
     """
-    kind = run.attempts[-1].error_kind if run.attempts else ""
-    text = " ".join(sum(spec.labels, (run.name, spec.description, run.state, kind)))
-    if run.origin.key and operates(run.job):
-        text += f" {run.origin.key}"
-    return text.casefold()
+
+    def test(run: Run, spec: JobSpec) -> bool:
+        stage = run.stage
+        kind = stage.attempts[-1].error_kind if stage.attempts else ""
+        text = " ".join(sum(spec.labels, (run.name, spec.description, stage.state, kind)))
+        if run.origin.key and operates(run.job):
+            text += f" {run.origin.key}"
+        text = text.casefold()
+        return words[0] in text and all(map(text.__contains__, words))
+
+    return test
 
 
-def _run_test(term: _Term, faults: Violations) -> RunTest | None:
+def _run_test(term: Term, faults: Violations) -> RunTest | None:
     key, value = term.key, term.value
     if key in _CHILD_KEYS:
         return _child_test(term, faults)
@@ -273,7 +290,7 @@ def _key_test(key: str, operates: Callable[[str], bool]) -> RunTest:
     return lambda run, spec: run.origin.key == key and operates(run.job)
 
 
-def _param_test(term: _Term, operates: Callable[[str], bool]) -> RunTest:
+def _param_test(term: Term, operates: Callable[[str], bool]) -> RunTest:
     """Returns the test for a `param.` term. It compares typed values, so 1.50 matches 1.5."""
     wanted: dict[str, object] = {}
     for kind in ParamType:
@@ -289,7 +306,7 @@ def _param_test(term: _Term, operates: Callable[[str], bool]) -> RunTest:
     return test
 
 
-def _child_test(term: _Term, faults: Violations) -> RunTest | None:
+def _child_test(term: Term, faults: Violations) -> RunTest | None:
     key, value = term.key, term.value
     if term.operator == "=":
         if key == "child" and value in ("true", "false", "any"):
@@ -304,7 +321,7 @@ def _child_test(term: _Term, faults: Violations) -> RunTest | None:
     return None
 
 
-def _time_test(term: _Term, faults: Violations) -> RunTest | None:
+def _time_test(term: Term, faults: Violations) -> RunTest | None:
     time_of, bound_ms = _TIMES[term.key], instant_ms(term.value)
     if bound_ms is None or term.operator not in _COMPARE:
         allowed = f"{term.key} with <, <=, > or >= and a time such as 2026-11-29T07:00:00Z"
@@ -319,7 +336,7 @@ def _time_test(term: _Term, faults: Violations) -> RunTest | None:
     return test
 
 
-def _job_test(term: _Term, faults: Violations) -> JobTest | None:
+def _job_test(term: Term, faults: Violations) -> JobTest | None:
     key, value = term.key, term.value
     if key == LABEL:
         return lambda job, state: (term.label, value) in job.spec.labels
@@ -368,7 +385,7 @@ _QUEUE_FLAGS: Mapping[str, QueueTest] = {
 }
 
 
-def _terms(text: str, faults: Violations, allowed: str) -> list[_Term]:
+def _terms(text: str, faults: Violations, allowed: str) -> list[Term]:
     if len(text) > FILTER_CHARS_MAX:
         faults.add("filter", f"got {len(text)} characters, allowed: at most {FILTER_CHARS_MAX}")
         return []
@@ -377,7 +394,7 @@ def _terms(text: str, faults: Violations, allowed: str) -> list[_Term]:
     if text.count('"') % 2:
         _unknown(text, "an even number of double quotes", faults)
         return []
-    terms: list[_Term] = []
+    terms: list[Term] = []
     for word in _WORDS.findall(text):
         if word == "AND":
             continue
@@ -389,14 +406,14 @@ def _terms(text: str, faults: Violations, allowed: str) -> list[_Term]:
     return terms
 
 
-def _term(word: str) -> _Term | None:
+def _term(word: str) -> Term | None:
     for prefix in (LABEL, PARAM):
         if word.startswith(prefix):
             # A label key may contain `<` and `>`, so split only at `=`.
             key, equals, value = word.removeprefix(prefix).partition("=")
-            return _Term(prefix, "=", _unquoted(value), key) if key and equals else None
+            return Term(prefix, "=", _unquoted(value), key) if key and equals else None
     match = _TERM.fullmatch(word)
-    return None if match is None else _Term(match[1], match[2], _unquoted(match[3]))
+    return None if match is None else Term(match[1], match[2], _unquoted(match[3]))
 
 
 def _unquoted(value: str) -> str:
@@ -422,7 +439,7 @@ def instant_ms(text: str) -> int | None:
         return None
 
 
-def _word(term: _Term, words: Mapping[str, _T], faults: Violations) -> _T | None:
+def _word(term: Term, words: Mapping[str, _T], faults: Violations) -> _T | None:
     if term.value not in words:
         _unknown(str(term), ", ".join(f"{term.key}={word}" for word in words), faults)
     return words.get(term.value)

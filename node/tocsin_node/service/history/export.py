@@ -95,11 +95,12 @@ async def _fill(
     """Adds the matching runs before `until`. Returns whether all of them fitted."""
     if (selection := select(archive.state, parent, wanted)) is None:
         return True
-    sql = f"""SELECT {WITH_RECORD} FROM runs INDEXED BY runs_by_end WHERE {selection.where}
+    where, values = selection.where()  # With clues, a cursor would show what hidden fields contain.
+    sql = f"""SELECT {WITH_RECORD} FROM runs INDEXED BY runs_by_end WHERE {where}
         AND (end_ms, end_index, name) > (?, ?, ?) AND (end_ms, end_index, name) < (?, ?, ?)
         ORDER BY end_ms, end_index, name LIMIT ?"""
     key = found.scanned
-    while rows := (await archive.query(sql, [*selection.values, *key, *until, ROWS_MAX])).rows:
+    while rows := (await archive.query(sql, [*values, *key, *until, ROWS_MAX])).rows:
         for row in starmap(Row, rows):
             await archive.pace.pause_if_expired()
             key = row.end_ms, row.end_index, row.name

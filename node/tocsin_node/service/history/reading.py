@@ -117,8 +117,9 @@ class Reading:
             self.reach.problem = self.reach.problem or gaps_text(gaps)
         return found
 
-    async def query(self, sql: str, values: Sequence[object]) -> Rows:
-        left_s = self._left_s()
+    async def query(self, sql: str, values: Sequence[object], share: float = 1) -> Rows:
+        """Runs a query, for at most a share of the request's remaining time."""
+        left_s = self._left_s() * share
         async with asyncio.timeout(left_s + GRACE_S):
             return await self._archive.query(sql, list(values), left_s)
 

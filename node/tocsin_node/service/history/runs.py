@@ -7,8 +7,10 @@ no two shards return the same run. A run in memory takes precedence over its row
 # ruff: noqa: S608 - the SQL text is built from constants
 from __future__ import annotations
 
+import dataclasses
 import json
 from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import suppress
 from itertools import starmap
 from typing import Any, NamedTuple
 
@@ -26,6 +28,8 @@ from tocsin_node.service.history._selection import AMONG_UIDS, LATEST, Selection
 from tocsin_node.service.history.reading import Reading, gaps_text
 
 ROWS_MAX = 500  # in one query
+WINDOW_MAX = 20_000  # about the most rows that one query of a list examines
+JOBS_MAX = 5_000  # if more jobs may match, a search does not go by job
 
 COLUMNS = "job, uid, name, create_ms, create_index, end_ms, end_index, state, took_ms, owner_ms"
 WITH_RECORD = f"""{COLUMNS}, record, key != '' AND EXISTS (
@@ -51,6 +55,8 @@ class Row(NamedTuple):
 
 class ArchivedRuns(Reading):
     """The archived runs that one request may read. The handler checks the caller's role."""
+
+    _searched: Position | None = None  # how far the windows of `newest_first` have come
 
     async def get(self, name: str) -> Run:
         """Returns a run from memory, or from the archive if memory lacks it or its output.
@@ -129,9 +135,10 @@ class ArchivedRuns(Reading):
             selection.first_ms = max(selection.first_ms, end[0])
         with self.optional():
             await self.flush()
-            await self.coverage(parent.namespace or namespace_of(parent.job))
+            await self.coverage(namespace := parent.namespace or namespace_of(parent.job))
             page, last = Page(size), None
-            rows = self.newest_first(selection, WITH_RECORD, after, size + 1)
+            selection.add_clues(wanted)
+            rows = self.newest_first(selection, WITH_RECORD, after, size + 1, namespace)
             try:
                 async for row in rows:
                     position = row.create_ms, row.name
@@ -142,7 +149,8 @@ class ArchivedRuns(Reading):
                         if not page.takes(runs[position].ByteSize()):
                             break
             except (TimedOut, TimeoutError):
-                if last is None:
+                # A token must not name a row that only had the clues, which can be in a payload.
+                if (last := min(filter(None, (last, self._searched)), default=None)) is None:
                     raise
                 end = max(last, end or last)  # The next page continues the search.
             finally:
@@ -158,29 +166,66 @@ class ArchivedRuns(Reading):
         return end
 
     async def newest_first(
-        self, selection: Selection, columns: str, after: Position | None, size: int
+        self, whole: Selection, columns: str, after: Position | None, size: int, namespace: str = ""
     ) -> AsyncGenerator[Row, None]:
-        """Yields visible rows in the order of ListRuns. The first query asks for `size` rows."""
-        source = f"""FROM runs INDEXED BY {selection.index} WHERE {selection.where}
-            AND create_ms <= ? AND (+create_ms, +name) < (?, ?)"""
-        # The subquery finds the page's oldest time, reading only the newest rows of each namespace.
-        # Without it, SQLite would sort all their rows.
-        sql = f"""SELECT {columns} {source} AND create_ms >= (SELECT min(create_ms) FROM (
-            SELECT create_ms {source} AND create_ms >= ? ORDER BY create_ms DESC LIMIT ?))
-            ORDER BY create_ms DESC, name DESC, end_index DESC LIMIT ?"""
-        after, size = after or (LATEST, ""), min(size, ROWS_MAX)
-        while True:
-            time_ms = min(after[0], LATEST)  # A token can hold a number too large for SQLite.
-            values = [*selection.values, min(selection.last_ms, time_ms), time_ms, after[1]]
-            found = await self.query(sql, [*values, *values, selection.first_ms, size, size])
-            for row in starmap(Row, found.rows):
-                after = row.create_ms, row.name
-                if self.shows(row):
-                    yield row
-                await self.pace.pause_if_expired()
-            if len(found.rows) < size and not found.is_cut:
-                return
-            size = ROWS_MAX
+        """Yields visible rows in the order of ListRuns. The first query asks for `size` rows.
+
+        It reads growing windows of time, so a search advances even if it finds nothing.
+        """
+        after, by_job = after or (LATEST, ""), None
+        window = size = min(size, ROWS_MAX)
+        while (last_ms := min(after[0] - (not after[1]), whole.last_ms)) >= whole.first_ms:
+            part = by_job if by_job and last_ms >= by_job.first_ms else whole
+            source = f"FROM runs INDEXED BY {part.index} WHERE create_ms BETWEEN ? AND ?"
+            # This reads only the newest index entries of each namespace or job.
+            where, values = part.where(only_indexed=True)
+            sql = f"""SELECT min(create_ms), count(*) FROM (
+                SELECT create_ms {source} AND {where} ORDER BY create_ms DESC LIMIT ?)"""
+            first_ms = max(part.first_ms, whole.first_ms)
+            ((oldest_ms, count),) = (
+                await self.query(sql, [first_ms, last_ms, *values, window])
+            ).rows
+            first_ms = oldest_ms if count == window else first_ms
+            where, values = part.where()
+            sql = f"""SELECT {columns} {source} AND {where} AND (+create_ms, +name) < (?, ?)
+                ORDER BY create_ms DESC, name DESC, end_index DESC LIMIT ?"""
+            while count:
+                time_ms = min(after[0], LATEST)  # A token can hold a number too large for SQLite.
+                bounds = first_ms, min(last_ms, time_ms)
+                found = await self.query(sql, [*bounds, *values, time_ms, after[1], size])
+                for row in starmap(Row, found.rows):
+                    after = row.create_ms, row.name
+                    if self.shows(row):
+                        yield row
+                    await self.pace.pause_if_expired()
+                count, size = len(found.rows) == size or found.is_cut, ROWS_MAX
+            after = self._searched = first_ms, ""
+            if window < WINDOW_MAX <= window * 8 and first_ms > whole.first_ms:
+                by_job = await self._narrow(whole, namespace)
+            window = min(window * 8, WINDOW_MAX)
+
+    async def _narrow(self, whole: Selection, namespace: str) -> Selection | None:
+        """Prepares a long search. Returns a selection of its newer runs by job, if there is one."""
+        with suppress(TimedOut, TimeoutError):
+            for text, values in whole.job_queries:
+                before = await self.coverage(namespace)
+                sql = f"""SELECT json_group_array(job), count(*) FROM (
+                    SELECT DISTINCT job FROM ({text}) LIMIT {JOBS_MAX + 1})"""
+                ((jobs, count),) = (await self.query(sql, values, 0.5)).rows
+                if count <= JOBS_MAX:
+                    # A run's definition was in force at its creation or later. So the archive has
+                    # it, unless the run was created before a gap or a limit's floor.
+                    since_ms = (await self.coverage(namespace)).definitions_since_ms
+                    since_ms = max([since_ms, *(end_ms for _, end_ms in before.gaps)])
+                    first_ms = since_ms + self._replica.clock.max_skew_ms + 1
+                    found = dataclasses.replace(whole, index="runs_by_job", first_ms=first_ms)
+                    found.add("job IN (SELECT value FROM json_each(?))", jobs)
+                    return found
+            if whole.ended_ms and whole.index == "runs_by_namespace":
+                sql = "SELECT min(create_ms) FROM runs INDEXED BY runs_by_end WHERE end_ms >= ?"
+                ((first_ms,),) = (await self.query(sql, [whole.ended_ms], 0.5)).rows
+                whole.first_ms = max(whole.first_ms, first_ms or LATEST)
+        return None
 
     def shows(self, row: Row) -> bool:
         return (

@@ -33,6 +33,7 @@ from tocsin_node.service.history import export as archived_export
 from tocsin_node.service.history.runs import OpenArchive
 
 SMALL_PAYLOAD_BYTES = 4096
+SCANNED_AT_ONCE = 128
 
 _END: Position = (2**62, "")  # after the position of every run
 _WAITING = frozenset({RunState.PENDING, RunState.RETRY_WAIT})
@@ -105,11 +106,10 @@ class RunReads(ServiceBase):
             earlier = self._by_creation.before(position or _END)
             newest_first: Iterator[str] = (run.name if run else "" for _, run in earlier)
         else:
-            newest_first = _newest_first(
-                state, list(state.runs if names is None else names), position
-            )
+            names = list(state.runs if names is None else names)
+            newest_first = _newest_first(state, names, position, parent, wanted)
         for at, name in enumerate(newest_first):
-            if at % CHECK_EVERY == 0:
+            if at % CHECK_EVERY == 0 or not name:
                 await pace.pause_if_expired()
             run = state.runs.get(name)
             if run is not None and is_wanted(state, run, parent, wanted):
@@ -217,7 +217,7 @@ def admit_filter(
 
 
 def is_wanted(state: State, run: Run, parent: Parent, wanted: RunFilter) -> bool:
-    return holds_run(state, parent, run) and wanted.matches(run, state.spec_of(run))
+    return holds_run(state, parent, run) and wanted.matches(run, run.template)
 
 
 def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str] | None:
@@ -227,12 +227,13 @@ def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str]
     """
     if wanted.parent:
         return state.families.children.get(wanted.parent, ())
-    if wanted.key and parent.job:
-        return state.keyed.names(parent.job, wanted.key)
-    own = state.run_indexes.get(parent.job)
-    if not parent.job or (wanted.with_children and own is not None and own.children is not None):
+    job = parent.job or wanted.job
+    if wanted.key and job:
+        return state.keyed.names(job, wanted.key)
+    own = state.run_indexes.get(job)
+    if not job or (wanted.with_children and own is not None and own.children is not None):
         return None  # Only `state.runs` has a job's runs and their children in one order.
-    return state.runs_by_job.get(parent.job, ())
+    return state.runs_by_job.get(job, ())
 
 
 def _may_have_arrivals(state: State) -> bool:
@@ -253,28 +254,25 @@ def _created_after(state: State, index: int) -> list[str]:
     return names[bisect_right(names, index, key=lambda name: state.runs[name].create_index) :]
 
 
-def _newest_first(state: State, names: list[str], after: Position | None) -> Iterator[str]:
-    """Yields run names after a position, by creation time and then name, both descending.
+def _newest_first(
+    state: State, names: list[str], after: Position | None, parent: Parent, wanted: RunFilter
+) -> Iterator[str]:
+    """Yields the names of runs that may be wanted, by creation time and then name, descending.
 
-    `names` is a copy, so runs that are created or evicted meanwhile do not disturb the scan.
+    It yields "" where the caller can pause. `names` is a copy, so runs that are created or evicted
+    meanwhile do not disturb the scan.
     """
-    end = len(names)
-    if after is not None:
-        end = bisect_right(names, after[0], key=lambda name: state.runs[name].create_time_ms)
-    while end > 0:
-        # Find the group of runs that were created at the same time.
-        time_ms = _create_time_ms(state, names[end - 1])
-        start = end - 1
-        while start > 0 and _create_time_ms(state, names[start - 1]) in (time_ms, None):
-            start -= 1
-        group = sorted(names[start:end], reverse=True)
-        end = start
-        for name in group:
-            if after is None or (time_ms or 0, name) < after:
-                yield name
-
-
-def _create_time_ms(state: State, name: str) -> int | None:
-    """When a run was created; None if it has been evicted."""
-    run = state.runs.get(name)
-    return None if run is None else run.create_time_ms
+    after, time_ms, is_all = after or _END, None, parent == Parent()
+    end = bisect_right(names, after[0], key=lambda name: state.runs[name].create_time_ms)
+    found: list[Position] = []
+    for stop in range(end, 0, -SCANNED_AT_ONCE):
+        runs = list(filter(None, map(state.runs.get, names[max(0, stop - SCANNED_AT_ONCE) : stop])))
+        own = runs if is_all else [run for run in runs if parent.holds(run.job)]
+        found += (each for each in map(_position, wanted.narrowed(own)) if each < after)
+        if runs and runs[0].create_time_ms != time_ms:
+            time_ms = runs[0].create_time_ms  # The next step may find more runs of this time.
+            found.sort()
+            while found and found[-1][0] > time_ms:
+                yield found.pop()[1]
+        yield ""
+    yield from (name for _, name in sorted(found, reverse=True))

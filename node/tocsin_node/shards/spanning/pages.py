@@ -58,6 +58,7 @@ class Listing:
         responses = []
         first = changed(request, page_size=share(size, len(span.shards))) if self.fills else request
         requests = dict.fromkeys(span.shards, first)
+        fills = self.fills
         while True:
             for shard, (response, *_) in (await span.ask(requests)).items():
                 responses.append(response)
@@ -65,6 +66,10 @@ class Listing:
                     found[self.position(row)][shard] = row
                 if following := decode_token(response.next_page_token, *parameters):
                     ends[shard] = following
+                    if getattr(request, "with_archived", False):
+                        # A short page has used up the time of a search, so the caller continues.
+                        asked = requests[shard].page_size or self.size_default
+                        fills &= len(getattr(response, self.rows)) == asked
             known = sorted(found, reverse=self.descending)
             end = (max if self.descending else min)(ends.values(), default=None)
             ready = [each for each in known if end is None or not self._before(end, each)]
@@ -72,7 +77,7 @@ class Listing:
                 (self.combine([row for _, row in sorted(found[each].items())]) for each in ready),
                 size,
             )
-            if end is None or len(rows) == size or len(rows) < len(ready) or not self.fills:
+            if end is None or len(rows) == size or len(rows) < len(ready) or not fills:
                 break
             requests = {
                 shard: changed(

@@ -29,8 +29,8 @@ async def search(view: View) -> Response:
     try:
         found = await _find(view, [term for term in terms if term != "*"])
     except InvalidArgument as error:
-        return view.render("runs", found=run_pb2.ListRunsResponse(), problem=error)
-    return view.render("runs", found=found, problem="")
+        return view.render("runs", found=run_pb2.ListRunsResponse(), problem=error, page_size=0)
+    return view.render("runs", found=found, problem="", page_size=PAGE_SIZE)
 
 
 async def _find(view: View, terms: list[str]) -> object:
