@@ -182,9 +182,8 @@ class ArchivedRuns(Reading):
             sql = f"""SELECT min(create_ms), count(*) FROM (
                 SELECT create_ms {source} AND {where} ORDER BY create_ms DESC LIMIT ?)"""
             first_ms = max(part.first_ms, whole.first_ms)
-            ((oldest_ms, count),) = (
-                await self.query(sql, [first_ms, last_ms, *values, window])
-            ).rows
+            found = await self.query(sql, [first_ms, last_ms, *values, window])
+            oldest_ms, count = found.rows[0]
             first_ms = oldest_ms if count == window else first_ms
             where, values = part.where()
             sql = f"""SELECT {columns} {source} AND {where} AND (+create_ms, +name) < (?, ?)
@@ -200,9 +199,10 @@ class ArchivedRuns(Reading):
                     await self.pace.pause_if_expired()
                 count, size = len(found.rows) == size or found.is_cut, ROWS_MAX
             after = self._searched = first_ms, ""
-            if window < WINDOW_MAX <= window * 8 and first_ms > whole.first_ms:
+            wider = min(window * 8, WINDOW_MAX) if found.rows else WINDOW_MAX
+            if window < wider == WINDOW_MAX and first_ms > whole.first_ms:
                 by_job = await self._narrow(whole, namespace)
-            window = min(window * 8, WINDOW_MAX)
+            window = wider
 
     async def _narrow(self, whole: Selection, namespace: str) -> Selection | None:
         """Prepares a long search. Returns a selection of its newer runs by job, if there is one."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
+from typing import Any
 
 from tocsin.v1 import run_pb2
 from tocsin_node import admission
@@ -106,7 +107,6 @@ class RunReads(ServiceBase):
             earlier = self._by_creation.before(position or _END)
             newest_first: Iterator[str] = (run.name if run else "" for _, run in earlier)
         else:
-            names = list(state.runs if names is None else names)
             newest_first = _newest_first(state, names, position, parent, wanted)
         for at, name in enumerate(newest_first):
             if at % CHECK_EVERY == 0 or not name:
@@ -255,18 +255,27 @@ def _created_after(state: State, index: int) -> list[str]:
 
 
 def _newest_first(
-    state: State, names: list[str], after: Position | None, parent: Parent, wanted: RunFilter
+    state: State,
+    names: Iterable[str] | None,
+    after: Position | None,
+    parent: Parent,
+    wanted: RunFilter,
 ) -> Iterator[str]:
     """Yields the names of runs that may be wanted, by creation time and then name, descending.
 
-    It yields "" where the caller can pause. `names` is a copy, so runs that are created or evicted
-    meanwhile do not disturb the scan.
+    It yields "" where the caller can pause. It scans a copy of `names`, or of all runs, so runs
+    that are created or evicted meanwhile do not disturb it.
     """
     after, time_ms, is_all = after or _END, None, parent == Parent()
-    end = bisect_right(names, after[0], key=lambda name: state.runs[name].create_time_ms)
+    items: list[Any] = list(state.runs.values() if names is None else names)
+
+    def runs_of(part: list[Any]) -> list[Run]:
+        return part if names is None else list(filter(None, map(state.runs.get, part)))
+
+    end = bisect_right(items, after[0], key=lambda item: runs_of([item])[0].create_time_ms)
     found: list[Position] = []
     for stop in range(end, 0, -SCANNED_AT_ONCE):
-        runs = list(filter(None, map(state.runs.get, names[max(0, stop - SCANNED_AT_ONCE) : stop])))
+        runs = runs_of(items[max(0, stop - SCANNED_AT_ONCE) : stop])
         own = runs if is_all else [run for run in runs if parent.holds(run.job)]
         found += (each for each in map(_position, wanted.narrowed(own)) if each < after)
         if runs and runs[0].create_time_ms != time_ms:
