@@ -1076,7 +1076,9 @@ class ListRunsRequest(_message.Message):
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
     with_archived: _builtins.bool
-    """Also list archived runs. Each page searches the archive for at most 2 seconds. Default: false."""
+    """Also list archived runs. Each page searches the archive for at most 2 seconds, so a short or
+    empty page can have a `next_page_token`. Default: false.
+    """
     with_small_payloads: _builtins.bool
     """Set `Run.payload` where a trigger gave the run its own, of at most 4 KiB, unless the run is
     archived. Default: false.
