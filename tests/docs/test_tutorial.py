@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -53,19 +54,20 @@ class Terminals(ExitStack):
         self.folder = folder
         self.environment = {k: v for k, v in os.environ.items() if not k.startswith("TOCSIN_")}
         self.environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        self.output = folder / "output"
-        self.count = 0
+        self.environment["no_proxy"] = "127.0.0.1"
+        self.outputs = {}  # each command's output file, and its size before the current block
 
     def follow(self, script):
         """Runs a block, and returns whether its commands exited as documented."""
-        self.count += 1
-        self.output = self.folder / f"output-{self.count}"
+        self.outputs = {path: path.stat().st_size for path in self.outputs}
         for line in script.splitlines():
             if line.startswith("export "):
                 self.environment.update([line.removeprefix("export ").split("=")])
                 continue
             prefix = "" if line.startswith("kill ") else "exec env "  # kill is a builtin
-            with self.output.open("ab") as output:
+            path = self.folder / f"output-{len(self.outputs)}"
+            self.outputs[path] = 0
+            with path.open("ab") as output:
                 process = subprocess.Popen(
                     ["bash", "-c", prefix + line.removesuffix(" &")],
                     cwd=self.folder,
@@ -82,7 +84,9 @@ class Terminals(ExitStack):
         return True
 
     def printed(self):
-        return self.output.read_text()
+        """What all programs have printed since the current block began, the oldest one's first."""
+        parts = (path.read_bytes()[start:] for path, start in self.outputs.items())
+        return b"\n".join(parts).decode()
 
 
 def stop(process):
@@ -105,8 +109,10 @@ def leader_pid(folder):
 
 
 def test_the_tutorial_prints_what_it_shows(tmp_path):
+    (port,) = free_ports(1)
     with Terminals(tmp_path) as terminals:
-        for block in blocks("docs/tutorial.md"):
+        for written in blocks("docs/tutorial.md"):
+            block = replace(written, text=re.sub(r"\b8000\b", str(port), written.text))
             print(block.text)
             if block.file:
                 (tmp_path / block.file).parent.mkdir(exist_ok=True)
