@@ -1,8 +1,8 @@
 """Collects the manual into a Zensical project, for `make docs-site`.
 
 The pages keep their paths, so their links work both in the repository and on the site. The table
-under "Documentation" in the README is the navigation. A source file or folder that a page links to
-gets a page that shows it.
+in docs/README.md is the navigation. A source file or folder that a page links to gets a page that
+shows it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import sys
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+CONTENTS = Path("docs/README.md")
 PAGE_PATTERNS = ("*.md", "docs/**/*.md", "bench/*.md", "examples/*.md")
 
 _LINK = re.compile(r"\]\(([^)#:\s]+)(#[^)]*)?\)")
@@ -76,16 +77,17 @@ def source_page(root: Path, target: Path) -> str:
 
 
 def navigation(root: Path, pages: set[Path]) -> str:
-    """The README's table of pages as a TOML array, with a section for each row."""
-    table = (root / "README.md").read_text().partition("\n## Documentation\n")[2]
-    entries = ['{"Overview" = "README.md"}']
-    listed = {Path("README.md")}
+    """The table of contents as a TOML array, with a section for each row."""
+    table = (root / CONTENTS).read_text()
+    entries = ['{"Overview" = "README.md"}', f'{{"Contents" = "{CONTENTS}"}}']
+    listed = {Path("README.md"), CONTENTS}
     for title, cell in re.findall(r"(?m)^\| (.+?) \| (.*\]\(.*) \|$", table):
-        paths = [path for path, anchor in _LINK.findall(cell) if not anchor]
+        links = [link for link, anchor in _LINK.findall(cell) if not anchor]
+        paths = [os.path.normpath(CONTENTS.parent / link) for link in links]
         entries.append(f"{{{json.dumps(title)} = {json.dumps(paths)}}}")
         listed.update(map(Path, paths))
     if missing := sorted(map(str, pages - listed)):
-        sys.exit(f"add to the table under Documentation in README.md: {', '.join(missing)}")
+        sys.exit(f"add to the table in {CONTENTS}: {', '.join(missing)}")
     return f"[{', '.join(entries)}]"
 
 

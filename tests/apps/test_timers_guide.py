@@ -1,24 +1,23 @@
-"""The booking service of the timers guide, on virtual time."""
+"""The guides' booking service and schedules for customers, on virtual time."""
 
 import asyncio
 from datetime import timedelta
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
+from tests.docs.pages import block
 from tocsin.testing import Cluster
 
-GUIDE = Path(__file__).parents[2] / "docs/guide/timers.md"
 HOUR = timedelta(hours=1)
 
 
 @pytest.fixture
-def app():
-    (code,) = (each for each in GUIDE.read_text().split("```") if "# bookings.py" in each)
+def app(request):
+    page, module = getattr(request, "param", ("timers", "bookings"))
     lines = []
-    names = {"__name__": "bookings", "print": lines.append}
-    exec(code.removeprefix("python"), names)  # noqa: S102
+    names = {"__name__": module, "print": lines.append}
+    exec(block(f"guide/{page}.md", f"# {module}.py"), names)  # noqa: S102
     with Cluster.embedded(now="2027-03-01T00:00:00Z") as cluster, cluster.sync_client() as client:
 
         def printed_within(duration):
@@ -53,9 +52,10 @@ def test_each_burst_of_changes_is_indexed_once(app):
         assert app.printed_within("2m") == ["indexing venue 1"]
 
 
+@pytest.mark.parametrize("app", [("applications", "mail")], indirect=True)
 def test_each_customer_has_a_schedule(app):
     app.subscribe(app.client, 1, "cus_Nf3X", "Europe/Berlin")
     app.subscribe(app.client, 2, "cus_Ab7Q", "America/New_York")
-    assert app.client.get_job("digest-1").retry_policy.max_attempts == 9
-    assert app.printed_within("8h") == ["sending the digest to cus_Nf3X"]
-    assert app.printed_within("6h") == ["sending the digest to cus_Ab7Q"]
+    assert app.client.get_job("news-1").retry_policy.max_attempts == 9
+    assert app.printed_within("8h") == ["sending the news to cus_Nf3X"]
+    assert app.printed_within("6h") == ["sending the news to cus_Ab7Q"]

@@ -47,8 +47,10 @@ def test_links_resolve():
     assert [(page, link) for page in PAGES for link in links(page) if not resolves(*link)] == []
 
 
-def test_readme_links_to_every_page():
-    assert set(PAGES) - {path for path, _ in links("README.md")} == {"README.md"}
+def test_the_readme_leads_to_every_page():
+    contents = "docs/README.md"
+    assert (contents, "") in links("README.md")
+    assert set(PAGES) - {path for path, _ in links(contents)} == {"README.md", contents}
 
 
 @pytest.mark.slow

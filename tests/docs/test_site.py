@@ -8,18 +8,18 @@ import pytest
 
 from tests.docs.pages import ROOT
 
-README = """# Manual
-
-## Documentation
+CONTENTS = """# Contents
 
 | Topic | Pages |
 | --- | --- |
-| Guides | [One](one.md), [two](two.md) |
+| Guides | [One](../one.md), [two](../two.md) |
 """
 
 
 def build(root, text, extra_page=None):
-    (root / "README.md").write_text(README)
+    (root / "README.md").write_text("# Manual\n\n[Contents](docs/README.md)\n")
+    (root / "docs").mkdir()
+    (root / "docs/README.md").write_text(CONTENTS)
     (root / "cluster.yaml").write_text("cluster_id: example\n")
     (root / "one.md").write_text(f"# One\n\n{text}\n")
     (root / "two.md").write_text("# Two\n\n## A heading\n\nXylophone\n")
