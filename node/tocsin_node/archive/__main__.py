@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
+import pickle
 import sys
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -12,15 +13,17 @@ from pathlib import Path
 from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import Unavailable
 
+_PARENT_GONE = EOFError, OSError, pickle.UnpicklingError
+
 
 def main(folder: str, niceness: str) -> None:
     os.nice(int(niceness))
     gc.set_threshold(100_000)  # A batch makes many tuples, and no cycles.
     parent, database = Connection(sys.stdin.fileno()), Database(Path(folder))
-    with contextlib.closing(database), contextlib.suppress(EOFError, OSError):
+    with contextlib.closing(database), contextlib.suppress(*_PARENT_GONE):
         while True:
             try:
-                parent.send(database.run(*parent.recv()))
+                parent.send(database.run(*pickle.load(sys.stdin.buffer)))  # noqa: S301
             except Unavailable as error:
                 parent.send(error)
 

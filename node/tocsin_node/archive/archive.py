@@ -38,6 +38,9 @@ STALLED_MS = 15_000
 NICENESS = 10
 PROMPT_PROCESSES = 3
 ENTRIES_AT_ONCE = 1_000
+# A backlog is written in batches this many times as large, which takes less CPU time per run.
+BACKLOG_SCALE = 4
+SLOW_WRITE_MS = 5_000  # after a slower write the next is small, or it could reach its time limit
 DAMAGED_MAX = 100  # being repaired at once; a later read finds the others again
 
 log = logging.getLogger("tocsin_node.archive")
@@ -69,6 +72,7 @@ class Archive:
         self._changing = asyncio.Lock()
         self._overdue_index = 0  # a flush has waited in vain for the entries up to this one
         self._problem = ""
+        self._scale = BACKLOG_SCALE
         self._lost_since_ms: int | None = None  # where a deleted file's unbroken history began
         self._progress_ms = 0  # elapsed time of the last write, or of work towards the next
         replica.alarms.add("archive", self._alarms)
@@ -200,8 +204,10 @@ class Archive:
         """As `writing.write`."""
         return await self.change(writing.write, batch, self.disk.archive.raft_bytes, file)
 
-    async def write_entries(self, entries: Sequence[feed.Entry], file: str = "") -> None:
-        async for batch in feed.batches(entries, TimeSlice(self._replica.clock)):
+    async def write_entries(
+        self, entries: Sequence[feed.Entry], file: str = "", scale: int = 1
+    ) -> None:
+        async for batch in feed.batches(entries, TimeSlice(self._replica.clock), scale):
             file = await self.write(batch, file)
 
     def mark_position(self) -> None:
@@ -217,7 +223,7 @@ class Archive:
             self._feed.arrived.clear()
             if not self._feed.entries:
                 await self._feed.arrived.wait()
-            if self._is_own and self._feed.size_bytes < BATCH_BYTES:
+            if self._is_own and self._feed.size_bytes < self._scale * BATCH_BYTES:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(WRITE_EVERY_S - self.lag_ms / 1_000):
                         await self._wanted.wait()
@@ -238,11 +244,15 @@ class Archive:
         if not self._is_own and self._replica.config.shard_id == HOME and not state.restored:
             await self._prompt.call(removing.leave_other_cluster, state.incarnation)
         self._is_own = True
+        scale, began_ms = self._scale, self._replica.clock.elapsed_ms()
+        self._scale = 1  # also if this write fails
         sizes = accumulate(entry.size_bytes for entry in islice(entries, ENTRIES_AT_ONCE))
-        count = max(1, sum(1 for _ in takewhile(lambda size: size <= BATCH_BYTES, sizes)))
-        await self.write_entries(list(islice(entries, count)))
+        count = max(1, sum(1 for _ in takewhile(lambda size: size <= scale * BATCH_BYTES, sizes)))
+        await self.write_entries(list(islice(entries, count)), scale=scale)
         self._feed.remove(count)
         self._advance()
+        if self._progress_ms - began_ms < SLOW_WRITE_MS:
+            self._scale = BACKLOG_SCALE
 
     def _advance(self) -> None:
         """A process that computes is not stuck, even if a busy host gives it little time."""

@@ -122,12 +122,14 @@ def _edit_bytes(edit: Edit) -> int:
     return sum(RECORD_BYTES + len(job.payload) for job in edit.jobs)
 
 
-async def batches(entries: Sequence[Entry], time_slice: TimeSlice) -> AsyncIterator[Batch]:
-    """Encodes the entries' records. The last batch has their spans."""
+async def batches(
+    entries: Sequence[Entry], time_slice: TimeSlice, scale: int = 1
+) -> AsyncIterator[Batch]:
+    """Encodes the records in batches of `scale` times the usual size. The last has the spans."""
     batch, size = Batch(), 0
     for entry in entries:
         for part in _parts(entry):
-            if size >= BATCH_BYTES:
+            if size >= scale * BATCH_BYTES:
                 yield batch
                 batch, size = Batch(), 0
             if isinstance(part, Definition):

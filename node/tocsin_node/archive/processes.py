@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 import subprocess
 import sys
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from tocsin_node.runtime.threads import in_own_thread
 
 CALL_TIMEOUT_S = 60.0  # a process that takes longer is killed
 GROW_AFTER_S = 0.2  # a call that waits this long starts another process
+SEND_BYTES = 256 * 1024  # of a call at once; pickling a whole batch would block the event loop
 LOOK_EVERY_S = 2.0  # whether the process of a long call still uses CPU time
 
 _T = TypeVar("_T")
@@ -131,7 +133,8 @@ class _Child:
                 self._running = process, own
             if self.is_closed:
                 return Unavailable("the node is stopping")
-            self._running[1].send(request)
+            with open(self._running[1].fileno(), "wb", SEND_BYTES, closefd=False) as stream:
+                pickle.dump(request, stream)
             return self._running[1].recv()
         except (EOFError, OSError) as error:
             self.reap()

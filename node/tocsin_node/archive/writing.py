@@ -5,7 +5,8 @@ from __future__ import annotations
 import sqlite3
 from collections import Counter, defaultdict
 from functools import lru_cache
-from itertools import pairwise
+from itertools import chain, pairwise
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -120,7 +121,7 @@ def _add_runs(sql: sqlite3.Connection, group: RunGroup) -> None:
     names = [run.name for run in runs]
     repeated = {name for (name,) in _among(sql, "SELECT name FROM runs WHERE name", names)}
     repeated.update(name for name, count in Counter(names).items() if count > 1)
-    values: list[object] = []
+    rows: list[tuple[Any, ...]] = []
     sizes: dict[str, int] = defaultdict(int)
     owners_ms = group.owners_ms or [0] * len(runs)
     for run, owner_ms, record in zip(runs, owners_ms, group.records, strict=True):
@@ -129,9 +130,10 @@ def _add_runs(sql: sqlite3.Connection, group: RunGroup) -> None:
         namespace = run.job.partition("/")[0]
         columns = _columns(bytes(run.origin), bytes(run.stage))
         blob = bytearray(record)  # For `bytes`, sqlite3 first looks for an adapter.
-        values += namespace, run.job, run.uid, run.name, *columns, *source, owner_ms, blob
+        rows.append((namespace, run.job, run.uid, run.name, *columns, *source, owner_ms, blob))
         sizes[namespace] += len(record)
-    _insert_runs(sql, values)
+    rows.sort(key=itemgetter(3))  # By name, neighbours share the pages of most indexes.
+    _insert_runs(sql, list(chain.from_iterable(rows)))
     sql.executemany(
         "INSERT INTO usage VALUES ('runs', ?, ?, 0) "
         "ON CONFLICT (kind, namespace) DO UPDATE SET bytes = bytes + excluded.bytes",
