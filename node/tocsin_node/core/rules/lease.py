@@ -72,7 +72,7 @@ def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | 
     if state.access.enabled and state.access.withholds(run.template.queue, run.job):
         why = missing_grant(run.template.queue, run.job)
         return Rejected(Reason.BLOCKED, f"run {run.name} waits: {why}")
-    if offboarding.is_withheld(state, run):
+    if state.access.offboarded and offboarding.is_withheld(state, run):
         return Rejected(Reason.BLOCKED, f"run {run.name} waits: {offboarding.reason(run.job)}")
     may_wait = own.active or run.origin.child is not None
     if may_wait and (other := excluded_by(state, run)) is not None:
