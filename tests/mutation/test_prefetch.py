@@ -11,7 +11,6 @@ from tocsin.worker._session import Session
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.leader.dispatch.prefetch import may_wait
-from tocsin_node.leader.dispatch.ready import ReadyOrder
 from tocsin_node.leader.dispatch.sessions import Sessions
 
 
@@ -36,14 +35,14 @@ MUTATIONS = (
             ("deadline", may_wait, "spec.start_deadline_ms is None", "True"),
             ("no retry after a drain", may_wait, "DRAINING not in", "None not in"),
             ("queue limit", Placement._fill, "room < UNLIMITED or ", ""),
-            ("slow or unknown handler", Placement._prefetches, "session.prefetch_", "session."),
+            ("slow or unknown handler", Placement._may_prefetch, "session.prefetch_", "session."),
         )
     ),
     Mutation(
         "only the first run of a turn is checked",
-        ReadyOrder.pop,
-        "takes and taken and not takes(first)",
-        "False",
+        Placement._fill,
+        "1 if batch.takes else allowed",
+        "allowed",
         tests.test_a_long_turn_stops_at_a_slow_handler,
     ),
     Mutation(
@@ -69,7 +68,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a run is prefetched although a worker with a free slot has yet to be served",
-        Placement._prefetches,
+        Placement._may_prefetch,
         "each in postponed or sessions.has_free_slot(each)",
         "False",
         tests.test_free_slots_come_first_even_if_their_worker_is_served_later,

@@ -8,6 +8,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from heapq import heapify, heappop, heapreplace
 
 from tocsin_node.core.job_traits import has_gates
@@ -55,6 +56,7 @@ SESSION_SHARE = 64
 # runs per turn, which takes fewer messages.
 BACKLOG_MIN = 1_000
 BACKLOG_SESSION_SHARE = 2
+PREFETCH_SHARE = 2  # likewise for a worker that can only prefetch
 # While at least `BACKLOG_MIN` runs are ready, a turn of a namespace or worker may take at least
 # this many runs.
 BACKLOG_TURN_RUNS = 20
@@ -72,6 +74,7 @@ class Batch:
     reserved: dict[Scope, int] = field(default_factory=dict)
     size_bytes: int = 0  # total size of the runs' payloads and checkpoints
     prefetched: int = 0  # how many of the last tickets have no free slot
+    takes: Callable[[Ticket], bool] | None = None  # tests each run once no slot is free
 
     def count(self, runs: int, size_bytes: int) -> None:
         """Counts newly added runs against the worker's free slots and its limit of unsent bytes."""
@@ -376,14 +379,15 @@ class Placement:
         while turns and left:
             _, (load, _, session), offer = turns[0]
             batch = batches.get(session) or Batch(session)
-            takes = None
             if (free := session.free()) <= 0:
-                free, takes = session.room(), self._prefetches(sessions, session)
-            most = min(left, free, max(turn_runs, 1 + free // share))
+                free, batch.takes = session.room(), partial(self._may_prefetch, sessions, session)
+            most = min(
+                left, free, max(turn_runs, 1 + free // (PREFETCH_SHARE if batch.takes else share))
+            )
             if (session.resting or self.prompts.postponed) and self._waits(session, load, offer):
                 taken = 0
-            elif taken := self._fill(batch, offer, most, turn_runs, time_slice, takes=takes):
-                batch.prefetched += taken if takes else 0
+            elif taken := self._fill(batch, offer, most, turn_runs, time_slice):
+                batch.prefetched += taken if batch.takes else 0
                 left -= taken
                 batches[session] = batch
                 sessions.end_turn(session)
@@ -408,35 +412,21 @@ class Placement:
         first = found[0].tickets[0]
         return self.prompts.delays(session, load, self.ready.pool_of(first.spec, first.features))
 
-    def _prefetches(self, sessions: Sessions, session: Session) -> Callable[[Ticket], bool]:
-        """Returns the test of whether a run may wait in a worker that has no free slot."""
+    def _may_prefetch(self, sessions: Sessions, session: Session, ticket: Ticket) -> bool:
         state, postponed = self._replica.state, self.prompts.postponed
-
-        def starts_elsewhere(pool: Pool) -> bool:
-            return any(each in postponed or sessions.has_free_slot(each) for each in pool.offers)
-
-        def takes(ticket: Ticket) -> bool:
-            return (
-                ticket.spec.handler in session.prefetch_handlers
-                and prefetch.may_wait(state, state.runs[ticket.run])
-                and not starts_elsewhere(self.ready.pool_of(ticket.spec, ticket.features))
-            )
-
-        return takes
+        offers = self.ready.pool_of(ticket.spec, ticket.features).offers
+        return (
+            ticket.spec.handler in session.prefetch_handlers
+            and prefetch.may_wait(state, state.runs[ticket.run])
+            and not any(each in postponed or sessions.has_free_slot(each) for each in offers)
+        )
 
     def _fill(
-        self,
-        batch: Batch,
-        offer: Offer,
-        most: int,
-        turn_runs: int,
-        time_slice: TimeSlice,
-        *,
-        takes: Callable[[Ticket], bool] | None,
+        self, batch: Batch, offer: Offer, most: int, turn_runs: int, time_slice: TimeSlice
     ) -> int:
         """Adds up to `most` ready runs that the worker can take to its batch; returns how many.
 
-        Prefetching stops at the first run that `takes` refuses, so that none overtakes it.
+        Prefetching stops at the first run that `batch.takes` refuses, so that none overtakes it.
         """
         ready, taken, size_bytes, resume = self.ready, 0, 0, False
         turn_length, free_bytes = ready.turn_length(turn_runs), batch.session.free_bytes()
@@ -446,10 +436,12 @@ class Placement:
                 break
             queue, due_by_ms = found
             room = ready.room(queue)
-            if takes and (room < UNLIMITED or not takes(queue.tickets[0])):
+            if batch.takes and (room < UNLIMITED or not batch.takes(queue.tickets[0])):
                 break
             allowed = min(most - taken, room, max(1, turn_length - queue.turn.taken))
-            popped = ready.pop(queue, due_by_ms, allowed, free_bytes - size_bytes, takes)
+            popped = ready.pop(
+                queue, due_by_ms, 1 if batch.takes else allowed, free_bytes - size_bytes
+            )
             count, more_bytes = self._admit(batch, popped)
             if count and room < UNLIMITED:
                 self._reserve(batch, queue, count)
