@@ -10,8 +10,10 @@ from tests.support.raft import free_address
 from tests.support.shards import sharded
 from tocsin import Job, OverlapPolicy, RetryPolicy
 from tocsin._transport.channel import _pool
+from tocsin.v1 import worker_pb2
 from tocsin.worker import _prefetch, _unstarted
 from tocsin_node.service.workers.stream import SessionStream
+from tocsin_node.shards.spanning import totals
 
 
 @pytest.fixture
@@ -66,3 +68,10 @@ async def test_one_shards_prefetched_runs_do_not_starve_another(tmp_path, prefet
             await until(lambda: counting.order.count("s1") == 2)
             assert len(counting.order) - before < 200
         assert set(prefetched) == {"s0"}
+
+
+def test_the_leases_of_several_shards_fill_no_more_than_the_slots():
+    rows = [worker_pb2.Worker(slots=8, busy=busy) for busy in (8, 3)]
+    assert totals.worker(rows).busy == 8
+    lost = [worker_pb2.Worker(lost=True, busy=busy) for busy in (8, 3)]
+    assert totals.worker(lost).busy == 11
