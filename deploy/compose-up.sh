@@ -51,14 +51,22 @@ docker compose build
 up --no-recreate n1 n2 n3
 [ -e prod/worker/default.cred ] ||
   tocsin token create workers --role worker:default --file prod/worker/default.cred
-docker compose up --detach --no-recreate
 
-for node in n1 n2 n3; do
-  [ -z "$new" ] || break
-  until_healthy "$node"
-  up "$node"
-done
-up
+if [ -n "$new" ]; then
+  up --no-recreate
+else
+  # Workers start even if an alarm keeps the nodes from being replaced.
+  docker compose up --detach --no-recreate
+  # No command may be able to replace two nodes, since Compose can replace an unchanged one.
+  services=$(docker compose config --services | sort)
+  for node in $(echo "$services" | grep -x 'n[0-9]*'); do
+    until_healthy "$node"
+    up "$node"
+  done
+  for service in $(echo "$services" | grep -vx 'n[0-9]*'); do
+    up --no-deps "$service"
+  done
+fi
 
 echo "The cluster is ready. To use it, run: . $(dirname "$0")/prod/admin.env"
 echo "Keep $(dirname "$0")/prod private and backed up: it holds the CA key and the admin credential."

@@ -21,7 +21,7 @@ def test_a_rollout_and_a_killed_leader_lose_nothing_and_fail_no_run(project):
     project.run(f'mkdir out; echo "{OVERRIDE}" > compose.override.yaml; ./compose-up.sh')
     out = project.deploy / "out"
     assert out.stat().st_uid == UID
-    wait = "touch /out/$TOCSIN_FENCING_TOKEN.started; until [ -e /out/end ]; do sleep 0.2; done"
+    wait = "mktemp /out/XXXXXX.started; until [ -e /out/end ]; do sleep 0.2; done"
     project.run(f"""
         tocsin job create tick --every 1s {ONCE} {EVERY_TIME} --command '{DONE}'
         tocsin job create slow --every 5s {ONCE} {EVERY_TIME} --command 'sleep 4; {DONE}'
@@ -34,6 +34,7 @@ def test_a_rollout_and_a_killed_leader_lose_nothing_and_fail_no_run(project):
     load = project.engine.start(program, "load.log")
     until(lambda: len(list(out.glob("*.started"))) == 2)
 
+    project.engine.start("podman logs --follow deploy-worker-1", "first-worker.log")
     before = {service: project.container(service)["Id"] for service in SERVICES}
     project.run(f"echo TOCSIN_HOLD_SCHEMA={SCHEMA} >> .env; echo TOCSIN_LOG_FORMAT=json >> .env")
     project.run("./compose-up.sh")
@@ -43,7 +44,12 @@ def test_a_rollout_and_a_killed_leader_lose_nothing_and_fail_no_run(project):
     assert [(each["ID"], each.get("ContainerExitCode", 0)) for each in died] == [
         (before[service], 0) for service in SERVICES
     ]
-    until(lambda: len(list(out.glob("*.started"))) == 4)
+
+    def long_runs():
+        shown = project.run("tocsin run get long/manual-1; tocsin run get long/manual-2").stdout
+        return shown + (project.engine.folder / "first-worker.log").read_text()
+
+    until(lambda: len(list(out.glob("*.started"))) == 4, logs=long_runs)
 
     leader = project.run("tocsin cluster status -o name", check=False).stdout.strip()
     project.engine.run(f"kill -9 {project.container(leader)['State']['Pid']}")
