@@ -71,7 +71,7 @@ def test_the_manual_leads_to_a_job_a_backup_and_no_second_cluster(operator):
     operator.follow(first)
     until(lambda: "SUCCEEDED" in operator.run("tocsin run list -o json").stdout)
     check_the_confinement(operator)
-    backup = add_workers_and_take_backups(operator)
+    add_workers_and_take_backups(operator)
 
     # A reinstall finds its data.
     operator.run("helm -n tocsin uninstall tocsin")
@@ -86,7 +86,7 @@ def test_the_manual_leads_to_a_job_a_backup_and_no_second_cluster(operator):
     operator.output_of("true")
 
     lose_every_volume(operator, first[1])
-    restore(operator, backup)
+    restore(operator)
     assert "again" in operator.output_of("echo again")
     operator.run("tocsin job get hello")
 
@@ -109,7 +109,7 @@ def check_the_confinement(operator):
 
 
 def add_workers_and_take_backups(operator):
-    """Returns the backup that was kept."""
+    """Copies the newest backup to monday.tocsin."""
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     path = "/api/v1/namespaces/tocsin/persistentvolumeclaims"
     operator.plane.call("POST", path, {"metadata": {"name": "tocsin-backups"}, "spec": claim})
@@ -127,7 +127,7 @@ def add_workers_and_take_backups(operator):
     until(lambda: [0] in map(operator.pods.exits.get, operator.names("backup")))
     assert not (folder / "backup-20010101T000000Z.tocsin").exists()
     _, newest = sorted(folder.glob("backup-*"))
-    return shutil.copy(newest, operator.folder / "monday.tocsin")
+    shutil.copy(newest, operator.folder / "monday.tocsin")
 
 
 def lose_every_volume(operator, install):
@@ -151,7 +151,7 @@ def lose_every_volume(operator, install):
     refuse()
 
 
-def restore(operator, backup):
+def restore(operator):
     *prepare, copy, first = documented("tocsin-a-0=wait")
     operator.follow(prepare)
     for node in NODES:
@@ -163,7 +163,7 @@ def restore(operator, backup):
     for node, command in printed:
         operator.run(f"kubectl -n tocsin exec {node} -- {command}")
     operator.run(f"kubectl -n tocsin delete configmap tocsin-flags; {ROLL}")
-    operator.run("tocsin token reactivate --suspended; tocsin cluster resume --yes")
+    operator.run("tocsin token reactivate --suspended --yes; tocsin cluster resume --yes")
     operator.run("kubectl -n tocsin scale deployment/tocsin-worker-default --replicas 1")
 
 
