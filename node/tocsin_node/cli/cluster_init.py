@@ -26,12 +26,7 @@ from tocsin_node.shards.process.folders import shard_folders
     metavar="FILE",
     help="Keep the id and settings of this cluster file, to move or secure an existing cluster.",
 )
-@click.option(
-    "--kubernetes",
-    "namespace",
-    metavar="NAMESPACE",
-    help="Use the Helm chart's pods as the nodes, and print its Secrets for kubectl create.",
-)
+@click.option("--kubernetes", "namespace", metavar="NAMESPACE", help="Print Secrets for Helm.")
 @click.option("--nodes", type=click.Choice(["3", "5"]), help="For --kubernetes.  [default: 3]")
 @days_option
 def init(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import yaml
 
@@ -47,7 +46,7 @@ def first_objects(folder: Path, config: Config, namespace: str) -> str:
     kustomization = yaml.safe_dump({**options, "secretGenerator": generated})
     write_private(folder / "kustomization.yaml", kustomization.encode())
 
-    def item(kind: str, name: str, **fields: Any) -> dict[str, Any]:
+    def item(kind: str, name: str, **fields: object) -> dict[str, object]:
         metadata = {"name": name, "namespace": namespace}
         return {"apiVersion": "v1", "kind": kind, "metadata": metadata, **fields}
 
