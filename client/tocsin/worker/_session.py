@@ -784,7 +784,9 @@ class Session:
         Waking it after every change would waste loop iterations, because many runs can start and
         end between two frames. While the worker drains, the task is always woken.
         """
-        if self.draining.reason is not None or self._next_due() < self._writer_wake_time:
+        is_asleep = self._writer_wake_time > float("-inf") and not self._wake.is_set()
+        is_draining = self.draining.reason is not None
+        if is_draining or (is_asleep and self._next_due() < self._writer_wake_time):
             self.wake_up()
 
     def wake_up(self) -> None:

@@ -122,7 +122,9 @@ class Session:
 
     def room(self) -> int:
         """How many more runs the worker takes, in free slots or prefetched."""
-        return 0 if self.draining or self.quiet else self.free() + self.prefetch
+        if self.draining or self.quiet:
+            return 0
+        return self.credit + self.prefetch - self.unseen_items - self.granting
 
     def free_bytes(self) -> int:
         return BACKLOG_BYTES_MAX - self.stream.backlog_bytes() - self.granting_bytes
