@@ -803,6 +803,7 @@ async def test_sigterm_drains_and_a_second_one_stops_what_runs(kit: Any, tmp_pat
         stream.acknowledge((await stream.report("a/b/2", 2)).lease)
         os.kill(process.pid, signal.SIGTERM)
         await stream.frame("drain")
+        await asyncio.sleep(0.1)  # an earlier signal would count as a copy of the first
         assert process.poll() is None
         os.kill(process.pid, signal.SIGTERM)
         stream.acknowledge((await stream.report("a/b/1", 1)).lease)

@@ -13,6 +13,9 @@ import threading
 from collections.abc import Iterator
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
+# Signals this close to the first are copies of it. A wrapper such as `timeout` passes a signal on
+# to its child, which also receives it as a member of the process group.
+REPEAT_AFTER_S = 0.1
 
 _serving: list[None] = []  # one item for each worker that is serving in this process
 _forking = threading.local()

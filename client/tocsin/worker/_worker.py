@@ -562,6 +562,11 @@ class Worker(Application):
         quiet_poller(loop)
         signals = _signals.SIGNALS
         received: list[int] = []
+        arrivals: list[float] = []
+
+        def on_arrival(number: int, _: object) -> None:
+            arrivals.append(boottime())
+            self.drain(signal.Signals(number).name)
 
         def on_signal(number: int) -> None:
             received.append(number)
@@ -569,7 +574,7 @@ class Worker(Application):
             if len(received) == 1:
                 log.info("%s: draining; waiting for running attempts to finish", name)
                 self.drain(name)
-            else:
+            elif arrivals[-1] - arrivals[0] >= _signals.REPEAT_AFTER_S:
                 log.info("%s again: stopping running attempts", name)
                 self.abort()
                 for other in signals:
@@ -580,7 +585,7 @@ class Worker(Application):
                 loop.add_signal_handler(number, on_signal, number)
                 # An async handler may be blocking the loop, so also drain without it. The loop
                 # still learns of the signal, through its wakeup socket.
-                signal.signal(number, lambda got, _: self.drain(signal.Signals(got).name))
+                signal.signal(number, on_arrival)
         await self.serve()
 
     async def _drain_on(self, stop: asyncio.Event) -> None:

@@ -130,3 +130,29 @@ def test_a_run_of_one_attempt_survives_a_rollout(tmp_path):
         ("FAILED", "draining"),
         ("LEASE_EXPIRED", "draining"),
     ]
+
+
+SIGNALLED_TWICE = """
+import asyncio, signal, sys, time
+from tocsin import Worker
+
+async def work(ctx):
+    signal.raise_signal(signal.SIGTERM)
+    time.sleep(float(sys.argv[1]))  # blocks the loop, which then sees both signals at once
+    signal.raise_signal(signal.SIGTERM)
+    await asyncio.sleep(0.5)
+
+worker = Worker([sys.argv[2]])
+worker.add_handler("work", work)
+worker.run()
+"""
+
+
+@pytest.mark.parametrize(("gap_s", "kind"), [("0", ""), ("0.2", "draining")])
+async def test_a_signal_that_is_delivered_twice_only_drains(kit, gap_s, kind):
+    """`timeout` signals its child and then its process group, which includes the child."""
+    async with worker_process(kit, "-c", SIGNALLED_TWICE, gap_s) as worker:
+        report = await worker.stream.report(*worker.assign("work"))
+        assert report.error.kind == kind
+        worker.stream.acknowledge(report.lease)
+        await kit.until(lambda: worker.process.poll() == 0)
