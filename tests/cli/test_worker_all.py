@@ -162,3 +162,12 @@ async def test_one_process_serves_all_kinds_and_finishes_its_command_after_sigte
     assert (process.returncode, sorted(streams)) == (0, ["http", "notify", "shell"])
     messages = [json.loads(line)["message"] for line in logged.splitlines()]
     assert "a/job/run: attempt 1 | done" in messages
+
+
+@pytest.mark.parametrize("command", ["all", "shell", "http", "notify"])
+def test_a_bad_log_format_is_not_blamed_on_the_cluster(start, monkeypatch, command):
+    monkeypatch.setenv("TOCSIN_LOG_FORMAT", "JSON")
+    result, workers = start(command)
+    assert (result.exit_code, workers) == (2, [])
+    assert "TOCSIN_LOG_FORMAT is 'JSON': expected text or json" in result.stderr
+    assert "cluster.yaml" not in result.stderr

@@ -13,6 +13,7 @@ import click
 from tocsin.cli import _complete
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, labels_callback
+from tocsin.errors import ConfigError
 
 if TYPE_CHECKING:
     from tocsin.worker import Worker
@@ -164,7 +165,10 @@ def start_logging() -> None:
 
     given = click.get_current_context().meta.get(_GIVEN, {}).get("log_format")
     console = logging.StreamHandler()
-    console.setFormatter(_logging.formatter(_settings.effective("log_format", given)))
+    try:
+        console.setFormatter(_logging.formatter(_settings.effective("log_format", given)))
+    except ConfigError as error:  # its usual hint is about finding the cluster
+        raise click.UsageError(str(error)) from None
     logging.basicConfig(level=logging.INFO, handlers=[console])
     spans.export_if_configured()
 
