@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.docs.pages import ROOT
-from tocsin_node.admission import FILTER_CHARS_MAX, Violations
+from tocsin_node.admission import FILTER_CHARS_MAX, RequestError, Violations
 from tocsin_node.core.model import Cause, RunState
 from tocsin_node.service import _filters
 
@@ -34,3 +34,17 @@ def test_terms(title, parse, allowed):
 def test_values_and_limit():
     assert [each for each in (*RunState, *Cause) if f"`{each}`" not in PAGE] == []
     assert f"{FILTER_CHARS_MAX:,} characters" in PAGE
+
+
+@pytest.mark.parametrize("parse", [_filters.run_filter, _filters.job_filter])
+@pytest.mark.parametrize("term", ["job=billing/*", "job=billing/", "namespace=b*", "queue=a,b"])
+def test_a_bad_name_gets_examples_that_are_accepted(parse, term):
+    faults = Violations()
+    parse(term, faults)
+    with pytest.raises(RequestError, match="one exact name, such as") as refused:
+        faults.refuse_if_any()
+    examples = re.findall(r"\w+=[\w/]+", str(refused.value).partition("such as")[2])
+    assert examples[0].partition("=")[0] == term.partition("=")[0]
+    faults = Violations()
+    parse(" ".join(examples), faults)
+    faults.refuse_if_any()

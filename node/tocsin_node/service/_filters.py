@@ -94,6 +94,11 @@ JOB_TERMS = (
 )
 
 QUEUE_TERMS = "paused or limited with =true or =false"
+_NAME_EXAMPLES = {
+    "job": "job=billing/report, or namespace=billing for all of its jobs",
+    "namespace": "namespace=billing",
+    "queue": "queue=reports",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,7 +287,7 @@ def _run_test(term: Term, faults: Violations) -> RunTest | None:
             return lambda run, spec: spec.handler == value
         if key == "handler" and value.endswith("*") and HANDLER.fullmatch(value[:-1]):
             return lambda run, spec: spec.handler.startswith(value[:-1])
-    _unknown(str(term), RUN_TERMS, faults)
+    _unknown(str(term), _allowed(term, RUN_TERMS), faults)
     return None
 
 
@@ -364,7 +369,7 @@ def _job_test(term: Term, faults: Violations) -> JobTest | None:
             return lambda job, state: name in job.spec.exclusions
         if key == "key" and CONCURRENCY_KEY.fullmatch(value):
             return lambda job, state: job.spec.concurrency_key == value
-    _unknown(str(term), JOB_TERMS, faults)
+    _unknown(str(term), _allowed(term, JOB_TERMS), faults)
     return None
 
 
@@ -443,6 +448,12 @@ def _word(term: Term, words: Mapping[str, _T], faults: Violations) -> _T | None:
     if term.value not in words:
         _unknown(str(term), ", ".join(f"{term.key}={word}" for word in words), faults)
     return words.get(term.value)
+
+
+def _allowed(term: Term, terms: str) -> str:
+    """What to write instead of a refused term. A list of keys does not help with a bad name."""
+    example = _NAME_EXAMPLES.get(term.key)
+    return f"one exact name, such as {example}" if example else terms
 
 
 def _unknown(term: str, allowed: str, faults: Violations) -> None:
