@@ -1,8 +1,12 @@
 """A current worker with the nodes of each release, which ignore its newer extensions."""
 
+import asyncio
+
+import pytest
+
 from tests.api.test_failover import complete_runs, working
-from tests.support.released import each_release
-from tocsin import AsyncClient, Job
+from tests.support.released import V0_5, each_release
+from tocsin import AsyncClient, Job, RetryPolicy, Worker
 
 
 @each_release
@@ -15,3 +19,42 @@ async def test_a_current_worker_serves_a_released_cluster(mixed, release):
     async with working(endpoints) as client:
         await complete_runs(client)
         assert [run.attempt_count async for run in client.list_runs()] == [1] * 6
+
+
+@pytest.mark.parametrize("release", [V0_5], ids=str)
+async def test_an_older_leader_gets_no_prefetching_and_a_clean_drain(mixed, release):
+    for node_id in mixed.scratch.node_ids:  # `uncounted_drains` needs all of them
+        mixed.start_node(node_id, released=True)
+    endpoints, started, stop = str(mixed.scratch.config), asyncio.Event(), asyncio.Event()
+    worker = Worker(endpoints, slots=2, prefetch=True, drain_timeout="1s")
+
+    @worker.handler
+    async def short(context):
+        pass
+
+    @worker.handler
+    async def endless(context):
+        started.set()
+        await asyncio.Event().wait()
+
+    async with AsyncClient(endpoints, timeout=120) as client, asyncio.timeout(120):
+        await client.create_job(Job(name="short", handler="short", overlap_policy="ALLOW"))
+        once = RetryPolicy(max_attempts=1)
+        await client.create_job(
+            Job(name="endless", handler="endless", retry_policy=once, uncounted_drains=1)
+        )
+        runs = await client.trigger_many(["short"] * 100)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(worker.serve(stop))
+            await client.wait_for_runs(runs, check=True)
+            name = (await client.trigger("endless")).name
+            await started.wait()
+            stop.set()
+        done = [run async for run in client.list_runs("default/short")]
+        assert {(run.attempt_count, len(run.attempts)) for run in done} == {(1, 1)}
+        # The leader's own records show that it never leased more runs than there are slots.
+        spans = [(run.attempts[0].start_time, run.attempts[0].end_time) for run in done]
+        assert max(sum(start <= time < end for start, end in spans) for time, _ in spans) <= 2
+        run = await client.get_run(name)
+        assert run.state.name == "RETRY_WAIT"
+        assert [each.error.kind for each in run.attempts] == ["draining"]
