@@ -143,6 +143,9 @@ else ifeq ($(SIM),long)
 else ifeq ($(SIM),sharded)
 # SIM=product while shards change, and compared with one group: 500 seeds, with the same ARGS.
 	$(BIN)/python -m tests.product_sim.sharded --seeds 500 $(ARGS)
+else ifeq ($(SIM),rollouts)
+# SIM=product with draining and prefetching workers: 500 seeds, with the same ARGS.
+	$(BIN)/python -m tests.product_sim.rollouts --seeds 500 $(ARGS)
 else ifeq ($(SIM),restored)
 # Recoveries, compared with the cluster that was lost: 300 seeds, with the same ARGS, or --shards.
 	$(BIN)/python -m tests.product_sim.restored $(ARGS)

@@ -23,6 +23,7 @@ stages=(
   --stage product "$python tests.product_sim"
   --stage long "$python tests.product_sim.long --seeds 300"
   --stage sharded "$python tests.product_sim.sharded --seeds 500"
+  --stage rollouts "$python tests.product_sim.rollouts --seeds 500"
   --stage restored "$python tests.product_sim.restored"
   --stage restored-shards "$python tests.product_sim.restored --shards"
   --stage shards "$python tests.shards.move_sim"

@@ -41,6 +41,7 @@ class Simulation(simulation.Simulation):
     history_type = History
     cluster_type = site.SecuredCluster
     replicas_type = Replicas
+    process_type = HostProcess
     expected_errors = ("alarm:", "alert:")  # a full limit raises both
 
     def __init__(self, seed, checks, verbose, limits=None):
@@ -116,7 +117,7 @@ class Simulation(simulation.Simulation):
         for node in self.cluster.nodes.values():
             self.cluster.catch_up(node)
         for host in site.HOSTS:
-            HostProcess(self, host)
+            self.process_type(self, host)
         self._tick()
         self.run_until(
             lambda: len(self.cluster.leader.group.dispatcher.workers()) == len(site.HOSTS)

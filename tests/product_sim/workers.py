@@ -9,9 +9,9 @@ SLOTS = 64  # more than a history fills
 class HostProcess(WorkerProcess):
     away_for = 1.0  # seconds from its end to its replacement
 
-    def __init__(self, sim, host):
+    def __init__(self, sim, host, slots=SLOTS):
         queues = site.HOSTS[host]
-        super().__init__(sim, queues, host=host, slots=SLOTS, token=sim.tokens[queues[0]])
+        super().__init__(sim, queues, host=host, slots=slots, token=sim.tokens[queues[0]])
 
     def _replace(self):
-        self._sim.later(self.away_for, HostProcess, self._sim, self.host)
+        self._sim.later(self.away_for, type(self), self._sim, self.host)
