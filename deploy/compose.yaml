@@ -72,7 +72,7 @@ services:
     profiles: [http]
     read_only: true
     tmpfs: [/tmp]
-    command: worker all http notify --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102 ${HTTP_FLAGS:-}
+    command: worker all http notify --notify-queue default --notify-queue notifications --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102 ${HTTP_FLAGS:-}
     volumes: ["./prod/http:/etc/tocsin-worker:ro"]
 
 volumes:
