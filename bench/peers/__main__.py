@@ -12,7 +12,7 @@ and failures. It has no namespaces, limits or stored results, and its named queu
 those are left out. It polls every 100 ms and skips its retry backoff, to avoid idle time.
 
 Each round runs the mixed herd on one and three nodes, and on PostgreSQL with no and two standbys.
-bench/README.md explains the three comparisons.
+bench/README.md explains the comparisons.
 
 *Ordinary* is the plain function of bench.ordinary, in one worker with 8 slots.
 graphile-worker has its default batching and polls every 100 ms. Celery's Redis syncs each write.
@@ -62,9 +62,15 @@ GRAPHILE_PER_S, CELERY_PER_S, CELERY_SYNCED_PER_S = 8_000, 700, 200
 LEAD_S = 6.0
 POLL_S, LAST_POLL_S = 0.1, 0.02  # the second as for Tocsin, once the end is near
 NODES = {"tocsin_1": 1, "tocsin_3": 3}
-STANDBYS = {"graphile_1": 0, "graphile_3": 2}
-ORDER = ("tocsin_1", "graphile_1", "tocsin_3", "graphile_3")
-ROWS = (("tocsin_3", "graphile_1"), ("tocsin_1", "graphile_1"), ("tocsin_3", "graphile_3"))
+# The standbys, and each worker's slots: those of the fast preset, or as many as in bench.mixed.
+GRAPHILES = {"graphile_1": (0, 0), "graphile_3": (2, 0), "graphile_3_wide": (2, 2_000)}
+ORDER = ("tocsin_1", "graphile_1", "graphile_3", "tocsin_3", "graphile_3_wide")
+ROWS = (
+    ("tocsin_3", "graphile_1"),
+    ("tocsin_1", "graphile_1"),
+    ("tocsin_3", "graphile_3"),
+    ("tocsin_3", "graphile_3_wide"),
+)
 ORDINARY_ROWS = (
     ("tocsin", "graphile"),
     ("tocsin", "celery"),
@@ -164,7 +170,8 @@ def mixed(jobs: int, rounds: int) -> dict[str, Any]:
                 result = _own_figures(own, with_lateness=True)
             else:
                 try:
-                    result = herd(functools.partial(graphile, jobs, STANDBYS[name]), jobs)
+                    peer = functools.partial(graphile, jobs, *GRAPHILES[name], fast=True)
+                    result = herd(peer, jobs)
                 except Missing as error:
                     missing = {"missing": str(error)}
                     continue
@@ -188,7 +195,7 @@ def compare(
         if rounds
     }
     for own, peer in rows:
-        if pairs := list(zip(results[own], results[peer], strict=False)):
+        if pairs := list(zip(results[own], results.get(peer, ()), strict=False)):
             found[f"{own}/{peer}"] = {
                 figure: spread([ours[figure] / theirs[figure] for ours, theirs in pairs])
                 for figure in ("jobs_per_s", "cpu_us_per_job")
