@@ -55,7 +55,7 @@ spec:
     spec:
       serviceAccountName: {name}
       enableServiceLinks: false
-      # A worker waits for its pods after SIGTERM. Allow for your longest job.
+      # A worker waits for its pods after SIGTERM. Keep this 30 s above TOCSIN_DRAIN_TIMEOUT.
       terminationGracePeriodSeconds: 3600
       securityContext:
         runAsNonRoot: true
@@ -77,6 +77,23 @@ spec:
               value: "tocsin-0.nodes.tocsin.svc.cluster.local:7102,\\
                 tocsin-1.nodes.tocsin.svc.cluster.local:7102,\\
                 tocsin-2.nodes.tocsin.svc.cluster.local:7102"
+            - {{name: POD_IP, valueFrom: {{fieldRef: {{fieldPath: status.podIP}}}}}}
+            - {{name: TOCSIN_HEALTH_PORT, value: "[$(POD_IP)]:8080"}}
+            - {{name: TOCSIN_DRAIN_TIMEOUT, value: 3570s}}  # Allow for your longest job.
+          ports: [{{name: health, containerPort: 8080}}]
+          startupProbe:
+            httpGet: {{path: /livez, port: health}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: {{path: /livez, port: health}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {{path: /readyz, port: health}}
+            periodSeconds: 5
+            timeoutSeconds: 3
           resources:
             requests: {{cpu: 100m, memory: 256Mi}}
           securityContext:
