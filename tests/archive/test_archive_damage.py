@@ -30,9 +30,11 @@ def _patient(monkeypatch):
 
 
 def damage(folder, table, number):
-    """Flips the high bit of a letter in the job's name, in one record."""
+    """Flips the high bit of a letter in the job's name, in one record, counted from the oldest."""
+    order = "end_index" if table == "runs" else "version"
     with contextlib.closing(sqlite3.connect(folder / "archive-1.db", timeout=20)) as file, file:
-        row, record = file.execute(f"SELECT rowid, record FROM {table}").fetchall()[number]  # noqa: S608
+        rows = file.execute(f"SELECT rowid, record FROM {table} ORDER BY {order}").fetchall()  # noqa: S608
+        row, record = rows[number]
         changed = record.replace(b"team", b"\xf4eam", 1)
         file.execute(f"UPDATE {table} SET record = ? WHERE rowid = ?", (changed, row))  # noqa: S608
 
