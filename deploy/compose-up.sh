@@ -15,6 +15,10 @@ remember() {
   grep -qs "^$1=" .env || printf '\n%s=%s\n' "$1" "$2" >>.env
 }
 
+quote() {
+  printf "'%s'" "$(printf %s "$1" | sed "s/'/'\\\\''/g")"
+}
+
 up() {
   docker compose up --wait --wait-timeout 600 "$@" && return
   docker compose logs --tail 10 >&2
@@ -38,19 +42,32 @@ if [ ! -e prod/n1/cluster.yaml ]; then
   tocsin cluster init prod n1=n1 n2=n2 n3=n3 >/dev/null
   remember TOCSIN_DRAIN_TIMEOUT "${TOCSIN_DRAIN_TIMEOUT:-25s}"
   new=yes
+elif [ ! -e .env ] && [ -z "${TOCSIN_UID:-}" ]; then
+  # The defaults would release a held schema, and leave the HTTP worker on its old release.
+  fail "$PWD/.env is missing; restore it, or write it again (an empty file selects the defaults)"
 fi
 remember TOCSIN_UID "${TOCSIN_UID:-$(id -u)}"
+(umask 077 && mkdir -p prod/worker/secrets prod/http/secrets)
 cat >prod/admin.env <<END
-export TOCSIN_CREDENTIALS='$(printf %s "$PWD" | sed "s/'/'\\\\''/g")/prod/admin.cred'
+export TOCSIN_CREDENTIALS=$(quote "$PWD/prod/admin.cred")
 export TOCSIN_ENDPOINTS=localhost:7102,localhost:7202,localhost:7302
 export TOCSIN_WEB_URLS=https://localhost:7104,https://localhost:7204,https://localhost:7304
 END
 . ./prod/admin.env
 
+# Compose accepts a bare number, and would replace the workers with ones that refuse it.
+if docker compose config | grep -q 'TOCSIN_DRAIN_TIMEOUT: .*[0-9]"*$'; then
+  fail "TOCSIN_DRAIN_TIMEOUT needs a unit, such as 90s or 2h; correct it in $PWD/.env"
+fi
+
 docker compose build
 up --no-recreate n1 n2 n3
 [ -e prod/worker/default.cred ] ||
   tocsin token create workers --role worker:default --file prod/worker/default.cred
+services=$(docker compose config --services | sort)
+if echo "$services" | grep -qx http && [ ! -e prod/http/default.cred ]; then
+  tocsin token create http --role worker:default --role worker:notifications --file prod/http/default.cred
+fi
 
 if [ -n "$new" ]; then
   up --no-recreate
@@ -58,7 +75,6 @@ else
   # Workers start even if an alarm keeps the nodes from being replaced.
   docker compose up --detach --no-recreate
   # No command may be able to replace two nodes, since Compose can replace an unchanged one.
-  services=$(docker compose config --services | sort)
   for node in $(echo "$services" | grep -x 'n[0-9]*'); do
     until_healthy "$node"
     up "$node"
@@ -68,5 +84,5 @@ else
   done
 fi
 
-echo "The cluster is ready. To use it, run: . $(dirname "$0")/prod/admin.env"
-echo "Keep $(dirname "$0")/prod private and backed up: it holds the CA key and the admin credential."
+echo "The cluster is ready. To use it, run: . $(quote "$PWD/prod/admin.env")"
+echo "Back up .env and prod in $PWD. Keep prod private: it holds the CA key and the admin credential."

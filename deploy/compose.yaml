@@ -29,7 +29,9 @@ x-worker: &worker
   <<: *tocsin
   # The drain's time limit, and 20 s more to report the stopped attempts and send their logs.
   stop_grace_period: "${TOCSIN_DRAIN_TIMEOUT:-1h}20s"
-  environment:
+  # Compose then stops the workers first, so that they can report the runs that they finish.
+  depends_on: [n1, n2, n3]
+  environment: &worker-environment
     TOCSIN_DRAIN_TIMEOUT: "${TOCSIN_DRAIN_TIMEOUT:-1h}"
     TOCSIN_LOG_FORMAT: "${TOCSIN_LOG_FORMAT:-text}"
     TOCSIN_ECHO_OUTPUT: "${TOCSIN_ECHO_OUTPUT:-false}"
@@ -63,19 +65,23 @@ services:
     ports: ["127.0.0.1:7302:7102", "127.0.0.1:7304:7104"]
   worker:
     <<: *worker
-    command: worker shell --max-stuck 1 --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102
+    command: worker shell --max-stuck 1 --secrets-dir /etc/tocsin-worker/secrets --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102
+    environment:
+      <<: *worker-environment
+      HOME: /var/lib/tocsin # where commands start
     # A folder, because a mounted file would not follow a replaced credential.
-    volumes: ["./prod/worker:/etc/tocsin-worker:ro"]
+    volumes: ["./prod/worker:/etc/tocsin-worker:ro", "worker:/var/lib/tocsin"]
   # HTTP jobs and notifications. They have their own container, so that no command can read their secrets.
   http:
     <<: *worker
     profiles: [http]
     read_only: true
     tmpfs: [/tmp]
-    command: worker all http notify --notify-queue default --notify-queue notifications --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102 ${HTTP_FLAGS:-}
+    command: worker all http notify --notify-queue default --notify-queue notifications --secrets-dir /etc/tocsin-worker/secrets --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102 ${HTTP_FLAGS:-}
     volumes: ["./prod/http:/etc/tocsin-worker:ro"]
 
 volumes:
   n1:
   n2:
   n3:
+  worker:

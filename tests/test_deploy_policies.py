@@ -199,3 +199,61 @@ def test_the_rollout_probes_each_active_shard_on_its_own_port(tmp_path):
             folders.write_plan(folder, folders.Plan(shard, other - port))
         folders.write_roster(home, folders.Roster(active=(1, 2, 3, 4), removed=(5,)))
         assert probe() == "0 up\n1 up\n2 down\n3 down\n4 down\n"
+
+
+@pytest.fixture
+def compose_up(tmp_path):
+    """Runs compose-up.sh for an existing cluster, with programs that only record their calls."""
+    deploy = tmp_path / "Ann's clone"
+    (deploy / "prod/n1").mkdir(parents=True)
+    (deploy / "prod/n1/cluster.yaml").touch()
+    (deploy / "compose-up.sh").write_text((DEPLOY / "compose-up.sh").read_text())
+    config = """[ "$*" != "compose config" ] || sed 's/=\\(.*\\)/: "\\1"/' .env"""
+    for name in ("docker", "tocsin"):
+        (tmp_path / name).write_text(f'#!/bin/sh\necho "$*" >>../calls\n{config}\n')
+        (tmp_path / name).chmod(0o755)
+
+    def run(settings):
+        if settings is not None:
+            (deploy / ".env").write_text(settings)
+        done = subprocess.run(
+            ["sh", deploy / "compose-up.sh"],
+            env={"PATH": f"{tmp_path}:{os.environ['PATH']}"},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        return done, "compose up" in (tmp_path / "calls").read_text()
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("wrong", "error", "corrected"),
+    [
+        (None, ".env is missing", ""),
+        ("TOCSIN_DRAIN_TIMEOUT=90", "needs a unit", "TOCSIN_DRAIN_TIMEOUT=90s"),
+    ],
+)
+def test_compose_up_touches_no_container_until_the_settings_are_right(
+    compose_up, wrong, error, corrected
+):
+    done, started = compose_up(wrong)
+    assert (done.returncode, error in done.stderr, started) == (1, True, False)
+    done, started = compose_up(corrected)
+    assert (done.returncode, started) == (0, True)
+
+
+def test_compose_up_prints_a_command_that_works_in_any_folder(compose_up):
+    done, _ = compose_up("")
+    advice = re.search("run: (.*)", done.stdout)[1]
+    subprocess.run(["sh", "-ec", f'{advice}; [ "$TOCSIN_CREDENTIALS" ]'], cwd="/", check=True)
+
+
+def test_compose_workers_have_secrets_and_a_home_and_stop_before_the_nodes():
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
+    for name in ("worker", "http"):
+        assert services[name]["depends_on"] == ["n1", "n2", "n3"]
+        assert "--secrets-dir /etc/tocsin-worker/secrets" in services[name]["command"]
+    worker = services["worker"]
+    assert f"worker:{worker['environment']['HOME']}" in worker["volumes"]

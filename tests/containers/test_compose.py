@@ -136,3 +136,24 @@ def test_the_http_worker_runs_http_jobs_and_notifications(project):
     until(lambda: "42 apples" in project.log("worker"))
     for service in ("worker", "http"):
         assert all(map(json.loads, project.log(service).splitlines()))
+
+    project.run(manual("rm -r prod"))
+    assert project.container("http")["State"]["Health"]["Status"] == "healthy"
+
+
+def test_the_manual_restores_a_backup(project):
+    project.run("""
+        ./compose-up.sh
+        tocsin job create kept --command true
+        tocsin cluster backup monday.tocsin
+        tocsin job create later --command true
+    """)
+    first = manual("restore n1")
+    at, incarnation = re.search(
+        r"--at (\d+) --incarnation (\S+)", project.run(first).stdout
+    ).groups()
+    function = re.search(r"(?ms)^restore\(\).*^}$", first)[0]
+    project.run(f"{function}\nAT={at} INCARNATION={incarnation}\n{manual('restore n2')}")
+    project.run("tocsin token reactivate --suspended --yes; tocsin cluster resume --yes")
+    assert project.run("tocsin job list -o name").stdout == "default/kept\n"
+    project.run("tocsin job trigger kept --wait")
