@@ -73,8 +73,9 @@ class Parent:
 
     def fork(self, arguments, variables, streams):
         """Returns the process id of a node, which by then leads its own session."""
+        request = json.dumps([arguments, variables], default=os.fspath).encode()
         with _adopting():
-            socket.send_fds(self._link, [json.dumps([arguments, variables]).encode()], streams)
+            socket.send_fds(self._link, [request], streams)
             # In either order: the node's id, and 0 once the node has been adopted.
             return sum(int(self._link.recv(16)) for _ in range(2))
 
