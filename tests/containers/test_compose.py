@@ -144,6 +144,7 @@ def test_the_http_worker_runs_http_jobs_and_notifications(project):
 def test_the_manual_restores_a_backup(project):
     project.run("""
         ./compose-up.sh
+        . prod/admin.env
         tocsin job create kept --command true
         tocsin cluster backup monday.tocsin
         tocsin job create later --command true
