@@ -151,7 +151,7 @@ def test_the_manual_restores_a_backup(project):
     """)
     first = manual("restore n1")
     at, incarnation = re.search(
-        r"--at (\d+) --incarnation (\S+)", project.run(first).stdout
+        r"--at (\d+) --incarnation (\S+)", project.run(first).stderr
     ).groups()
     function = re.search(r"(?ms)^restore\(\).*^}$", first)[0]
     project.run(f"{function}\nAT={at} INCARNATION={incarnation}\n{manual('restore n2')}")
