@@ -22,5 +22,7 @@ def keep_events(state: State, command: KeepEvents) -> Result:
             access.keep(command.shard, event)
     parts = [part for log in access.removed_logs.values() for part in log.parts()]
     for _ in range(sum(part.count for part in parts) - KEPT_MAX):
-        max(parts, key=lambda part: part.count).evict_oldest()
+        # A snapshot knows a log's place and last sequence number only from the events that remain.
+        if (longest := max(parts, key=lambda part: part.count)).count > 1:
+            longest.evict_oldest()
     return Applied()
