@@ -71,8 +71,16 @@ async def test_founding_resumes_under_a_new_leader_and_ends_with_the_access_rule
         await eventually(is_marked)
 
         await client.transfer_leadership()
+        # Asked while nodes are held, or the founding could end first, and this would add another.
+        again = await client.add_shard(wait_s=0)
+        assert (again.id, again.state) == (1, ShardState.FOUNDING)
         cluster.held = set()
-        shard = await client.add_shard()
+
+        async def is_active():
+            return (await client.list_shards())[-1].state is ShardState.ACTIVE
+
+        await eventually(is_active)
+        _, shard = await client.list_shards()
         assert (shard.id, shard.port_offset, shard.state) == (1, offset, ShardState.ACTIVE)
         state = await cluster.state(1)
         assert (state.schema, state.access.enabled) == (c.SCHEMA, True)
