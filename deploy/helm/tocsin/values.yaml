@@ -68,7 +68,7 @@ workerDefaults:
   drainSeconds: 3570
   # Copy the output of runs to the pod's log, for everyone who may read that.
   echoOutput: false
-  # /tmp and /home/tocsin are always writable.
+  # /tmp and /var/lib/tocsin, where commands start, are always writable.
   readOnlyRootFilesystem: true
   # An existing account, as `worker kubernetes` needs. Without one, the pod gets no API token.
   serviceAccountName: ""

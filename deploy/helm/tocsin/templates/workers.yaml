@@ -44,6 +44,7 @@ spec:
           image: {{ $own.image | default $.Values.image | quote }}
           args: {{ toJson (prepend $own.args "worker") }}
           env:
+            - {name: HOME, value: /var/lib/tocsin}
             - {name: TOCSIN_CREDENTIALS, value: /etc/tocsin-worker/default.cred}
             # A credential created through a forwarded port names localhost.
             - {name: TOCSIN_ENDPOINTS, value: {{ include "tocsin.addresses" (list $ 7102) | quote }}}
@@ -80,7 +81,7 @@ spec:
           {{- include "tocsin.confined" $own.readOnlyRootFilesystem | nindent 10 }}
           volumeMounts:
             - {name: credentials, mountPath: /etc/tocsin-worker, readOnly: true}
-            - {name: home, mountPath: /home/tocsin}
+            - {name: home, mountPath: /var/lib/tocsin}
             - {name: tmp, mountPath: /tmp}
             {{- range $own.volumeMounts }}
             - {{ toJson . }}
