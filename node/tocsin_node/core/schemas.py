@@ -192,3 +192,9 @@ EARLIER_RUNS = 9
 KEEPS_ARCHIVED_RUNS = 9
 # A lease that expired while its worker drained was no drain, and always used an attempt.
 EXPIRY_IS_DRAIN = 9
+# There was no `succeeded` event.
+SUCCESS_EVENTS = 9
+# A run could not snooze.
+SNOOZES = 9
+# There was no overlap policy `per_key`.
+TURNS_BY_KEY = 9
