@@ -22,7 +22,7 @@ _SHELLS = re.compile(r"(a|ba|da|k|mk|z)?sh")
 _ERREXIT = re.compile(r"(?<!\S)(-[a-zA-Z]*e[a-zA-Z]*|errexit)(?!\S)")
 _SET = re.compile(r"(?<![\w-])set[ \t]+[-+][-+\w \t]{1,80}")
 # Saves decoding most payloads.
-_MAY_BE_NEWER = re.compile(rb'"shebang"|"shell"\s*:\s*"[^" \\]*[ \\]|\\u00[67]')
+_MAY_BE_NEWER = re.compile(rb'"shebang"|"snooze_s"|"shell"\s*:\s*"[^" \\]*[ \\]|\\u00[5-7]')
 EXAMINED_CHARS_MAX = 16 * 1024  # of a command, for warnings
 
 
@@ -81,6 +81,8 @@ def newer_key(payload: bytes) -> str:
         return ""
     if "shebang" in members:
         return "shebang"
+    if "snooze_s" in members:
+        return "snooze"
     return "shell with options" if has_options(members.get("shell", "")) else ""
 
 

@@ -21,6 +21,7 @@ Exception
     │   ├── DeadlineExceeded     retry with the same request ID
     │   └── Unavailable          no node is reachable
     │       └── NoLeader         retry when a majority of the nodes is up
+    ├── Snooze                   raise it in a handler to wait without using an attempt
     └── AttemptFailed            raise it in a handler to fail the attempt
         ├── Permanent            fail the run without a retry
         └── RetryLater           retry after a given delay
@@ -65,6 +66,7 @@ __all__ = [
     "RetryLater",
     "RevisionCompacted",
     "RunFailed",
+    "Snooze",
     "SyncError",
     "TimedOut",
     "TocsinError",
@@ -72,6 +74,9 @@ __all__ = [
     "WaitTimeout",
     "error_class",
 ]
+
+SNOOZE_MIN_S = 1
+SNOOZE_MAX_S = 31 * 86_400
 
 
 class TocsinError(Exception):
@@ -286,6 +291,40 @@ class RetryLater(AttemptFailed):
     ) -> None:
         wait = after if isinstance(after, timedelta) else timedelta(seconds=after)
         super().__init__(message, kind=kind, retry_after=wait)
+
+
+class Snooze(TocsinError):
+    """Raise this in a handler to be called again later, without failing or using an attempt.
+
+    The run keeps its checkpoint and idempotency key. Until a cluster's upgrade to 0.6.0 is
+    complete, the attempt fails instead, with the kind `snooze-unsupported`.
+
+    Args:
+        delay: A timedelta, seconds, or text such as `10m`. It is kept within 1 second to 31 days.
+        message: What the run waits for, to show with it.
+
+    Raises:
+        ValueError: `delay` is not a duration.
+
+    Example:
+        >>> Snooze("10m", "the export is not ready").delay
+        datetime.timedelta(seconds=600)
+    """
+
+    def __init__(self, delay: timedelta | float | str, message: str = "") -> None:
+        from tocsin._input import durations  # noqa: PLC0415 - every program loads this module
+
+        if isinstance(delay, str):
+            if (delay_ms := durations.milliseconds(delay)) is None:
+                raise ValueError(f"delay is {delay!r}, expected a duration such as 90s or 10m")
+            delay = float(delay_ms) / 1_000
+        seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        self.delay = timedelta(seconds=min(max(seconds, SNOOZE_MIN_S), SNOOZE_MAX_S))
+        self.message = message
+        super().__init__(self.delay, message)
+
+    def __str__(self) -> str:
+        return str(self.message)
 
 
 class ControlFlow(BaseException):

@@ -10,7 +10,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.incidents import IncidentStep
-from tocsin_node.core.rules import checks
+from tocsin_node.core.rules import checks, lease
 from tocsin_node.core.rules.definitions import jobs
 from tocsin_node.core.rules.fan_out import hosts
 from tocsin_node.leader.backfills import Backfills
@@ -189,6 +189,39 @@ def fail(s):
     grant(s)
 
 
+def snooze(s):
+    """Below schema 9, the log drops the snooze from the report, which leaves a failure."""
+    for name in s.some(s.state.leases, 3):
+        for _ in range(s.pick(1, 1, 4)):
+            if name not in s.state.leases:
+                break
+            before, delay_ms = s.state.runs[name], s.pick(1_000, 1_000, MINUTE_MS)
+            report = c.Complete(name, before.last_token, m.AttemptOutcome.FAILED, details=b"x")
+            is_alone = not s.in_flight
+            after = s.apply(replace(report, snooze_ms=delay_ms, snooze_message="why"))
+            if after and is_alone:
+                _check_snooze(s.state, before, after, delay_ms)
+            s.cluster.now_ms += 1_000
+            s.apply(c.Grant(name, "w", "w"))
+
+
+def _check_snooze(state, before, after, delay_ms):
+    if state.schema < 9:
+        assert (after.stage.snoozes, after.attempts[-1].outcome) == (None, "FAILED")
+        return
+    failures, kept = (
+        [each.token for each in run.attempts if each.outcome != "SNOOZED"]
+        for run in (before, after)
+    )
+    assert kept == failures, "a snooze displaced a failure"
+    assert len(after.attempts) - len(kept) <= 1 + lease.SNOOZES_KEPT, "too many snoozes are kept"
+    assert after.attempt_count == before.attempt_count - 1, "a snooze used an attempt"
+    assert after.state == ("CANCELLED" if before.cancel_requested else "RETRY_WAIT")
+    if not before.cancel_requested:
+        assert after.ready_time_ms == state.time_ms + delay_ms
+        assert after.checkpoint == before.checkpoint
+
+
 def drain(s):
     """Gives every run that can start the same result."""
     outcome = s.pick(m.AttemptOutcome.SUCCEEDED, m.AttemptOutcome.FAILED, m.AttemptOutcome.FAILED)
@@ -257,6 +290,7 @@ ACTIONS = {
     grant: 2,
     work: 10,
     fail: 4,
+    snooze: 2,
     drain: 2,
     give_back: 1,
     report_late: 1,

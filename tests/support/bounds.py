@@ -84,6 +84,7 @@ BOUNDS = {
     "rules.lease.REFUSED_KEPT": Bound(1),
     "rules.lease.RELEASES_MAX": Bound(1),
     "rules.lease.RETRY_AFTER_MS_MAX": Bound(60_000),
+    "rules.lease.SNOOZES_KEPT": Bound(1),
     "rules.resources.limits.GATES_MAX": Bound(2),
     "rules.events.notifications.ERROR_CHARS_MAX": Bound(400),
     "rules.events.notifications.OUTBOX_MAX": Bound(3),

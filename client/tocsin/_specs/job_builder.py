@@ -148,9 +148,10 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
     if ways == ["url"]:
         return HTTP_HANDLER, _http_payload(options)
     parts = {name: options[name] for name in ("shell", "env", "cwd", "secret_env") if options[name]}
-    parts |= {name: options[name] for name in ("user", "background") if options[name] is not None}
-    if options["kill_grace"] is not None:
-        parts["kill_grace_s"] = options["kill_grace"].total_seconds()
+    for name in "user", "background", "kill_grace", "snooze", "snooze_exit_code":
+        if (value := options[name]) is not None:
+            key = PAYLOAD_KEYS.get(name, name)
+            parts[key] = value.total_seconds() if isinstance(value, timedelta) else value
     try:
         return SHELL_HANDLER, ShellPayload(options["command"], **parts).to_json_bytes()
     except ShellPayloadError as error:

@@ -174,6 +174,20 @@ WORK_FIELDS = (
         requires="command",
     ),
     Field(
+        "snooze",
+        DURATION,
+        "If --command exits with --snooze-exit-code, run it again after this long, without "
+        "using an attempt.",
+        requires="command",
+    ),
+    Field(
+        "snooze_exit_code",
+        Number(1, 255),
+        "Exit code with which --command asks for --snooze.",
+        default="75",
+        requires="command",
+    ),
+    Field(
         "url", Text("URL"), "URL, requested by `tocsin worker http`. It can use {{secret.NAME}}."
     ),
     Field(
@@ -288,6 +302,7 @@ WORK_FIELDS = (
 # The keys of work fields in a built-in handler's payload, where they differ.
 PAYLOAD_KEYS = {
     "kill_grace": "kill_grace_s",
+    "snooze": "snooze_s",
     "request_timeout": "timeout_s",
     "poll_interval": "poll_interval_s",
 }

@@ -163,6 +163,8 @@ def _work(job: Job) -> Mapping[str, Any]:
                 "background": "" if shell.background == "leave" else shell.background,
                 "kill_grace": shell.kill_grace_s is not None
                 and shown_duration(timedelta(seconds=shell.kill_grace_s)),
+                "snooze": shell.snooze_s and shown_duration(timedelta(seconds=shell.snooze_s)),
+                "snooze_exit_code": shell.snooze_exit_code,
             }
             return {key: value for key, value in said.items() if value}
     text = job.payload.decode("utf-8", "replace")

@@ -14,7 +14,7 @@ from typing import Any
 from tocsin._tracing import propagation
 from tocsin._tracing.propagation import API_MODULE
 from tocsin.context import Context
-from tocsin.errors import AttemptFailed
+from tocsin.errors import AttemptFailed, Snooze
 
 log = logging.getLogger("tocsin.worker")
 
@@ -51,6 +51,9 @@ def attempt_span(context: Context) -> Iterator[None]:
             yield
         except BaseException as error:
             cause = context.stopped or error
+            if isinstance(cause, Snooze):
+                span.set_attribute("tocsin.snoozed", True)
+                raise
             kind = cause.kind if isinstance(cause, AttemptFailed) else type(cause).__qualname__
             span.set_attribute("error.type", kind)
             span.set_status(trace.StatusCode.ERROR)

@@ -19,10 +19,11 @@ if TYPE_CHECKING:
 
 POLLED_MAX = 1_000  # runs that one request of a poll reads
 _FAILED = (AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED)
+_SNOOZED = AttemptOutcome.SNOOZED
 
 
 class FailedAttempts:
-    """Prints each failed attempt once, on stderr. It skips those that ended before `since`."""
+    """Prints each failed attempt and snooze once, on stderr. It skips failures before `since`."""
 
     def __init__(self, since: datetime | None = None) -> None:
         self._since = since
@@ -41,6 +42,9 @@ class FailedAttempts:
             if attempt is run.attempts[-1] and run.next_attempt_time:
                 line += f"; next attempt at {shown_instant(run.next_attempt_time)}"
             _output.note(line)
+        if run.snoozed and (key := (run.name, run.attempts[-1].fencing_token)) not in self._printed:
+            self._printed.add(key)
+            _output.note(f"{run.name}: snoozed until {shown_instant(run.next_attempt_time)}")
 
     def poll(self, client: Client, jobs: Iterable[str]) -> None:
         """Notes the runs that wait for a retry, and those that ended since the previous poll."""
@@ -56,8 +60,16 @@ class FailedAttempts:
 
 def last_error(run: Run) -> str:
     """The newest error of a run or of its parts, as one line. Empty if there is none."""
-    errors = (each.error for each in reversed(run.attempts) if each.error)
+    attempts = (each for each in reversed(run.attempts) if each.outcome is not _SNOOZED)
+    errors = (each.error for each in attempts if each.error)
     return _words(next(errors, run.children.error if run.children else None))
+
+
+def snoozes(run: Run) -> str:
+    """How often a run has snoozed, and since when. Empty if it has not."""
+    if not (count := run.snooze_count):
+        return ""
+    return f"{count} snooze{'s' * (count > 1)} since {shown_instant(run.first_snooze_time)}"
 
 
 def error_fields(client: Client, job: Job, *, stale: bool) -> list[tuple[str, str]]:
@@ -70,7 +82,9 @@ def error_fields(client: Client, job: Job, *, stale: bool) -> list[tuple[str, st
     if job.active_run_count > job.deferred_run_count:
         with contextlib.suppress(ApiError), client._optional():
             for run in islice(client.list_runs(job.name, "state=RETRY_WAIT", stale_ok=stale), 1):
-                fields.append(("retrying", f"{run.name} after {last_error(run) or 'a failure'}"))
+                retrying = "retrying", f"{run.name} after {last_error(run) or 'a failure'}"
+                snoozed = "snoozed", f"{run.name}, {snoozes(run)}"
+                fields.append(snoozed if run.snoozed else retrying)
     return fields
 
 
@@ -80,6 +94,7 @@ def begins(attempts: Iterable[Attempt]) -> list[int]:
         at
         for at, (before, attempt) in enumerate(pairwise(attempts), start=1)
         if attempt.number <= before.number and before.outcome is not AttemptOutcome.RELEASED
+        if attempt.number < before.number or before.outcome is not _SNOOZED
     ]
 
 

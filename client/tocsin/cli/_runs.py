@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 from tocsin._display import escape, last_line
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
-from tocsin.cli._attempts import FailedAttempts, begins
+from tocsin.cli._attempts import FailedAttempts, begins, snoozes
 from tocsin.errors import Unavailable, WaitTimeout
-from tocsin.types import Attempt, AttemptDetails, Run, RunState
+from tocsin.types import Attempt, AttemptDetails, AttemptOutcome, Run, RunState
 
 if TYPE_CHECKING:
     from tocsin.cli._options import Settings
@@ -68,7 +68,12 @@ def print_run(run: Run) -> None:
             *([("key", run.key)] if run.key else []),
             *([("superseded", "its key has a newer run")] if run.superseded else []),
             *([("key cancelled", "a retry by filter skips it")] if run.key_cancelled else []),
-            ("state", run.state + (", cancel requested" if run.cancel_requested else "")),
+            (
+                "state",
+                run.state
+                + " (snoozed)" * run.snoozed
+                + ", cancel requested" * run.cancel_requested,
+            ),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
             *([("erased", "input and output, after limits.run_retention")] if run.erased else []),
             *([("archived", "it cannot be retried")] if run.archived else []),
@@ -88,6 +93,7 @@ def print_run(run: Run) -> None:
                 else []
             ),
             ("attempts", _attempts(run)),
+            *([("snoozed", snoozes(run))] if run.snooze_count else []),
             *(
                 [("next attempt", shown_instant(run.next_attempt_time, milliseconds=True))]
                 if run.next_attempt_time
@@ -237,7 +243,9 @@ def _detail_fields(run: Run) -> list[tuple[str, str | list[str]]]:
         return []
     error, details = run.attempts[-1].error, run.attempts[-1].details or AttemptDetails()
     fields: list[tuple[str, str | list[str]]] = []
-    if error and not details.traceback:
+    if error and run.attempts[-1].outcome is AttemptOutcome.SNOOZED:
+        fields.append(("snoozed for", last_line(error.message)))
+    elif error and not details.traceback:
         # After its first line, a command's error repeats the end of the output.
         fields.append(("error", _output.lines_of(error.message)[: 1 if details.output else None]))
     if process := details.process:

@@ -19,7 +19,7 @@ from tocsin._losses import losses_json
 from tocsin._specs import losses
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
-from tocsin.cli._attempts import last_error
+from tocsin.cli._attempts import last_error, snoozes
 from tocsin.cli._json import as_json
 from tocsin.cli._names import (
     check_exists,
@@ -190,7 +190,10 @@ def list_(
             Column(
                 "STATE",
                 lambda run: (
-                    run.state + " (partial)" * bool(run.only) + " (archived)" * run.archived
+                    run.state
+                    + " (snoozed)" * run.snoozed
+                    + " (partial)" * bool(run.only)
+                    + " (archived)" * run.archived
                 ),
             ),
             Column(
@@ -229,7 +232,8 @@ def list_(
 
 def _why(run: Run) -> str:
     error = shorten(last_error(run), 120) if run.state is RunState.RETRY_WAIT else ""
-    return "; ".join(filter(None, (run.state_reason, error and f"last error: {error}"))) or "-"
+    parts = run.state_reason, snoozes(run), error and f"last error: {error}"
+    return "; ".join(filter(None, parts)) or "-"
 
 
 def _key(run: Run) -> str:
@@ -304,7 +308,8 @@ def output_(settings: Settings, /, *, name: str, key: str | None, stale: bool) -
     text, rest = output_of(found)
     error = found.attempts[-1].error if found.attempts else None
     if text is None and not found.result and error is not None:
-        _output.note(f"{found.name} has no result; its last attempt failed with {error.kind}:")
+        how = "snoozed" if found.snoozed else f"failed with {error.kind}"
+        _output.note(f"{found.name} has no result; its last attempt {how}:")
         text = error.message
     details = found.attempts[-1].details if found.attempts else None
     if not found.result and details is not None and (details.output or details.traceback):

@@ -84,6 +84,8 @@ class UpdateKeys(JobFields, total=False):
     user: str | None
     background: str | None
     kill_grace: Duration
+    snooze: Duration
+    snooze_exit_code: int | None
     url: str | None
     method: str | None
     headers: Mapping[str, str] | None

@@ -24,7 +24,7 @@ from tocsin.errors import (
     Unavailable,
     WaitTimeout,
 )
-from tocsin.types import Run, RunChanges, RunState
+from tocsin.types import AttemptOutcome, Run, RunChanges, RunState
 
 PAUSE = 0.2  # seconds before retrying after a call that no node answered
 POLL_FIRST_S = 0.5  # without a first message from the watch
@@ -248,7 +248,8 @@ def _unended(runs: list[Run]) -> str:
 
 def _ended_badly(runs: list[Run]) -> str:
     first = runs[0]
-    error = next((a.error for a in reversed(first.attempts) if a.error is not None), None)
+    attempts = (a for a in reversed(first.attempts) if a.outcome is not AttemptOutcome.SNOOZED)
+    error = next((a.error for a in attempts if a.error is not None), None)
     why = render(str(error)) if error is not None else first.state_reason
     if first.children is not None and first.children.error is not None:
         why += f"\n{render(str(first.children.error))}"

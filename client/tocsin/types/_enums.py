@@ -78,7 +78,7 @@ class RunState(enum.StrEnum):
         UNKNOWN: A state that is newer than this library.
         PENDING: Waiting for a worker, or for an earlier run of its job to end.
         LEASED: A worker holds a lease on it.
-        RETRY_WAIT: An attempt failed or its lease expired. Waiting until `next_attempt_time`.
+        RETRY_WAIT: An attempt failed, snoozed or expired. Waiting until `next_attempt_time`.
         SUCCEEDED: An attempt succeeded.
         FAILED: It used all its attempts or had a non-retryable error.
         CANCELLED: It was cancelled, or missed its start deadline.
@@ -160,7 +160,7 @@ class EventKind(enum.StrEnum):
 
 
 class AttemptOutcome(enum.StrEnum):
-    """How an attempt ended. RELEASED means that it never started, so it does not count."""
+    """How an attempt ended. RELEASED, which never started, and SNOOZED do not count."""
 
     UNFINISHED = "UNFINISHED"
     SUCCEEDED = "SUCCEEDED"
@@ -168,6 +168,7 @@ class AttemptOutcome(enum.StrEnum):
     LEASE_EXPIRED = "LEASE_EXPIRED"
     RELEASED = "RELEASED"
     CANCELLED = "CANCELLED"
+    SNOOZED = "SNOOZED"
 
 
 class OccurrenceOutcome(enum.StrEnum):

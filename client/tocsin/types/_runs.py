@@ -203,6 +203,9 @@ class Run:
             `limits.total_outputs`.
         params: The final values of its job's parameters, as text. Empty for a viewer.
         payload: What its handler receives. Only `get_run` and exports set it, not for a viewer.
+        snoozed: It is in RETRY_WAIT because its handler snoozed.
+        snooze_count: How often it has snoozed since it was created or retried manually.
+        first_snooze_time: When the first of those snoozes began, or None.
     """
 
     name: str
@@ -257,6 +260,9 @@ class Run:
     archived: bool = field(default=False, compare=False)
     before_restore: bool = field(default=False, compare=False)
     shortened: bool = field(default=False, compare=False, repr=False)
+    snoozed: bool = field(default=False, repr=False)
+    snooze_count: int = field(default=0, repr=False)
+    first_snooze_time: datetime | None = field(default=None, repr=False)
 
     @property
     def job(self) -> str:

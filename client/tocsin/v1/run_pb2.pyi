@@ -39,7 +39,7 @@ class _RunStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RunState.Val
     RUN_STATE_LEASED: _RunState.ValueType  # 2
     """A worker holds a lease on it."""
     RUN_STATE_RETRY_WAIT: _RunState.ValueType  # 3
-    """An attempt failed or its lease expired. Waiting until `next_attempt_time`."""
+    """An attempt failed, snoozed or lost its lease. Waiting until `next_attempt_time`."""
     RUN_STATE_SUCCEEDED: _RunState.ValueType  # 4
     RUN_STATE_FAILED: _RunState.ValueType  # 5
     """It used all its attempts or had a non-retryable error. It is kept as a dead letter until
@@ -55,7 +55,7 @@ RUN_STATE_PENDING: RunState.ValueType  # 1
 RUN_STATE_LEASED: RunState.ValueType  # 2
 """A worker holds a lease on it."""
 RUN_STATE_RETRY_WAIT: RunState.ValueType  # 3
-"""An attempt failed or its lease expired. Waiting until `next_attempt_time`."""
+"""An attempt failed, snoozed or lost its lease. Waiting until `next_attempt_time`."""
 RUN_STATE_SUCCEEDED: RunState.ValueType  # 4
 RUN_STATE_FAILED: RunState.ValueType  # 5
 """It used all its attempts or had a non-retryable error. It is kept as a dead letter until
@@ -183,6 +183,10 @@ class _AttemptOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Attemp
     ATTEMPT_OUTCOME_RELEASED: _AttemptOutcome.ValueType  # 4
     """The lease was returned before the handler started. It does not count as an attempt."""
     ATTEMPT_OUTCOME_CANCELLED: _AttemptOutcome.ValueType  # 5
+    ATTEMPT_OUTCOME_SNOOZED: _AttemptOutcome.ValueType  # 6
+    """The handler asked to be called again later. It does not count as an attempt. `Attempt.error` has
+    the kind `snoozed` and the handler's message.
+    """
 
 class AttemptOutcome(_AttemptOutcome, metaclass=_AttemptOutcomeEnumTypeWrapper):
     """How one attempt ended."""
@@ -196,6 +200,10 @@ ATTEMPT_OUTCOME_LEASE_EXPIRED: AttemptOutcome.ValueType  # 3
 ATTEMPT_OUTCOME_RELEASED: AttemptOutcome.ValueType  # 4
 """The lease was returned before the handler started. It does not count as an attempt."""
 ATTEMPT_OUTCOME_CANCELLED: AttemptOutcome.ValueType  # 5
+ATTEMPT_OUTCOME_SNOOZED: AttemptOutcome.ValueType  # 6
+"""The handler asked to be called again later. It does not count as an attempt. `Attempt.error` has
+the kind `snoozed` and the handler's message.
+"""
 Global___AttemptOutcome: _TypeAlias = AttemptOutcome  # noqa: Y015
 
 @_typing.final
@@ -482,6 +490,9 @@ class Run(_message.Message):
     KEY_CANCELLED_FIELD_NUMBER: _builtins.int
     ARCHIVED_FIELD_NUMBER: _builtins.int
     BEFORE_RESTORE_FIELD_NUMBER: _builtins.int
+    SNOOZED_FIELD_NUMBER: _builtins.int
+    SNOOZE_COUNT_FIELD_NUMBER: _builtins.int
+    FIRST_SNOOZE_TIME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}/{run}`. The last part is a nominal time such as `20261129T070000Z`,
     `manual-{request_id}`, `after-{last part of the upstream run}.{uid of the upstream job}` or
@@ -516,7 +527,7 @@ class Run(_message.Message):
     revision: _builtins.int
     """The log index of the last entry that changed the run."""
     attempt_count: _builtins.int
-    """The number of attempts used so far. Released leases do not count."""
+    """The number of attempts used so far. Released leases and snoozes do not count."""
     max_attempts: _builtins.int
     """The run's attempt limit."""
     refused_report_count: _builtins.int
@@ -579,6 +590,10 @@ class Run(_message.Message):
     """It is no longer in memory, and was read from the archive. It cannot be retried."""
     before_restore: _builtins.bool
     """It is archived, and ended in the cluster from whose backup this one was restored."""
+    snoozed: _builtins.bool
+    """It is in RETRY_WAIT because its handler snoozed."""
+    snooze_count: _builtins.int
+    """How often it has snoozed. RetryRuns resets this and `first_snooze_time`."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The occurrence's nominal time, in whole seconds. Unset for a triggered run. A run that
@@ -591,7 +606,9 @@ class Run(_message.Message):
 
     @_builtins.property
     def attempts(self) -> _containers.RepeatedCompositeFieldContainer[Global___Attempt]:
-        """Oldest first. Only the newest 20 finished attempts are kept."""
+        """Oldest first. Only the newest 20 finished attempts are kept, and besides those the first snooze
+        and the newest 3.
+        """
 
     @_builtins.property
     def covers_from_time(self) -> _timestamp_pb2.Timestamp:
@@ -642,6 +659,10 @@ class Run(_message.Message):
     @_builtins.property
     def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a partial run, the parts or hosts that its trigger chose. See `TriggerJobRequest.only`."""
+
+    @_builtins.property
+    def first_snooze_time(self) -> _timestamp_pb2.Timestamp:
+        """When it first snoozed. Unset if it has not."""
 
     def __init__(
         self,
@@ -698,10 +719,13 @@ class Run(_message.Message):
         key_cancelled: _builtins.bool = ...,
         archived: _builtins.bool = ...,
         before_restore: _builtins.bool = ...,
+        snoozed: _builtins.bool = ...,
+        snooze_count: _builtins.int = ...,
+        first_snooze_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "first_snooze_time", b"first_snooze_time", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "first_snooze_time", b"first_snooze_time", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "snooze_count", b"snooze_count", "snoozed", b"snoozed", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -837,7 +861,7 @@ class Attempt(_message.Message):
     DETAILS_FIELD_NUMBER: _builtins.int
     OUTPUT_DROPPED_FIELD_NUMBER: _builtins.int
     number: _builtins.int
-    """Counts from 1. A number is reused after a release; a fencing token is never reused."""
+    """Counts from 1. A number is reused after a release or snooze; a fencing token is never reused."""
     worker_id: _builtins.str
     """The worker that held the lease."""
     fencing_token: _builtins.int
@@ -1072,6 +1096,8 @@ class ListRunsRequest(_message.Message):
     (a label of the job version that the run executes). Compare the times `created`, `due`,
     `nominal` and `ended` with `<`, `<=`, `>` or `>=`, as in `created>=2026-11-29T07:00:00Z` or
     `ended>2026-11-29`. `key=order-7` matches a trigger's key, and needs the operator role.
+    `snoozed=true` matches `Run.snoozed`, and `snoozed<TIME` the unfinished runs that first snoozed
+    before that time.
     """
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""

@@ -1162,6 +1162,8 @@ class Completions(_message.Message):
         RETRY_AFTER_FIELD_NUMBER: _builtins.int
         DETAILS_FIELD_NUMBER: _builtins.int
         WITHDRAWN_FIELD_NUMBER: _builtins.int
+        SNOOZE_FIELD_NUMBER: _builtins.int
+        SNOOZE_MESSAGE_FIELD_NUMBER: _builtins.int
         result: _builtins.bytes
         """The attempt succeeded with this result. One larger than `limits.result`, which defaults to
         16 KiB, fails the run.
@@ -1176,6 +1178,8 @@ class Completions(_message.Message):
         """For `released`: the run was prefetched, or its slot had been offered to another shard. Such a
         release never uses an attempt. Ignored without shards, unless Welcome sets `allows_prefetch`.
         """
+        snooze_message: _builtins.str
+        """For `snooze`: what the run waits for. If it exceeds 4 KiB, only its start and end are kept."""
         @_builtins.property
         def lease(self) -> Global___Lease:
             """The attempt's lease."""
@@ -1194,6 +1198,13 @@ class Completions(_message.Message):
         def details(self) -> _run_pb2.AttemptDetails:
             """Optional. Ignored for `released`, and if larger than 64 KiB."""
 
+        @_builtins.property
+        def snooze(self) -> _duration_pb2.Duration:
+            """For `error`: the run waits this long instead of failing, and uses no attempt. It is kept within
+            1 second to 31 days. Before command schema 9 this is ignored, so `error` should say that the
+            cluster cannot snooze.
+            """
+
         def __init__(
             self,
             *,
@@ -1206,10 +1217,12 @@ class Completions(_message.Message):
             retry_after: _duration_pb2.Duration | None = ...,
             details: _run_pb2.AttemptDetails | None = ...,
             withdrawn: _builtins.bool = ...,
+            snooze: _duration_pb2.Duration | None = ...,
+            snooze_message: _builtins.str = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "snooze", b"snooze"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "snooze", b"snooze", "snooze_message", b"snooze_message", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["result", "error", "cancelled", "released"]  # noqa: Y015
         _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015

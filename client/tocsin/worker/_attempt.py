@@ -27,7 +27,15 @@ from tocsin._platform.clock import boottime
 from tocsin._signature import misfit, signature_of
 from tocsin._tracing import spans
 from tocsin.context import Context, Control, enter, lazy_context
-from tocsin.errors import AttemptFailed, Cancelled, ControlFlow, Draining, LeaseLost, TimedOut
+from tocsin.errors import (
+    AttemptFailed,
+    Cancelled,
+    ControlFlow,
+    Draining,
+    LeaseLost,
+    Snooze,
+    TimedOut,
+)
 from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
 from tocsin.worker import _logging, _output, _printing, _process, _returned
@@ -62,6 +70,7 @@ ARGUMENTS_INVALID = "arguments-invalid"
 RESULT_INVALID = "result-invalid"
 TIMED_OUT = "timed-out"
 NO_THREAD = "no-thread"
+SNOOZE_UNSUPPORTED = "snooze-unsupported"
 UNREPORTABLE = _process.UNREPORTABLE
 
 _NO_ARGUMENTS = (b"{}", b"")
@@ -610,6 +619,8 @@ class Attempt(Control):
         log.handle(record)
 
     def _from_error(self, error: BaseException) -> Item:
+        if isinstance(error, Snooze):
+            return self._from_snooze(error)
         run, attempt = self.name, self._lease.attempt
         if self._services.environment.on_error is not None:
             self._services.environment.on_error(run, attempt, error)
@@ -629,6 +640,18 @@ class Attempt(Control):
             retryable=failed.retryable,
             retry_after=failed.retry_after,
         )
+
+    def _from_snooze(self, snooze: Snooze) -> Item:
+        """Reports a snooze, together with the failure that an older cluster records instead."""
+        cause = self.stopped()
+        if cause is not None and not isinstance(cause, Draining):
+            return self._from_stop(cause)
+        log.info("%s: attempt %d snoozes for %s", self.name, self._lease.attempt, snooze.delay)
+        why = "a snooze uses an attempt until the cluster's upgrade to 0.6.0 is complete"
+        item = self.failed(SNOOZE_UNSUPPORTED, why, retryable=True, retry_after=snooze.delay)
+        item.snooze.CopyFrom(item.retry_after)
+        item.snooze_message = _shortened(text_of(snooze))
+        return item
 
     def _from_stop(self, cause: ControlFlow) -> Item:
         message = text_of(cause)

@@ -36,7 +36,7 @@ from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import Ended, supervise
 from tocsin._tracing import spans
 from tocsin.context import Context, Control
-from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
+from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost, Snooze
 from tocsin.types import AttemptDetails
 from tocsin.worker import _logging, _telemetry
 from tocsin.worker._hooks import Hooks
@@ -110,6 +110,7 @@ def run(work: Work, control: Control, *, grace: float) -> bytes:
     Raises:
         ControlFlow: the attempt was stopped.
         AttemptFailed: the handler failed, or its process died.
+        Snooze: the handler raised it.
     """
     output = Output(log=control.log)
     ended, outcome = _run_child(work, control, grace, output)
@@ -123,6 +124,8 @@ def run(work: Work, control: Control, *, grace: float) -> bytes:
         control.record(replace(details, traceback=trace))
         raise _failed(*failure)
     control.record(details)
+    if "snoozed" in outcome and ended.interrupted is None:
+        raise Snooze(*outcome["snoozed"])
     if cause := control.stopped() or ended.interrupted:
         raise cause
     if "stopped" in outcome:
@@ -278,6 +281,8 @@ def _call(work: Work, pipe: Connection) -> None:
         with _telemetry.flushed(), context.entered(), spans.continued(context):
             result = work.hooks.around(context, call, lambda: None)
         control.send(("result", result))
+    except Snooze as snooze:
+        control.send(("snoozed", snooze.delay, text_of(snooze)))
     except ControlFlow as cause:
         control.send(("stopped", type(cause).__name__, text_of(cause)))
     except BaseException as error:

@@ -87,7 +87,7 @@ class Worker(Application):
     A handler is called as `function(context, **arguments)`, where the arguments come from the job's
     payload, a JSON object. Its return value is the run's result, which must be JSON, normally of at
     most 16 KiB. If it raises, the attempt fails and the job's retry policy applies. Raise
-    `Permanent` to prevent a retry, or `RetryLater` to delay it.
+    `Permanent` to prevent a retry, or `RetryLater` to delay it. `Snooze` waits without failing.
 
     Async handlers run on the worker's event loop, and others on threads.
 

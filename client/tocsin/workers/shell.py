@@ -19,7 +19,7 @@ from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import supervise
 from tocsin.client import Endpoints
 from tocsin.context import Context
-from tocsin.errors import AttemptFailed, Permanent
+from tocsin.errors import AttemptFailed, Permanent, Snooze
 from tocsin.types import ProcessExit
 from tocsin.worker import Worker
 from tocsin.worker._attempt import PAYLOAD_INVALID
@@ -33,7 +33,7 @@ from tocsin.workers.shell_environment import (
     identity,
     shell_words,
 )
-from tocsin.workers.shell_payload import HANDLER, ShellPayload, ShellPayloadError
+from tocsin.workers.shell_payload import HANDLER, SNOOZE_EXIT_CODE, ShellPayload, ShellPayloadError
 
 __all__ = ["ShellPolicy", "create_shell_worker", "run_shell"]
 
@@ -108,6 +108,7 @@ def run_shell(
     Raises:
         AttemptFailed: kind `exit-code-N` or `signal-N`, with the end of the output; `start-failed`,
             `user-not-allowed`, `secret-missing` or `secret-invalid` if it did not start.
+        Snooze: the payload has `snooze_s`, and the command exited with the code for that.
         Cancelled, LeaseLost, TimedOut, Draining: it was stopped, with everything it had started;
             with the end of the output.
     """
@@ -142,6 +143,8 @@ def run_shell(
     tail = output.tail(ERROR_TAIL_BYTES)
     if stopped := context.stopped or ended.interrupted:
         raise type(stopped)(f"{stopped}\n{tail}" if tail else str(stopped))
+    if payload.snooze_s and process.exit_code == (payload.snooze_exit_code or SNOOZE_EXIT_CODE):
+        raise Snooze(payload.snooze_s, tail)
     kind, what = _name(process)
     raise AttemptFailed(f"{what}\n{tail}" if tail else what, kind=kind)
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from tocsin import _scripts
 from tocsin._secret_names import NAME_RULE, is_secret_name
-from tocsin.errors import TocsinError
+from tocsin.errors import SNOOZE_MAX_S, SNOOZE_MIN_S, TocsinError
 
 HANDLER = _scripts.HANDLER
 DEFAULT_SHELL = _scripts.DEFAULT_SHELL
@@ -25,6 +25,7 @@ ENV_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 USER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,255}")
 BACKGROUND = ("leave", "wait", "kill")
 KILL_GRACE_MAX_S = 3600
+SNOOZE_EXIT_CODE = 75  # EX_TEMPFAIL
 
 
 class ShellPayloadError(TocsinError, ValueError):
@@ -58,6 +59,9 @@ class ShellPayload:
         kill_grace_s: seconds from SIGTERM to SIGKILL; None is the worker's default.
         shebang: whether the interpreter on the command's `#!` line runs it, in place of `shell`.
             By default it does, if there is such a line and no `shell` is given.
+        snooze_s: seconds that the run snoozes if the command exits with `snooze_exit_code`; with
+            None, that is a failure like any other.
+        snooze_exit_code: 1 to 255; None is 75.
 
     Raises:
         ShellPayloadError: at construction, if a field is invalid.
@@ -73,12 +77,15 @@ class ShellPayload:
     background: str = "leave"
     kill_grace_s: float | None = None
     shebang: bool | None = None
+    snooze_s: float | None = None
+    snooze_exit_code: int | None = None
 
     def __post_init__(self) -> None:
         _check_text("command", self.command)
         if not self.command.strip():
             raise ShellPayloadError(f"command: got {self.command!r}, expected a command")
         self._settle_interpreter()
+        self._check_snooze()
         _check_variables("env", self.env)
         _check_variables("secret_env", self.secret_env)
         for name, secret in self.secret_env.items():
@@ -105,6 +112,17 @@ class ShellPayload:
             raise ShellPayloadError(
                 f"kill_grace_s: got {_kind(grace)}, expected 0 to {KILL_GRACE_MAX_S} seconds"
             )
+
+    def _check_snooze(self) -> None:
+        delay, code = self.snooze_s, self.snooze_exit_code
+        if delay is not None and not (
+            type(delay) in (int, float) and SNOOZE_MIN_S <= delay <= SNOOZE_MAX_S
+        ):
+            raise ShellPayloadError(f"snooze_s: got {_kind(delay)}, expected 1 second to 31 days")
+        if code is not None and not (type(code) is int and 1 <= code <= 255):
+            raise ShellPayloadError(f"snooze_exit_code: got {_kind(code)}, expected 1 to 255")
+        if code is not None and delay is None:
+            raise ShellPayloadError("snooze_exit_code: needs a delay to snooze for")
 
     def _settle_interpreter(self) -> None:
         _check_path("shell", self.shell)
@@ -140,6 +158,8 @@ class ShellPayload:
             "kill_grace_s": None if self.kill_grace_s is None else float(self.kill_grace_s),
             "secret_env": dict(self.secret_env) or None,
             "shebang": self.shebang or None,
+            "snooze_exit_code": self.snooze_exit_code,
+            "snooze_s": None if self.snooze_s is None else float(self.snooze_s),
             "user": self.user,
         }
         value |= {key: part for key, part in newer.items() if part is not None}

@@ -7,6 +7,7 @@ worker's report with a stale token. Every transition of a run goes through here:
     PENDING ----Grant----> LEASED --Complete(SUCCEEDED)--> SUCCEEDED
        ^                     |----Complete(FAILED), Expire: attempts left ----> RETRY_WAIT
        |                     |----the same, none left or not retryable -------> FAILED
+       |                     |----Complete with a snooze ---------------------> RETRY_WAIT
        '------Release--------|----any end but success, after CancelRuns ------> CANCELLED
     RETRY_WAIT --Grant--> LEASED          PENDING, RETRY_WAIT --CancelRuns--> CANCELLED
     PENDING, never granted --Lapse--> CANCELLED          FAILED, CANCELLED --RetryRuns--> PENDING

@@ -58,6 +58,7 @@ _SKIP_WORDS = {
 _ATTEMPT_WORDS = {
     AttemptOutcome.SUCCEEDED: "succeeded",
     AttemptOutcome.FAILED: "failed",
+    AttemptOutcome.SNOOZED: "snoozed",
     AttemptOutcome.LEASE_EXPIRED: "ended because its lease expired without a heartbeat",
     AttemptOutcome.RELEASED: "was released before it started",
     AttemptOutcome.CANCELLED: "was stopped because the run was cancelled",
@@ -412,7 +413,7 @@ def _attempt_steps(attempt: Attempt) -> Iterator[Step]:
     text = f"granted to worker {attempt.worker_id} as attempt {attempt.number}"
     yield Step("grant", text, token, attempt.start_time_ms, token)
     text = f"attempt {attempt.number} {_ATTEMPT_WORDS[attempt.outcome]}"
-    kind = attempt.error_kind
+    kind = "" if attempt.outcome is AttemptOutcome.SNOOZED else attempt.error_kind
     if kind and attempt.outcome is AttemptOutcome.LEASE_EXPIRED:
         text = f"attempt {attempt.number} was given up because its handler did not stop"
         kind = ""

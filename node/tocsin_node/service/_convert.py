@@ -326,6 +326,9 @@ def run(
         event(proto.event, stored.event)
     if stored.state is RunState.RETRY_WAIT:
         put_time(proto.next_attempt_time, stored.ready_time_ms)
+    if (snoozes := stored.stage.snoozes) is not None:
+        proto.snoozed, proto.snooze_count = stored.is_snoozed, snoozes.count
+        put_time(proto.first_snooze_time, snoozes.first_time_ms)
     if stored.state in FINAL_STATES:
         put_time(proto.end_time, stored.end_time_ms)
     for finished in stored.attempts:

@@ -74,6 +74,9 @@ _TIMES: Mapping[str, Callable[[Run], int | None]] = {
     "due": lambda run: run.due_time_ms,
     "nominal": lambda run: period.nominal_time_ms if (period := run.origin.period) else None,
     "ended": lambda run: run.end_time_ms if run.state in FINAL_STATES else None,
+    "snoozed": lambda run: (
+        each.first_time_ms if (each := run.stage.snoozes) and not run.end_index else None
+    ),
 }
 _CHILD_KEYS = frozenset({"child", "parent", "part", "host"})
 _UNFINISHED = frozenset(str(state) for state in RunState if state not in FINAL_STATES)
@@ -84,8 +87,8 @@ QueueTest = Callable[[ScopeLimits | None], bool]
 
 RUN_TERMS = (
     "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, param.{name}=, key=, text=, "
-    "delivery=true or false, parent=, part=, host=, child=true, false or any, "
-    "and created, due, nominal or ended with <, <=, > or >= and a time such as "
+    "delivery or snoozed with =true or =false, parent=, part=, host=, child=true, false or any, "
+    "and created, due, nominal, ended or snoozed with <, <=, > or >= and a time such as "
     "2026-11-29T07:00:00Z"
 )
 JOB_TERMS = (
@@ -264,6 +267,8 @@ def _run_test(term: Term, faults: Violations) -> RunTest | None:
     key, value = term.key, term.value
     if key in _CHILD_KEYS:
         return _child_test(term, faults)
+    if (key, term.operator) == ("snoozed", "=") and value in ("true", "false"):
+        return lambda run, spec: run.is_snoozed is (value == "true")
     if key in _TIMES:
         return _time_test(term, faults)
     if key == "state" and term.operator == "=":

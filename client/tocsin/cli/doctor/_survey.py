@@ -8,12 +8,15 @@ import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from functools import partial
+from itertools import islice
 
 import click
 
 from tocsin._transport.addresses import split_address
 from tocsin._transport.channel import resolve
+from tocsin.cli._attempts import snoozes
 from tocsin.cli._bridge import check_host, checked_config, data_problems
 from tocsin.cli._health import NODE_TIMEOUT_S, Health, Node, ask_nodes
 from tocsin.cli._needs_node import need_node
@@ -29,6 +32,8 @@ ASKED_WITHIN_S = 2.0
 DIGEST_WITHIN_S = 30.0
 DIGEST_POLL_S = 0.1
 ISSUER_WITHIN_S = 10.0  # longer than a node waits for an issuer
+LONG_SNOOZE = timedelta(days=1)
+SNOOZED_SHOWN = 5
 
 
 def survey_cluster(settings: Settings) -> Iterator[Finding]:
@@ -131,6 +136,18 @@ def _survey_work(settings: Settings) -> Iterator[Finding]:
     yield from _checks.job_warnings("leases", exposed)
     yield from _checks.job_warnings("scripts", scripts)
     yield from _checks.undone(undone)
+    yield from _survey_snoozes(settings)
+
+
+def _survey_snoozes(settings: Settings) -> Iterator[Finding]:
+    """An older leader refuses the filter and has no such runs, and a monitor may not list runs."""
+    terms = f"snoozed<{datetime.now(UTC) - LONG_SNOOZE:%FT%TZ} child=any"
+    fix = f"check what it waits for, or cancel it; to list all: tocsin run list --filter '{terms}'"
+    with settings.client() as client, contextlib.suppress(ApiError):
+        repeating = (run for run in client.list_runs(filter=terms) if run.snooze_count > 1)
+        for run in islice(repeating, SNOOZED_SHOWN):
+            message = f"{run.name} has not ended after {snoozes(run)}"
+            yield Finding("snoozes", run.job, message, Level.WARNING, fix)
 
 
 def survey_host(settings: Settings, node_id: str) -> Iterator[Finding]:

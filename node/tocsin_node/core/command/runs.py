@@ -40,6 +40,9 @@ class Complete(Command, frozen=True, tag=11):
     retryable: bool = True
     retry_after_ms: int = 0
     details: Annotated[bytes, Since(5)] = b""  # stored with the attempt
+    # If set, the run snoozes. The other fields give the failure that an older schema records.
+    snooze_ms: Annotated[int, Since(9)] = 0
+    snooze_message: Annotated[str, Since(9)] = ""
 
 
 class Release(Command, frozen=True, tag=12):

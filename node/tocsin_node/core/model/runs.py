@@ -53,6 +53,7 @@ class AttemptOutcome(enum.StrEnum):
     LEASE_EXPIRED = "LEASE_EXPIRED"
     RELEASED = "RELEASED"
     CANCELLED = "CANCELLED"
+    SNOOZED = "SNOOZED"  # from schema 9; no command carries it
 
 
 class Lease(Record, frozen=True):
@@ -93,6 +94,13 @@ class RefusedReport(Record, frozen=True):
     token: int  # the fencing token that the report presented
     index: int  # log index of the refusal
     time_ms: int
+
+
+class Snoozes(Record, frozen=True):
+    """A run's snoozes since it was created or retried manually."""
+
+    count: int
+    first_time_ms: int
 
 
 class Origin(Record, frozen=True):
@@ -190,6 +198,7 @@ class RunProgress(Record, frozen=True):
     timeout_stop_time_ms: Annotated[int, Since(8)] = 0
     timeout_stopped_ms: Annotated[int, Since(8)] = 0
     is_handled: Annotated[bool, Since(8)] = False  # why it is cancelled; see recovery/handled.py
+    snoozes: Annotated[Snoozes | None, Since(9)] = None
 
 
 class Run(Record, frozen=True):
@@ -268,6 +277,14 @@ class Run(Record, frozen=True):
         """Whether a repair, backfill or manual retry asked for this run of a scheduled time."""
         cause = self.origin.cause
         return cause in SCHEDULED_CAUSES if self.stage.hand_retry_count else cause is Cause.BACKFILL
+
+    @property
+    def is_snoozed(self) -> bool:
+        """Whether the run waits because its handler asked to be called again later."""
+        stage = self.stage
+        if stage.snoozes is None or stage.state is not RunState.RETRY_WAIT:
+            return False
+        return stage.attempts[-1].outcome is AttemptOutcome.SNOOZED
 
     @property
     def is_parent(self) -> bool:

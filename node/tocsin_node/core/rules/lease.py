@@ -23,6 +23,7 @@ from tocsin_node.core.model import (
     Run,
     RunProgress,
     RunState,
+    Snoozes,
     changed,
 )
 from tocsin_node.core.result import Reason, Rejected
@@ -39,6 +40,7 @@ from tocsin_node.core.store.state import State
 RELEASES_MAX = 3
 RETRY_AFTER_MS_MAX = 31 * DAY_MS  # the longest retry delay that a job's code can ask for
 ATTEMPTS_KEPT = 20  # a run keeps only this many of its newest finished attempts
+SNOOZES_KEPT = 3  # besides those, it keeps its first snooze and this many of the newest
 REFUSED_KEPT = 5  # a run keeps this many of the worker reports that came after a lease ended
 # The error kind of an attempt that was stopped to drain its worker, or to move its namespace to
 # another shard.
@@ -46,6 +48,7 @@ DRAINING = "draining"
 # The error kind that the Kubernetes worker reports for an evicted pod. It is treated like
 # `DRAINING`.
 EVICTED = "evicted"
+SNOOZED = "snoozed"  # the reason of a snoozed run, and the error kind of its attempt
 
 # Aliases for speed: reading a global is faster than reading an enum member.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
@@ -210,7 +213,18 @@ def succeeded(stage: RunProgress, *, now_ms: int, index: int, details: bytes) ->
 
 
 def _with(attempts: tuple[Attempt, ...], newest: Attempt) -> tuple[Attempt, ...]:
-    return (*attempts, newest)[-ATTEMPTS_KEPT:] if attempts else (newest,)
+    """Snoozes have their own bound, so that they displace no failure."""
+    if not attempts:
+        return (newest,)
+    attempts = (*attempts, newest)
+    snoozes = [each for each in attempts if each.outcome is AttemptOutcome.SNOOZED]
+    if not snoozes:
+        return attempts[-ATTEMPTS_KEPT:]
+    others = [each for each in attempts if each.outcome is not AttemptOutcome.SNOOZED]
+    # The first snooze may show when the run started.
+    kept = snoozes[0], *snoozes[-SNOOZES_KEPT:], *others[-ATTEMPTS_KEPT:]
+    tokens = {each.token for each in kept}
+    return tuple(each for each in attempts if each.token in tokens)
 
 
 def refuse(run: Run, *, token: int, now_ms: int, index: int) -> Run:
@@ -268,6 +282,26 @@ def after_failure(
     )
 
 
+def snooze(state: State, run: Run, *, delay_ms: int, message: str, details: bytes) -> Run:
+    """Ends the lease and lets the run wait. Its next attempt has the same number as this one."""
+    now_ms, index = state.time_ms, state.index
+    ended = end_attempt(
+        run,
+        AttemptOutcome.SNOOZED,
+        now_ms=now_ms,
+        index=index,
+        error_kind=SNOOZED,
+        error_message=message,
+        details=details,
+    )
+    earlier = run.stage.snoozes or Snoozes(0, now_ms)
+    snoozes = Snoozes(earlier.count + 1, earlier.first_time_ms)
+    ended = changed(ended, attempt_count=run.attempt_count - 1, snoozes=snoozes)
+    if run.cancel_requested:
+        return finish(ended, RunState.CANCELLED, now_ms=now_ms, index=index, reason=run.reason)
+    return changed(ended, state=_RETRY_WAIT, ready_time_ms=now_ms + delay_ms, reason=SNOOZED)
+
+
 def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
     """Undoes a grant because the worker has used the slot for another shard's run instead.
 
@@ -281,7 +315,7 @@ def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
         run,
         lease=None,
         revision=index,
-        state=RunState.RETRY_WAIT if used else RunState.PENDING,
+        state=RunState.RETRY_WAIT if used or run.stage.snoozes else RunState.PENDING,
         attempt_count=used,
         ready_time_ms=state.time_ms,
         reason=reason,
@@ -303,7 +337,7 @@ def release(state: State, run: Run, *, index: int, reason: str) -> Run:
     used = run.attempt_count - 1
     return changed(
         ended,
-        state=RunState.RETRY_WAIT if used else RunState.PENDING,
+        state=RunState.RETRY_WAIT if used or run.stage.snoozes else RunState.PENDING,
         attempt_count=used,
         release_count=run.release_count + 1,
         ready_time_ms=state.time_ms,

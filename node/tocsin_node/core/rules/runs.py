@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.batch import Grants, Successes
 from tocsin_node.core.command import (
     Complete,
@@ -131,7 +131,14 @@ def complete(state: State, command: Complete) -> Result:
     if run is None:
         return checks.no_run(command.run)
     if run.lease is None or run.lease.token != command.token:
-        return _answer_without_lease(state, run, command.token, command.outcome)
+        # A repeated snooze may have been recorded as a failure, before the schema changed.
+        snoozed = (AttemptOutcome.SNOOZED,) if command.snooze_ms else ()
+        return _answer_without_lease(state, run, command.token, command.outcome, *snoozed)
+    if command.snooze_ms and state.schema >= schemas.SNOOZES:
+        delay_ms, message = command.snooze_ms, command.snooze_message
+        run = leases.snooze(state, run, delay_ms=delay_ms, message=message, details=command.details)
+        settle(state, run)
+        return Applied(run)
     ended = leases.end_attempt(
         run,
         command.outcome,
@@ -198,14 +205,14 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
     return results
 
 
-def _answer_without_lease(state: State, run: Run, token: int, outcome: AttemptOutcome) -> Result:
+def _answer_without_lease(state: State, run: Run, token: int, *outcomes: AttemptOutcome) -> Result:
     """Handles a worker's report whose token is not that of the run's current lease.
 
     A repeat of a report that was already recorded succeeds. Any other is rejected, and added to the
     run's refused reports.
     """
     for attempt in reversed(run.attempts):
-        if attempt.token == token and attempt.outcome is outcome:
+        if attempt.token == token and attempt.outcome in outcomes:
             return Applied(run, repeated=True)
     put_run(state, leases.refuse(run, token=token, now_ms=state.time_ms, index=state.index))
     return checks.fenced(run)

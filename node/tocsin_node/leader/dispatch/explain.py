@@ -35,6 +35,8 @@ def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
     if run.awaits_needs and run.ready_time_ms <= now_ms:
         return causes.explain(run, sees)
     if run.ready_time_ms > now_ms:
+        if run.is_snoozed:
+            return f"snoozed until {_utc(run.ready_time_ms)}"
         if run.state is RunState.RETRY_WAIT:
             attempt = f"attempt {run.attempt_count + 1} of {run.max_attempts}"
             return f"waits until {_utc(run.ready_time_ms)} for {attempt}"
@@ -68,7 +70,8 @@ def behind(state: State, other: Run, now_ms: int, *, cause: Cause) -> str:
             parts.append(f"runs from before overlap: allow get it with {command}")
     is_backing_off = other.state is RunState.RETRY_WAIT and other.ready_time_ms > now_ms
     if is_backing_off and state.schema >= schemas.ENDS_BACKOFF:
-        parts.append(f"to end that run's backoff: tocsin run reschedule {other.name} --now")
+        wait = "snooze" if other.is_snoozed else "backoff"
+        parts.append(f"to end that run's {wait}: tocsin run reschedule {other.name} --now")
     return "; ".join(parts)
 
 

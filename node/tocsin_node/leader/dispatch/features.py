@@ -25,6 +25,7 @@ HTTP_SERVICES_2 = "http-services-2"
 HTTP_HANDLER = "http"
 SCRIPTS = "scripts"
 SHELL_HANDLER = "shell"
+SHELL_SNOOZE = "shell-snooze"
 # The feature "host:NAME" means that a worker runs on the host NAME. Only the leader adds this
 # feature to a session. It is ignored if a worker lists it in its Hello frame.
 HOST_PREFIX = "host:"
@@ -50,6 +51,7 @@ class _HttpOptions(msgspec.Struct):
 class _ShellOptions(msgspec.Struct):
     shell: str = ""
     shebang: msgspec.Raw = msgspec.Raw()
+    snooze_s: msgspec.Raw = msgspec.Raw()
 
 
 _decode_shell = msgspec.json.Decoder(_ShellOptions).decode
@@ -80,7 +82,8 @@ def _of_shell(payload: bytes) -> Features:
         return ()
     rest = options.shell.split()[1:]
     has_options = rest and ("/" not in rest[-1] or any(word[0] in "-+/" for word in rest))
-    return (SCRIPTS,) if options.shebang or has_options else ()
+    required = (SCRIPTS,) if options.shebang or has_options else ()
+    return (*required, SHELL_SNOOZE) if options.snooze_s else required
 
 
 @functools.lru_cache(maxsize=16)  # A job's waiting runs share a payload, which can be large.

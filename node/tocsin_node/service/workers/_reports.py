@@ -27,6 +27,7 @@ RETRY_S = 0.2  # delay before reports with an unknown outcome are proposed again
 ERROR_KIND_LENGTH_MAX = 128
 ERROR_MESSAGE_LENGTH_MAX = 4 * 1024
 DETAILS_BYTES_MAX = 64 * 1024
+SNOOZE_MS_MIN = 1_000  # so that a run cannot keep the log and a worker busy
 
 
 def check_items(items: Sequence[Any], field: str, *, most: int) -> None:
@@ -172,6 +173,7 @@ def _command_of(item: worker_pb2.Completions.Item, *, may_withdraw: bool) -> Com
     if kind == "result":
         return Complete(run, token, AttemptOutcome.SUCCEEDED, item.result, details=details)
     if kind == "error":
+        snooze_ms = max(SNOOZE_MS_MIN, _retry_after_ms(item.snooze.seconds, item.snooze.nanos))
         return Complete(
             run,
             token,
@@ -181,6 +183,8 @@ def _command_of(item: worker_pb2.Completions.Item, *, may_withdraw: bool) -> Com
             retryable=item.retryable,
             retry_after_ms=_retry_after_ms(item.retry_after.seconds, item.retry_after.nanos),
             details=details,
+            snooze_ms=snooze_ms if item.HasField("snooze") else 0,
+            snooze_message=_head_and_tail(item.snooze_message),
         )
     if kind == "cancelled":
         return Complete(run, token, AttemptOutcome.CANCELLED, details=details)

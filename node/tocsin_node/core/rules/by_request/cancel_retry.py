@@ -151,6 +151,7 @@ def anew(state: State, run: Run) -> Run:
         attempt_count=0,
         release_count=0,
         drain_count=0,
+        snoozes=None,
         timeout_stop_time_ms=0,
         timeout_stopped_ms=0,
         cancel_requested=False,

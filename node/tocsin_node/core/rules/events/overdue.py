@@ -183,4 +183,6 @@ def _progress(run: Run) -> str:
         return "ended later"
     if run.state is RunState.LEASED:
         return "is still running"
+    if run.is_snoozed:
+        return "is snoozed"
     return "is waiting for a retry" if run.attempt_count else "has not started"
