@@ -24,6 +24,7 @@ from tocsin.cli._output import Column
 from tocsin.cli._runs import EXIT_NOT_FINISHED
 from tocsin.cli._values import DURATION
 from tocsin.cli._worker_options import (
+    BESIDE,
     check_target,
     encodable,
     host_options,
@@ -89,6 +90,20 @@ def worker() -> None:
     metavar="NAME",
     help="Run commands only as these users; needs root.  [repeatable; default: the current user]",
 )
+@click.option(
+    "--on-start",
+    multiple=True,
+    metavar="COMMAND",
+    help="Run this shell command once when the worker starts, like cron's @reboot. It is not "
+    "recorded as a run, and ends with the worker.  [repeatable]",
+)
+@click.option(
+    "--on-start-as",
+    multiple=True,
+    nargs=2,
+    metavar="USER COMMAND",
+    help="Like --on-start, as a user of --allow-user.  [repeatable]",
+)
 @secrets_dir_option
 @cluster_options
 @pass_settings
@@ -104,18 +119,24 @@ def shell(settings: Settings, /, max_stuck: int | None, **options: Any) -> None:
       tocsin worker shell
       tocsin worker shell --queue reports --queue default --slots 2
       tocsin worker shell --pass-env TZ --pass-env 'LC_*'
+      tocsin worker shell --on-start 'mkdir -p /tmp/reports'
     """
     from tocsin._supervisor.pool import reap_orphans  # noqa: PLC0415 - few commands need it
-    from tocsin.workers.shell import create_shell_worker  # noqa: PLC0415 - needs grpc
+    from tocsin.workers import _on_start  # noqa: PLC0415 - needs grpc
+    from tocsin.workers.shell import ShellPolicy, create_shell_worker  # noqa: PLC0415 - needs grpc
 
     start_logging()
+    given = [*((None, text) for text in options.pop("on_start")), *options.pop("on_start_as")]
     try:
+        policy = ShellPolicy(pass_env=options["pass_env"], allow_users=options["allow_users"])
+        commands = _on_start.prepare(given, policy)
         runner = create_shell_worker(settings.target, credentials=settings.credentials, **options)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     check_target(settings)
     reap_orphans()
     runner.max_stuck = max_stuck
+    click.get_current_context().meta[BESIDE] = _on_start.running(commands)
     run_worker(runner)
 
 

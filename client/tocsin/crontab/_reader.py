@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import shlex
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -113,6 +114,9 @@ def parse_crontab(
 
 
 _LIKE_ENTRY = re.compile(r"-?(?:@[A-Za-z]+|(?:[0-9*,/~-]+[ \t]+){3})")
+_MAIL_OPTION = re.compile(r"^-n(?:[ \t]+|$)")
+_PATHS = ("SHELL", "PATH", "HOME")
+_CRON_SETTINGS = ("MAILTO", "MAILFROM", "CRON_TZ", "RANDOM_DELAY")
 _NAME_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 _ZONE_EXPECTED = "an IANA name such as Europe/Berlin or UTC"
 # Control characters, and the surrogates that stand for invalid UTF-8. No payload can hold them.
@@ -270,6 +274,13 @@ class _Reader:
         fields, rest = split_schedule(content)
         time_zone, zone_note = self._time_zone()
         column, raw_command = self._split_user(line_number, rest)
+        if fields[0] == "@reboot":
+            options = self._on_start(column.strip(BLANKS), raw_command)
+            first = "export the variables, and " if options[0] == "--pass-env" else ""
+            raise Refusal(
+                "@reboot is not supported: a cluster has no single boot time",
+                f"{first}run it when a worker starts: tocsin worker shell {shlex.join(options)}",
+            )
         schedule = checked_schedule(fields, column, raw_command, time_zone)
         user = self._checked_user(column)
         if self.unreadable:
@@ -285,7 +296,7 @@ class _Reader:
             )
         command, stdin = split_stdin(raw_command)
         written = command
-        if option := re.match(r"-n(?:[ \t]+|$)", command):
+        if option := _MAIL_OPTION.match(command):
             command = command[option.end() :]
             notes.append("-n only limits cronie's mail to failures and is left out")
         if not command.strip():
@@ -328,6 +339,28 @@ class _Reader:
                 run_as=user if self.all_users else None,
             )
         )
+
+    def _on_start(self, user: str, raw_command: str) -> list[str]:
+        """The worker's options that run a line with its user, variables, shell and input."""
+        command, stdin = split_stdin(raw_command)
+        command = _MAIL_OPTION.sub("", command)
+        if not command.strip():
+            raise Refusal(*NO_COMMAND)
+        # Other values can be secrets, which belong neither in the plan nor in a process list.
+        paths = [f"{name}={self.env[name]}" for name in _PATHS if name in self.env]
+        others = [name for name in self.env if name not in (*_PATHS, *_CRON_SETTINGS)]
+        if paths or stdin:
+            shell = self.env.get("SHELL", DEFAULT_SHELL)
+            command = shlex.join(["env", *paths, shell, "-c", command])
+        if stdin:
+            lines = stdin.removesuffix("\n").split("\n")
+            command = f'printf "%s\\n" {shlex.join(lines)} | {command}'
+        if "HOME" in self.env:
+            command = f"cd {shlex.quote(self.env['HOME'])} && {command}"
+        options = [word for name in others for word in ("--pass-env", name)]
+        if self.all_users or user not in ("", self.worker_user):
+            return [*options, "--allow-user", user, "--on-start-as", user, command]
+        return [*options, "--on-start", command]
 
     def _split_user(self, line_number: int, rest: str) -> tuple[str, str]:
         """Splits off the user column, with its trailing blanks. A user's crontab has none."""

@@ -104,11 +104,6 @@ def checked_schedule(fields: list[str], column: str, command: str, time_zone: st
 
 
 def _checked_nickname(nickname: str, rest: str) -> str:
-    if nickname == "@reboot":
-        raise Refusal(
-            "@reboot is not supported: a cluster has no single boot time",
-            "start the command from the machine's init system, or give it a schedule",
-        )
     if nickname not in NICKNAMES:
         close = nickname.lower()
         fix = f"write {close} {rest}" if close in NICKNAMES else "write five time fields"
