@@ -29,7 +29,7 @@ async def test_a_command_snoozes_only_as_its_job_says(team, code, options, count
     assert run["state"] == ("RUN_STATE_RETRY_WAIT" if count else "RUN_STATE_FAILED")
     assert run["snoozeCount"] == str(count)
     for line in ("run get a", "run list", "job get a") if count else ():
-        print(text := team.tocsin(line).stdout)
+        text = team.tocsin(line).stdout
         assert "2 snoozes since" in text
         assert "manual retry" not in text
         assert "last error" not in text

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from tests.fuzz.shard import FIRST_TZDATA, NAMESPACES, Shard
 from tests.release.mixed_history import MINUTE_MS, NO_REQUEST, QUEUES, seen
+from tocsin_node.admission import Parent
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core.compat import for_schema
@@ -18,6 +19,8 @@ from tocsin_node.leader.bulk import WALKS
 from tocsin_node.leader.paused_restore import pause_commands
 from tocsin_node.planning import planner
 from tocsin_node.planning.handled import Handled
+from tocsin_node.service._filters import RunFilter
+from tocsin_node.service.runs import timers
 
 
 def wait(s):
@@ -108,6 +111,7 @@ LOOPS = release_runs, advance_parents, advance_operations, clean_up, end_waits
 def lead(s):
     for loop in s.rng.sample(LOOPS, len(LOOPS)):
         loop(s)
+    list_timers(s)
 
 
 def report_problem(s):
@@ -230,6 +234,15 @@ def drain(s):
         advance_parents(s)
         grant(s)
         s.apply(*(c.Complete(*held, outcome, *output) for held in s.state.leases.items()))
+
+
+def list_timers(s):
+    if s.state.transfers.is_installing:
+        return
+    runs = (run for run in s.state.runs.values() if run.origin.is_deferred)
+    expected = sorted((run.due_time_ms, run.name) for run in runs if run.state == "PENDING")
+    listed = filter(None, timers.soonest_first(s.state, None, Parent(), RunFilter()))
+    assert list(listed) == [name for _, name in expected], "the list of timers is wrong"
 
 
 def give_back(s):

@@ -244,7 +244,7 @@ def _detail_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     error, details = run.attempts[-1].error, run.attempts[-1].details or AttemptDetails()
     fields: list[tuple[str, str | list[str]]] = []
     if error and run.attempts[-1].outcome is AttemptOutcome.SNOOZED:
-        fields.append(("snoozed for", last_line(error.message)))
+        fields.append(("message", last_line(error.message)))
     elif error and not details.traceback:
         # After its first line, a command's error repeats the end of the output.
         fields.append(("error", _output.lines_of(error.message)[: 1 if details.output else None]))

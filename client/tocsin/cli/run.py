@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 import click
 
@@ -110,6 +110,13 @@ run.add_command(reschedule)
 )
 @click.option("--key", type=KEY, help="Only runs with this key. Needs the operator role.")
 @filter_option("runs", "label.team=pay ended>=2026-11-29T07:00:00Z")
+@click.option(
+    "--sort",
+    type=click.Choice(["created", "due"]),
+    default="created",
+    show_default=True,
+    help="With due, list only the timers that have not started, the next one first.",
+)
 @click.option("--no-archived", is_flag=True, help="Leave out the runs that only the archive has.")
 @stale_option
 @click.option(
@@ -134,6 +141,7 @@ def list_(
     params: dict[str, str],
     key: str | None,
     filter_: str,
+    sort: Literal["created", "due"],
     no_archived: bool,
     stale: bool,
     limit: int,
@@ -144,6 +152,7 @@ def list_(
     Examples:
       tocsin run list
       tocsin run list hello -o json
+      tocsin run list hello --sort due
       tocsin run list --state failed --limit 0
       tocsin run list billing/ --filter 'handler=report ended>=2026-11-29T07:00:00Z'
     """
@@ -171,13 +180,16 @@ def list_(
                 stale_ok=stale,
                 with_archived=not no_archived,
                 on_reach=reaches.append,
+                sort=sort,
             )
             runs = list(islice(found, limit + 1) if limit else found)
         if not runs:
             check_exists(client, parent, stale=stale)
     if limit and len(runs) > limit:
         runs = runs[:limit]
-        _output.note(f"showing the newest {limit}: --limit 0 shows all")
+        _output.note(
+            f"showing the {'next' if sort == 'due' else 'newest'} {limit}: --limit 0 shows all"
+        )
     # Usually DUE repeats the scheduled time, but not for a backfill or a run that `after` started.
     differs = any(run.nominal_time not in (None, run.due_time) for run in runs)
     _output.show_list(
@@ -218,13 +230,13 @@ def list_(
         ],
         to_json=as_json,
         name=lambda run: run.name,
-        empty="no runs",
+        empty="no timers" if sort == "due" else "no runs",
         spare=(
             *(() if any(run.covers_count > 1 for run in runs) else ("COVERS",)),
             "LATE",
             "ATTEMPTS",
             "TOOK",
-            "DUE",
+            *(() if sort == "due" else ("DUE",)),
         ),
     )
     note_reach(reaches)

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, Literal
 
 from tocsin import _convert
 from tocsin._items import items
@@ -69,6 +69,7 @@ class RunCalls(ServiceCalls):
         stale_ok: bool = False,
         with_archived: bool = False,
         on_reach: Callable[[ArchiveReach], None] | None = None,
+        sort: Literal["created", "due"] = "created",
     ) -> AsyncIterator[Run]:
         """Iterates over runs, newest first, fetching them in pages.
 
@@ -79,15 +80,18 @@ class RunCalls(ServiceCalls):
             with_archived: Also list the runs that only the archive has.
             on_reach: Called for each page with how much history it covers, unless the archive is
                 off. `Client` calls it on its background thread.
+            sort: With `due`, list only the timers that have not started, the next one first. A
+                leader before 0.6.0 refuses that with `InvalidArgument`.
 
         Example:
             >>> run = client.trigger("report", request_id="1").wait(timeout=60)
             >>> [run.name for run in client.list_runs("default/report", "state=SUCCEEDED")]
             ['default/report/manual-1']
         """
+        terms = "" if filter.strip() == "*" else filter
         request = run_pb2.ListRunsRequest(
             parent=to_name(parent),
-            filter=filter,
+            filter=filter if sort == "created" else f"sort={sort} {terms}",
             page_size=PAGE_SIZE,
             stale_ok=stale_ok,
             with_archived=with_archived,

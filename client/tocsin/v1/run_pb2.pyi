@@ -1098,6 +1098,9 @@ class ListRunsRequest(_message.Message):
     `ended>2026-11-29`. `key=order-7` matches a trigger's key, and needs the operator role.
     `snoozed=true` matches `Run.snoozed`, and `snoozed<TIME` the unfinished runs that first snoozed
     before that time.
+
+    The term `sort=due` lists only timers, which are the pending runs that were triggered for a later
+    time, by due time and then name. No other call accepts it.
     """
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
@@ -1139,7 +1142,7 @@ class ListRunsResponse(_message.Message):
     """Send as `page_token` to get the next page. Empty on the last page."""
     @_builtins.property
     def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Run]:
-        """Newest first."""
+        """Newest first, unless the filter has `sort=due`."""
 
     @_builtins.property
     def reach(self) -> Global___ArchiveReach:

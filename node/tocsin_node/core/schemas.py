@@ -196,5 +196,7 @@ EXPIRY_IS_DRAIN = 9
 SUCCESS_EVENTS = 9
 # A run could not snooze.
 SNOOZES = 9
+# A node merged the shards' lists of runs by creation time, even if they were sorted by due time.
+MERGES_TIMERS = 9
 # There was no overlap policy `per_key`.
 TURNS_BY_KEY = 9

@@ -113,6 +113,7 @@ class RunFilter:
     general_tests: tuple[RunTest, ...] = ()  # those that need only a run's job, cause and state
     key: str = ""  # if set, only runs with this key of a trigger match
     terms: tuple[Term, ...] = ()
+    by_due: bool = False  # a list has only timers, the next one first
 
     @property
     def job(self) -> str:
@@ -158,21 +159,38 @@ class Term:
         return f"{self.key}{self.label}{self.operator}{self.value}"
 
 
+_BY_DUE = Term("sort", "=", "due")
+# The values with which these keys can match a timer.
+_OF_TIMERS = {"state": ("PENDING",), "cause": ("TRIGGER",), "parent": (), "ended": ()}
+
+
+def sorts_by_due(text: str) -> bool:
+    return _BY_DUE in _terms(text, Violations(), RUN_TERMS)
+
+
 def run_filter(
     text: str,
     faults: Violations,
     *,
     is_export: bool = False,
+    is_list: bool = False,
     operates: Callable[[str], bool] = lambda job: False,
 ) -> RunFilter:
     """Parses a filter of runs. `RUN_TERMS` lists the allowed terms.
 
     Args:
+        is_list: allows `sort=due`. That is a term because an older leader refuses an unknown term,
+            but would ignore an unknown field.
         operates: whether the caller may see the parameters of a job's runs. A `param.` term matches
             only the runs of such jobs, so a filter cannot be used to guess a hidden value.
     """
     tests, words, with_children, parent = [], set(), False, ""
     terms = _terms(text, faults, RUN_TERMS)
+    if by_due := is_list and _BY_DUE in terms:
+        terms = [each for each in terms if each != _BY_DUE]
+        for term in terms:
+            if term.value not in _OF_TIMERS.get(term.key, (term.value,)):
+                faults.add("filter", f"got {shown(str(term))}, but sort=due lists only timers")
     general, key = [], ""
     for term in terms:
         if term.key in _CHILD_KEYS or (term.key, term.value) == ("cause", Cause.CHILD):
@@ -203,6 +221,7 @@ def run_filter(
         tuple(general),
         key=key,
         terms=tuple(terms),
+        by_due=by_due,
     )
 
 
@@ -457,6 +476,8 @@ def _word(term: Term, words: Mapping[str, _T], faults: Violations) -> _T | None:
 
 def _allowed(term: Term, terms: str) -> str:
     """What to write instead of a refused term. A list of keys does not help with a bad name."""
+    if term.key == _BY_DUE.key:
+        return "sort=due, and only to list runs"
     example = _NAME_EXAMPLES.get(term.key)
     return f"one exact name, such as {example}" if example else terms
 

@@ -17,7 +17,7 @@ from tocsin_node.core.model import Scope, ScopeKind
 from tocsin_node.core.store.buckets import Buckets
 from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.ledger import Ledger
-from tocsin_node.core.store.sorted_ints import SortedInts
+from tocsin_node.core.store.sorted_ints import NamedInts
 
 OrderedSet = dict[str, None]
 # An ordered set of run names. Most sets hold at most one name. Those are stored as a tuple, which
@@ -55,7 +55,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     held: int = 0
     granted_index: int = 0
     alone_index: int = 0
-    deferred: SortedInts | None = None  # due times of the delayed triggers in `pending`
+    deferred: NamedInts | None = None  # the delayed triggers in `pending`, by due time
     children: RunIndex | None = None  # the job's children, which are in none of the sets above
     pending_reruns: int = 0  # how many runs in `pending` have `Run.is_rerun`
     untriggered: Names = ()  # `pending` without the triggered runs, of which there can be millions

@@ -25,7 +25,7 @@ from tocsin_node.core.store.large_dict import STAGGER_EVERY, stagger
 from tocsin_node.core.store.last_runs import index_failed, last_stored, note_eviction
 from tocsin_node.core.store.results import covering_run_evicted, run_evicted
 from tocsin_node.core.store.run_index import RunIndex, added, without
-from tocsin_node.core.store.sorted_ints import SortedInts
+from tocsin_node.core.store.sorted_ints import NamedInts
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.usage import without_output
 
@@ -64,10 +64,10 @@ def put_rescheduled(state: State, run: Run) -> None:
     """Stores a pending, triggered run whose due time has changed."""
     own, before = state.index_for(run), state.runs[run.name].origin
     if own.deferred is not None and before.is_deferred:
-        own.deferred.remove(before.due_time_ms)
+        own.deferred.remove(before.due_time_ms, run.name)
     if run.origin.is_deferred:
-        own.deferred = own.deferred or SortedInts()
-        own.deferred.add(run.origin.due_time_ms)
+        own.deferred = own.deferred or NamedInts()
+        own.deferred.add(run.origin.due_time_ms, run.name)
     put_run(state, run)
 
 
@@ -280,8 +280,8 @@ def enter_pending(state: State, own: RunIndex, run: Run) -> None:
             own.shuffled = True
         own.scheduled = added(own.scheduled, name) if own.scheduled else alone
     elif origin.is_deferred:
-        own.deferred = own.deferred or SortedInts()
-        own.deferred.add(origin.due_time_ms)
+        own.deferred = own.deferred or NamedInts()
+        own.deferred.add(origin.due_time_ms, run.name)
 
 
 def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
@@ -300,7 +300,7 @@ def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
         if own.untriggered:
             own.untriggered = without(own.untriggered, name)
         if own.deferred is not None and run.origin.is_deferred:
-            own.deferred.remove(run.origin.due_time_ms)
+            own.deferred.remove(run.origin.due_time_ms, run.name)
 
 
 def enter_leased(state: State, own: RunIndex, run: Run) -> None:

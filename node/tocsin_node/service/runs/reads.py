@@ -32,6 +32,7 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history import export as archived_export
 from tocsin_node.service.history.runs import OpenArchive
+from tocsin_node.service.runs import timers
 
 SMALL_PAYLOAD_BYTES = 4096
 SCANNED_AT_ONCE = 128
@@ -91,7 +92,7 @@ class RunReads(ServiceBase):
     ) -> run_pb2.ListRunsResponse:
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
-        wanted = admit_filter(request.filter, parent, context, faults)
+        wanted = admit_filter(request.filter, parent, context, faults, is_list=True)
         size = admission.page_size(request.page_size, faults)
         faults.refuse_if_any()
         parent = context.caller.narrow(parent)
@@ -102,15 +103,18 @@ class RunReads(ServiceBase):
         page, pace, last = Page(size), self._slices.begin(), None
         state = self._replica.state
         names = _own_names(state, parent, wanted)
-        if names is None and _may_have_arrivals(state):
+        position_of = timers.position if wanted.by_due else _position
+        if wanted.by_due:
+            if state.sharding.is_sharded and not request.parent:
+                self._replica.require_schema(schemas.MERGES_TIMERS)
+            ordered = timers.soonest_first(state, position, parent, wanted)
+        elif names is None and _may_have_arrivals(state):
             await self._by_creation.update(pace)
             earlier = self._by_creation.before(position or _END)
-            newest_first: Iterator[str] = (run.name if run else "" for _, run in earlier)
+            ordered = (run.name if run else "" for _, run in earlier)
         else:
-            newest_first = _newest_first(state, names, position, parent, wanted)
-        for at, name in enumerate(newest_first):
-            if at % CHECK_EVERY == 0 or not name:
-                await pace.pause_if_expired()
+            ordered = _newest_first(state, names, position, parent, wanted)
+        for at, name in enumerate(ordered):
             run = state.runs.get(name)
             if run is not None and is_wanted(state, run, parent, wanted):
                 proto = self.shown(run)
@@ -118,11 +122,13 @@ class RunReads(ServiceBase):
                     proto.payload = run.payload or b""
                 if not page.takes(proto.ByteSize()):
                     assert last is not None, "the first run always fits"
-                    response.next_page_token = encode_token(_position(last), *parameters)
+                    response.next_page_token = encode_token(position_of(last), *parameters)
                     break
                 response.runs.append(proto)
                 last = run
-        if request.with_archived:
+            if at % CHECK_EVERY == 0 or not name:
+                await pace.pause_if_expired()
+        if request.with_archived and not wanted.by_due:
             archive = self.open_archive(context)
             if end := await archive.extend(response, parent, wanted, after=position, size=size):
                 response.next_page_token = encode_token(end, *parameters)
@@ -196,7 +202,13 @@ class RunReads(ServiceBase):
 
 
 def admit_filter(
-    text: str, parent: Parent, context: CallContext, faults: Violations, *, is_export: bool = False
+    text: str,
+    parent: Parent,
+    context: CallContext,
+    faults: Violations,
+    *,
+    is_export: bool = False,
+    is_list: bool = False,
 ) -> RunFilter:
     """Parses the filter of a list, export or watch.
 
@@ -207,7 +219,7 @@ def admit_filter(
     def operates(job: str) -> bool:
         return context.caller.operates(job)  # The caller's roles can change during a watch.
 
-    wanted = run_filter(text, faults, is_export=is_export, operates=operates)
+    wanted = run_filter(text, faults, is_export=is_export, is_list=is_list, operates=operates)
     if (wanted.reads_params or wanted.key) and not faults.found:
         caller, purpose = context.caller, f"to filter by a {'key' if wanted.key else 'parameter'}"
         namespace = namespace_of(parent.job) if parent.job else parent.namespace

@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 from tocsin.v1 import queue_pb2, run_pb2
 from tocsin_node.admission import PAGE_SIZE_MAX
 from tocsin_node.core.model import ScopeKind
+from tocsin_node.service._filters import sorts_by_due
 from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.access.service import merge_plans
 from tocsin_node.service.call_queue import CallQueue
@@ -55,6 +56,10 @@ def _total(combine: Callable[[list[Any]], Message]) -> Merge:
     return merge
 
 
+async def _runs(span: Span, request: Any) -> Message:
+    return await (_TIMERS if sorts_by_due(request.filter) else _RUNS)(span, request)
+
+
 def _by_name(row: Any) -> tuple[int, str]:
     return 0, row.name
 
@@ -78,6 +83,7 @@ _RUNS = Listing(
     lambda r: ("ListRuns", r.parent, r.filter),
     descending=True,
 )
+_TIMERS = Listing("runs", lambda run: (run.due_time.ToMilliseconds(), run.name), _RUNS.parameters)
 _CALENDARS = Listing("calendars", _by_name, lambda r: ("ListCalendars", r.parent))
 _MATCHES = Listing(
     "matches",
@@ -110,7 +116,7 @@ READS: Mapping[str, Read] = {
     "JobService/ListJobs": Read("jobs", _JOBS),
     "JobService/AuditJobs": Read("jobs", pages.audit, _never),
     "JobService/ListStalls": Read("jobs", _total(totals.stalls)),
-    "RunService/ListRuns": Read("runs", _RUNS),
+    "RunService/ListRuns": Read("runs", _runs),
     "RunService/ExportRuns": Read("runs", export.merge, _never),
     "CalendarService/ListCalendars": Read("calendars", _CALENDARS),
     "OverviewService/GetOverview": Read("overview", _total(totals.overview)),

@@ -81,7 +81,8 @@ async def job(view: View) -> Response:
         _explain(view),
         _grid(view, found.job),
     )
-    durations, changes, failure = await asyncio.gather(
+    timers, durations, changes, failure = await asyncio.gather(
+        _timers(view, found.job),
         _durations(view),
         history.recent(view),
         failed.find(view, found.job, has_dependants=bool(found.dependants)),
@@ -94,6 +95,7 @@ async def job(view: View) -> Response:
         timeline=timeline,
         runs=runs.runs,
         run_list=runs,
+        timers=timers,
         changes=changes,
         backfill=filling.backfill,
         has_input=trigger.has_input(view, found.job),
@@ -139,6 +141,16 @@ async def _preview(view: View, job: job_pb2.Job) -> Any:
         return await view.call(job_pb2.PreviewFireTimesRequest(name=job.name, count=3))
     except InvalidArgument:
         return None  # The job's alert says why it cannot be planned.
+
+
+async def _timers(view: View, job: job_pb2.Job) -> Any:
+    if job.deferred_run_count:
+        request = run_pb2.ListRunsRequest(
+            parent=job.name, filter="sort=due", page_size=RUNS_SHOWN, with_small_payloads=True
+        )
+        with contextlib.suppress(InvalidArgument):  # a node before release 0.6.0 lacks this term
+            return (await view.get(request)).runs
+    return []
 
 
 async def _grid(view: View, job: job_pb2.Job) -> Any:
