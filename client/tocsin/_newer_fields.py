@@ -65,6 +65,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     },
     9: {
         "ApplyAccessRequest": ("release_runs",),
+        "Job": ("fixed_delay",),
         "ResumeJobRequest": ("end_restore",),
         "RestoredJob": ("plain_pause", "resume_time"),
         "TriggerJobsRequest.Trigger": ("restored",),
@@ -106,6 +107,8 @@ def _set_fields(message: Message) -> Iterator[NewerField]:
     for payload in _payloads(message, _scripts.HANDLER):
         if key := _scripts.newer_key(payload):
             yield NewerField(_scripts.SCHEMA, key)
+    if getattr(message, "overlap_policy", None) == job_pb2.OVERLAP_POLICY_PER_KEY:
+        yield NewerField(9, "overlap per_key")
     for field, value in message.ListFields():
         if (schema := _SCHEMAS.get(field.full_name)) is not None and not _is_zero_duration(value):
             yield NewerField(schema, field.name)

@@ -4,7 +4,7 @@ import random
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from tests.fuzz import access, leader, moves, users
+from tests.fuzz import access, leader, moves, repeating, users
 from tests.fuzz.shard import NAMESPACES, Shard
 from tests.release.mixed_history import HOSTS, START_MS, THEMES
 from tests.support.bounds import BOUNDS, lowered
@@ -15,7 +15,13 @@ from tocsin_node.core.moving.home import shard_of
 
 SCHEMAS = tuple(range(FIRST_RELEASED_SCHEMA, c.SCHEMA + 1))
 # The groups of actions, each with the factors by which a history may scale its weights.
-GROUPS = {users: (1,), leader: (1,), access: (0, 0, 1, 8), moves: (0, 0, 1, 3)}
+GROUPS = {
+    users: (1,),
+    leader: (1,),
+    access: (0, 0, 1, 8),
+    moves: (0, 0, 1, 3),
+    repeating: (0, 1, 4),
+}
 ACTIONS = {action.__name__: action for group in GROUPS for action in group.ACTIONS}
 # Sequences that lead to states which single random steps seldom reach.
 PHRASES = (

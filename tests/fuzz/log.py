@@ -8,6 +8,7 @@ from itertools import chain
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
+from tests.fuzz import repeating
 from tests.properties.world import held_in
 from tests.support.transfers import derived
 from tocsin_node.core import command as c
@@ -63,6 +64,7 @@ class Log:
                 f"the replicas' results differ\n{live}\n{other}"
             )
         _check_withheld(state)
+        repeating.check(state)
         observer.note(commands, results)
         if state.log_index % self._restart_every == 0:
             self.restart()
@@ -115,6 +117,7 @@ def _indexes(state):
         "leases": (state.leases, state.strays, held_in(state)),
         "extras": (extras.aged, extras.undone, extras.bytes.total),
         "keys": {key: (keyed.names(*key), set(keyed.unfinished.get(key, ()))) for key in keys},
+        "keyless": {name for own in state.run_indexes.values() for name in own.keyless},
         "reruns": {job: own.pending_reruns for job, own in state.run_indexes.items() if own.runs},
     }
 

@@ -33,7 +33,8 @@ def test_an_interrupted_operation_ends(operation):
 
 
 def test_a_printed_history_replays_exactly(capsys):
-    found, logs = history.History(1, history.random_steps(random.Random(1), 100)), []
+    work = tuple((name, 1) for name in ("apply_file", "trigger", "tick", "lead", "drain"))
+    found, logs = history.History(1, work + history.random_steps(random.Random(1), 100)), []
     for each in found, history.History.parse(str(found)):
         history.play(each, Observer(verbose=True))
         logs.append(capsys.readouterr().out)

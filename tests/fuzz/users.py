@@ -49,7 +49,7 @@ def edit(s):
         options = {
             "queue": QUEUES,
             "payload": PAYLOADS,
-            "overlap": m.Overlap,
+            "overlap": list(m.Overlap)[: 5 if job.template.fan_out or job.template.needs else None],
             "keep_runs": (0, 1, 3),
         }
         changes = {name: s.pick(*options[name]) for name in s.some(options, 2)}

@@ -75,6 +75,8 @@ def test_years_become_bounds_in_the_events_zone(one):
         ("OnCalendar=\nOnUnitActiveSec=90", "different", {"schedules": [{"every": "1m30s"}]}),
         ("OnCalendar=\nOnBootSec=5min", "refused", {}),
         ("OnUnitInactiveSec=1h", "refused", {}),
+        ("OnCalendar=\nOnUnitInactiveSec=1h", "different", {"fixed_delay": "1h"}),
+        ("OnCalendar=\nOnUnitInactiveSec=0", "refused", {}),
         ("OnCalendar=Fri *-*-13", "refused", {}),
         ("OnCalendar=*:*:0.5", "refused", {}),
         ("OnCalendar=2020-01-01", "refused", {}),

@@ -56,9 +56,10 @@ def test_fedoras_default_is_a_difference(one):
     assert one(service=f"{SERVICE}TimeoutStopFailureMode=abort\n").verdict == "different"
 
 
-def test_a_delay_after_each_run_gets_one_remedy(one):
-    imported = one("[Timer]\nOnBootSec=5min\nOnUnitInactiveSec=10min\n")
-    assert list(findings(imported, "refused")) == ["OnUnitInactiveSec=10min"]
+def test_a_delay_after_each_run_becomes_a_fixed_delay(one):
+    imported = one("[Timer]\nOnBootSec=5min\nOnUnitInactiveSec=10min\nRandomizedDelaySec=9\n")
+    assert (imported.verdict, imported.job["fixed_delay"]) == ("different", "10m")
+    assert imported.job.keys().isdisjoint(("schedules", "jitter"))
 
 
 @pytest.fixture

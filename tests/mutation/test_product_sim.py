@@ -8,8 +8,10 @@ import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.simulation import play
+from tests.product_sim.test_turns_and_delays import with_delays, with_turns
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules.by_request import params
+from tocsin_node.core.rules.by_request import keyed, params, turns
+from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.events import late_events, withheld
 from tocsin_node.core.rules.fan_out import children, parents
 from tocsin_node.core.rules.pauses import holds, silence
@@ -23,10 +25,10 @@ SEEDS_MAX = 1_000
 SUBSCRIBED = {"first": 2, "step": 4}  # no other seed has subscriptions
 
 
-def _by(*checks, first=0, step=1):
+def _by(*checks, first=0, step=1, script=None):
     def play_seed(seed):
         try:
-            play(first + seed * step)
+            play(first + seed * step, script=script)
         except Violation as violation:
             print(violation)
             if any(f" {check}: " in str(violation) for check in checks):
@@ -36,6 +38,27 @@ def _by(*checks, first=0, step=1):
 
 
 MUTATIONS = (
+    Mutation(
+        "a superseded run keeps its retry",
+        keyed.end_earlier,
+        "run.state is not RunState.LEASED",
+        "False",
+        noticed_by=_by("Turns", script=with_turns),
+    ),
+    Mutation(
+        "the runs of one key overlap",
+        turns.waits_for,
+        "return other.name",
+        "return None",
+        noticed_by=_by("Executions", script=with_turns),
+    ),
+    Mutation(
+        "a trigger starts a second chain",
+        chains.run_ended,
+        "state.chains[run.job].run != run.name",
+        "False",
+        noticed_by=_by("FixedDelays", script=with_delays),
+    ),
     Mutation(
         "a silent pause holds back no event",
         silence.covers,

@@ -268,7 +268,8 @@ def test_random_backfills_leave_a_clean_audit() -> None:
         rng = random.Random(seed + number)
         m = Machine()
         m.create(
-            misfire=rng.choice([Misfire.SKIP, Misfire.LATEST]), overlap=rng.choice(list(Overlap))
+            misfire=rng.choice([Misfire.SKIP, Misfire.LATEST]),
+            overlap=rng.choice(list(Overlap)[:5]),
         )
         ran: dict[str, int] = {}
         for _ in range(rng.randrange(1, 6)):

@@ -86,7 +86,11 @@ def _schedules(sim):
 
 def _consistent(job):
     """Leaves out what the manual forbids."""
-    if job.schedules or job.after:
+    if job.fixed_delay:
+        job = replace(job, schedules=())
+    if job.overlap_policy is OverlapPolicy.PER_KEY and (job.parts or job.each_host):
+        job = replace(job, overlap_policy=OverlapPolicy.ALLOW)
+    if job.schedules or job.after or job.fixed_delay:
         job = replace(job, params=[each for each in job.params if each.default is not None])
     if not job.schedules or not job.needs:
         job = replace(job, needs=(), needs_timeout=None)
@@ -186,6 +190,16 @@ def brake(sim, job):
     return {"pause_after_failures": 2, "start_paused": sim.rng.random() < 0.2}
 
 
+def per_key(sim, job):
+    policy = OverlapPolicy[sim.rng.choice(("PER_KEY", "PER_KEY", "PER_KEY", "ALLOW"))]
+    retries = RetryPolicy(max_attempts=sim.rng.choice((1, 2, 2)), initial_backoff=seconds(1))
+    return {"overlap_policy": policy, "retry_policy": retries}
+
+
+def fixed_delay(sim, job):
+    return {"fixed_delay": sim.rng.choice((None, seconds(1), seconds(1), seconds(3)))}
+
+
 FEATURES_BY_NAME = {
     feature.__name__: feature
     for feature in (
@@ -194,3 +208,5 @@ FEATURES_BY_NAME = {
     )
 }
 FEATURES = tuple(FEATURES_BY_NAME)
+# test_turns_and_delays.py adds these to a seed.
+FEATURES_BY_NAME |= {"per_key": per_key, "fixed_delay": fixed_delay}

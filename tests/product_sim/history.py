@@ -122,6 +122,8 @@ class History:
 
     def _run_stored(self, name, shown):
         if shown is None:
+            if (run := self.runs[name]).is_next_time:
+                del run.life.unfinished[name]  # `FixedDelays` requires its replacement.
             self._tell("evicted", self.runs.pop(name))
             return
         run = self.runs.get(name)
@@ -155,7 +157,7 @@ class History:
             and shown.ready_time_ms != before.ready_time_ms
         ):
             self._tell("hastened", run, "", before)
-        if run.cause == "TRIGGER" and not run.parent and shown.due_time_ms != before.due_time_ms:
+        if run.cause in ("TRIGGER", "FIXED_DELAY") and shown.due_time_ms != before.due_time_ms:
             self._tell("rescheduled", run)
         if before.awaits_needs and not shown.awaits_needs:
             self._tell("released", run)

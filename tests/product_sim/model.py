@@ -55,6 +55,7 @@ class Run:
         self.is_stopped = False  # a parent, by `stop_on_failure`
         self.set_index = 0  # of the entry in which a request set this existing run again
         self.is_set_for_now = False  # that request was a trigger for now
+        self.is_superseded = False  # under `per_key`, so that it gets no further attempt
         self.lapsed = False  # it missed its start deadline
         self.create_index = self.queue_index = shown.create_index  # the latter moves with a retry
 
@@ -72,6 +73,16 @@ class Run:
     @property
     def root(self):
         return self.parent or self
+
+    @property
+    def key(self):
+        return getattr(self.root.request, "key", None)
+
+    @property
+    def is_next_time(self):
+        """Whether it is a fixed delay's run that has not started, which an edit may remove."""
+        is_waiting = self.state == "PENDING" and not self.was_assigned
+        return self.cause == "FIXED_DELAY" and is_waiting and not self.shown.hand_retry_count
 
     @property
     def is_again(self):

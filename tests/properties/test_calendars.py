@@ -243,7 +243,7 @@ class Life:
         spec = JobSpec(
             "h",
             schedules=tuple(schedules),
-            overlap=pick.choice(list(Overlap)),
+            overlap=pick.choice(list(Overlap)[:5]),
             misfire=pick.choice(list(Misfire)),
             misfire_grace_ms=pick.choice((0, 5_000, 60_000)),
             catchup_limit=pick.choice((1, 3, 100)),

@@ -393,7 +393,7 @@ class World:
         return JobSpec(
             handler="h",
             schedules=tuple(self.schedule() for _ in range(count)),
-            overlap=self.random.choice(tuple(Overlap)),
+            overlap=self.random.choice(tuple(Overlap)[:5]),  # `per_key` needs schema 9
             misfire=self.random.choice(tuple(Misfire)),
             misfire_grace_ms=self.random.choice((0, 5_000, 60_000)),
             catchup_limit=self.random.choice((1, 3)),

@@ -134,7 +134,7 @@ class Shard:
             payload=choice((b"", b"1", b"22")),
             queue=maybe(0.25, "batch", "default"),
             schedules=() if kind == "after" else (every,),
-            overlap=choice((m.Overlap.QUEUE_ONE, *m.Overlap)),
+            overlap=choice((m.Overlap.QUEUE_ONE, *list(m.Overlap)[:5])),  # those of the releases
             misfire=choice(list(m.Misfire)),
             retry=m.RetryPolicy(choice((1, 2)), 20_000),
             start_deadline_ms=maybe(0.2, 2 * MINUTE_MS, None),

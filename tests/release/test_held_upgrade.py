@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import shutil
+from datetime import timedelta
 
 import pytest
 
@@ -28,6 +29,8 @@ NEWER_JOB = Job(
     handler="http",
     payload=Job.json(url="https://example.com", poll_until=200, poll_url_header="Status"),
 )
+TURNS = Job(name="turns", handler="h", overlap_policy="PER_KEY")
+DELAYED = Job(name="delayed", handler="h", fixed_delay=timedelta(minutes=5))
 
 
 @pytest.fixture
@@ -76,6 +79,8 @@ async def test_a_running_client_sends_nothing_newer_after_the_way_back(held, rel
         for node_id in held.scratch.node_ids:
             held.start_node(node_id, released=False)
         await client.apply_job("remind", handler="h")
+        for job in TURNS, DELAYED:
+            assert (await refusal(client.apply_job(job))).reason == "SCHEMA_TOO_OLD"
         await client.backup(tmp_path / "last-held")
 
         async def is_final():
@@ -84,10 +89,12 @@ async def test_a_running_client_sends_nothing_newer_after_the_way_back(held, rel
 
         await held.until("the upgrade is final", is_final)
         await client.apply_job(NEWER_JOB)
+        await client.apply_jobs([TURNS, DELAYED])
         async with lost_and_restored(held, released, tmp_path / "last-held"):
             retrying = asyncio.ensure_future(client.apply_job(NEWER_JOB))
         assert (await refusal(retrying)).reason == "SCHEMA_TOO_OLD"
-        assert (await refusal(client.apply_jobs([NEWER_JOB]))).reason == "SCHEMA_TOO_OLD"
+        for job in NEWER_JOB, TURNS, DELAYED:
+            assert (await refusal(client.apply_jobs([job]))).reason == "SCHEMA_TOO_OLD"
         calls = (client.trigger("remind", key="k", delay="1d") for _ in range(10))
         assert len({run.name for run in await asyncio.gather(*calls)}) == 1
         assert [job.name async for job in client.list_jobs()] == ["default/remind"]

@@ -27,7 +27,7 @@ def definition(sim, name):
         queue=choice(QUEUES),
         payload=b'{"edit": %d}' % sim.number(),
         schedules=choice(SCHEDULES),
-        overlap_policy=choice((OverlapPolicy.ALLOW, choice(list(OverlapPolicy)))),
+        overlap_policy=choice((OverlapPolicy.ALLOW, choice(list(OverlapPolicy)[:6]))),
         lease_duration=timedelta(seconds=choice((3, 4, 6))),
         attempt_timeout=choice((None, None, timedelta(seconds=2))),
         max_concurrent_runs=choice((0, 0, 0, 2)),

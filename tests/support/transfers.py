@@ -176,6 +176,7 @@ def view(state, namespace):
         "halts": own(state.transfers.halts),
         "removed": list(state.removed.rows([namespace])),
         "used_keys": own(state.used_keys),
+        "chains": own(state.chains),
         "incidents": state.incidents.within(namespace),
         **{
             name: own(getattr(state, name))

@@ -56,7 +56,7 @@ _COMMON = (
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
-    *("needs", "needs_timeout"),
+    *("needs", "needs_timeout", "fixed_delay"),
     *("max_parallel", "tolerate", "host_wait", "stop_on_failure"),
 )
 _common = operator.attrgetter(*_COMMON)
@@ -213,6 +213,7 @@ def from_job(message: job_pb2.Job) -> Job:
         keep_runs=message.keep_runs,
         uncounted_drains=message.uncounted_drains,
         finish_within=optional_duration(message, "finish_within") or None,
+        fixed_delay=optional_duration(message, "fixed_delay") or None,
         pause_after_failures=message.pause_after_failures,
         start_paused=message.start_paused,
         params=tuple(map(from_param, message.params)),

@@ -74,6 +74,7 @@ def from_run(message: run_pb2.Run) -> Run:
         key_cancelled=message.key_cancelled,
         replaced=message.replaced,
         kept=message.kept,
+        overtakes_retry=message.overtakes_retry,
         archived=message.archived,
         before_restore=message.before_restore,
         uncounted_drains_left=message.uncounted_drains_left,

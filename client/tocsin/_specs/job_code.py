@@ -121,7 +121,7 @@ def check_arguments(function: Parameters, job: Job) -> None:
 
 def starts_by_itself(job: Job) -> bool:
     """A job that runs only on demand can get its other arguments from each trigger."""
-    return bool(job.schedules or job.after or job.notify)
+    return bool(job.schedules or job.after or job.notify or job.fixed_delay)
 
 
 def _names_in(code: CodeType) -> set[str]:

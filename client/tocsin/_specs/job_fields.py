@@ -331,6 +331,12 @@ EXCLUSION_FIELDS = (
 ATTRIBUTE_FIELDS = (
     Field("description", Text("TEXT"), "What the job is for.", attribute="description"),
     Field(
+        "fixed_delay",
+        DURATION,
+        "Instead of a schedule: run now, and again this long after each run ends. 1s to 366d.",
+        attribute="fixed_delay",
+    ),
+    Field(
         "after",
         AFTER,
         "Run after each run of JOB. CONDITION is success (default), failure or any.",
@@ -388,7 +394,8 @@ ATTRIBUTE_FIELDS = (
     Field(
         "overlap",
         Choice(OverlapPolicy),
-        "Policy for an occurrence that comes due while a run is active.",
+        "Policy for an occurrence that comes due while a run is active. With per_key, triggered "
+        "runs take turns by their key.",
         attribute="overlap_policy",
         default="queue_one",
     ),

@@ -85,6 +85,12 @@ class Patch:
             job = replace(job, needs_timeout=None)
         if self._among(SCHEDULE_FIELDS):
             job = replace(job, schedules=self._schedules(job.schedules))
+        # One way of repeating replaces the other.
+        has_kind = not self._given.keys().isdisjoint(_KINDS)
+        if has_kind and "fixed_delay" not in self._given:
+            job = replace(job, fixed_delay=None)
+        elif not has_kind and job.fixed_delay and len(job.schedules) == 1:
+            job = replace(job, schedules=())
         job = self._with_work(job) if self._among(WORK_FIELDS) else job
         check_params(job)
         return job

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tocsin.types import Run
 
 _JOB_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
-_RUN_PART = re.compile(r"[0-9]{8}T[0-9]{6}Z([~@].+)?|(manual|after|event)-.+")
+_RUN_PART = re.compile(r"[0-9]{8}T[0-9]{6}Z([~@].+)?|(manual|after|event|delay)-.+")
 
 
 def may_be_job(name: str) -> bool:

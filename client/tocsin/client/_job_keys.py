@@ -44,6 +44,7 @@ class JobFields(TypedDict, total=False):
     keep_runs: int
     uncounted_drains: int
     finish_within: Duration
+    fixed_delay: Duration
     pause_after_failures: int
     start_paused: bool
     params: Sequence[Param] | Mapping[str, Any]

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
@@ -36,6 +38,16 @@ BATCH_BYTES = 1024 * 1024  # approximate maximum size of one call
 BATCHES_MAX = 4  # maximum concurrent calls
 
 
+@functools.lru_cache(maxsize=1_024)
+def _warn_of_retry(job: str) -> None:
+    """Warns once for each job, because during an outage this applies to every trigger."""
+    logging.getLogger("tocsin.client").warning(
+        "an earlier run of this key of job %s waits for a retry, and may run after the new one; "
+        "if only the newest input matters, set overlap: per_key",
+        job,
+    )
+
+
 class _Handle(Run):
     """A run as it was at creation, decoded on first use.
 
@@ -50,6 +62,8 @@ class _Handle(Run):
 
     @classmethod
     def _read(cls, message: run_pb2.Run, client: object) -> Self:
+        if message.overtakes_retry:
+            _warn_of_retry(message.name.rpartition("/")[0])
         return cls._with(name=message.name, _message=message, _client=client)
 
     @classmethod

@@ -15,6 +15,8 @@ class OverlapPolicy(enum.StrEnum):
         QUEUE_ALL: Queue a run for each occurrence. Once 100 are pending, the last covers the rest.
         CANCEL_RUNNING: Cancel the earlier run, and start the new one when it has ended.
         ALLOW: Let runs execute concurrently.
+        PER_KEY: Runs of one trigger key take turns, and a new one supersedes the others. Different
+            keys run concurrently. Runs without a key take turns, as under QUEUE_ALL.
     """
 
     DEFAULT = "DEFAULT"
@@ -23,6 +25,7 @@ class OverlapPolicy(enum.StrEnum):
     QUEUE_ALL = "QUEUE_ALL"
     CANCEL_RUNNING = "CANCEL_RUNNING"
     ALLOW = "ALLOW"
+    PER_KEY = "PER_KEY"
 
 
 class MisfirePolicy(enum.StrEnum):
@@ -113,6 +116,7 @@ class RunCause(enum.StrEnum):
         BACKFILL: A backfill created it.
         EVENT: An event matched its subscription.
         CHILD: It is one part or host of its parent.
+        FIXED_DELAY: Its job repeats with `fixed_delay`.
     """
 
     UNKNOWN = "UNKNOWN"
@@ -123,6 +127,7 @@ class RunCause(enum.StrEnum):
     BACKFILL = "BACKFILL"
     EVENT = "EVENT"
     CHILD = "CHILD"
+    FIXED_DELAY = "FIXED_DELAY"
 
 
 class EventKind(enum.StrEnum):

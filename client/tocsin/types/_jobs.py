@@ -272,6 +272,8 @@ class Job:
             pod's eviction may stop without counting toward `max_attempts`.
         finish_within: Raises an event for a run that has not finished this long after its nominal
             time, even if it is queued or was skipped.
+        fixed_delay: Instead of a schedule, runs the job at once, and again this long after each
+            of those runs has ended. 1 second to 366 days.
         pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to
             1,000. 0 for never.
         start_paused: Creates the job paused and held. It has no effect on a job that exists.
@@ -394,6 +396,7 @@ class Job:
     paused_by: PauseCause | None = None
     skipped_from_time: datetime | None = None
     skipped_to_time: datetime | None = None
+    fixed_delay: timedelta | None = None
 
     def __post_init__(self) -> None:
         # Policies may be given as strings. An unknown name raises ValueError.

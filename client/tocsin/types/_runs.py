@@ -189,6 +189,8 @@ class Run:
         key_cancelled: It is its key's newest run, and `cancel_by_key` was called for that key.
         replaced: A trigger found this waiting run under its key, and replaced its time and input.
         kept: A trigger with `keep_existing` found this waiting run, and left it unchanged.
+        overtakes_retry: A trigger found that an earlier run of its key waits for a retry, and may
+            execute after this one. The client also logs a warning.
         archived: It is no longer in memory, and was read from the archive. It cannot be retried.
         before_restore: It is archived, and ended in the cluster whose backup was restored.
         uncounted_drains_left: How many more attempts a drain may stop without counting.
@@ -257,6 +259,7 @@ class Run:
     key_cancelled: bool = field(default=False, compare=False, repr=False)
     replaced: bool = field(default=False, compare=False)
     kept: bool = field(default=False, compare=False)
+    overtakes_retry: bool = field(default=False, compare=False, repr=False)
     archived: bool = field(default=False, compare=False)
     before_restore: bool = field(default=False, compare=False)
     shortened: bool = field(default=False, compare=False, repr=False)

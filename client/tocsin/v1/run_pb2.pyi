@@ -85,6 +85,8 @@ class _RunCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RunCause.Val
     """An event matched its subscription. See `Job.notify`."""
     RUN_CAUSE_CHILD: _RunCause.ValueType  # 30
     """It is one part or host of its `parent`."""
+    RUN_CAUSE_FIXED_DELAY: _RunCause.ValueType  # 40
+    """Its job repeats with `Job.fixed_delay`."""
 
 class RunCause(_RunCause, metaclass=_RunCauseEnumTypeWrapper):
     """Why a run was created."""
@@ -104,6 +106,8 @@ RUN_CAUSE_EVENT: RunCause.ValueType  # 20
 """An event matched its subscription. See `Job.notify`."""
 RUN_CAUSE_CHILD: RunCause.ValueType  # 30
 """It is one part or host of its `parent`."""
+RUN_CAUSE_FIXED_DELAY: RunCause.ValueType  # 40
+"""Its job repeats with `Job.fixed_delay`."""
 Global___RunCause: _TypeAlias = RunCause  # noqa: Y015
 
 class _EventKind:
@@ -487,6 +491,7 @@ class Run(_message.Message):
     SUPERSEDED_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
     KEPT_FIELD_NUMBER: _builtins.int
+    OVERTAKES_RETRY_FIELD_NUMBER: _builtins.int
     KEY_CANCELLED_FIELD_NUMBER: _builtins.int
     ARCHIVED_FIELD_NUMBER: _builtins.int
     BEFORE_RESTORE_FIELD_NUMBER: _builtins.int
@@ -584,6 +589,10 @@ class Run(_message.Message):
     """Only triggers set it. The key had this waiting run, and the request replaced its time and input."""
     kept: _builtins.bool
     """Only triggers set it. The key had this waiting run, and `keep_existing` left it unchanged."""
+    overtakes_retry: _builtins.bool
+    """Only triggers set it. The job allows overlap, and an earlier run of this key waits for a retry.
+    That run may therefore execute after this one.
+    """
     key_cancelled: _builtins.bool
     """It is its key's newest run, and CancelByKey was called for that key. A retry by filter skips it."""
     archived: _builtins.bool
@@ -716,6 +725,7 @@ class Run(_message.Message):
         superseded: _builtins.bool = ...,
         replaced: _builtins.bool = ...,
         kept: _builtins.bool = ...,
+        overtakes_retry: _builtins.bool = ...,
         key_cancelled: _builtins.bool = ...,
         archived: _builtins.bool = ...,
         before_restore: _builtins.bool = ...,
@@ -725,7 +735,7 @@ class Run(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "first_snooze_time", b"first_snooze_time", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "first_snooze_time", b"first_snooze_time", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "snooze_count", b"snooze_count", "snoozed", b"snoozed", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "first_snooze_time", b"first_snooze_time", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "overtakes_retry", b"overtakes_retry", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "snooze_count", b"snooze_count", "snoozed", b"snoozed", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -85,6 +85,9 @@ def _check_conflicts(job: job_pb2.Job, field: str, faults: Violations) -> None:
         faults.add(f"{field}.each_host", "set either parts or each_host")
     if job.HasField("notify"):
         faults.add(f"{field}.notify", "a subscription cannot have parts or each_host")
+    if job.overlap_policy == job_pb2.OVERLAP_POLICY_PER_KEY:
+        advice = "trigger a run for each part, with the part in its key"
+        faults.add(f"{field}.overlap_policy", f"per_key cannot have parts or each_host; {advice}")
     if job.start_deadline.seconds or job.start_deadline.nanos:
         advice = "use finish_within, or host_wait for a host that is away"
         faults.add(f"{field}.start_deadline", f"does not apply with parts or each_host; {advice}")

@@ -36,7 +36,8 @@ CHILD_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")  # of a part or a h
 CHILD_NAME_ALLOWED = "1 to 128 of A-Z a-z 0-9 . _ -, beginning with a letter or digit"
 RUN_PART = re.compile(
     r"(?:[0-9]{8}T[0-9]{6}Z(?:~[A-Za-z0-9_-]{1,64})?"  # a repeated backfill adds its request ID
-    r"|manual-[A-Za-z0-9_-]{1,64}|after-[A-Za-z0-9._~-]{1,120}|event-[0-9]{1,19}-[0-9]{1,9})"
+    r"|manual-[A-Za-z0-9_-]{1,64}|after-[A-Za-z0-9._~-]{1,120}|event-[0-9]{1,19}-[0-9]{1,9}"
+    r"|delay-[0-9]{8}T[0-9]{6}Z[0-9.-]{2,30})"
     f"(?:@{CHILD_NAME.pattern})?"
 )
 REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
@@ -47,7 +48,8 @@ NAME_ALLOWED = (
 )
 RUN_NAME_ALLOWED = (
     "{namespace}/{job}/{run} or {job}/{run}, where {run} is like 20261129T070000Z, "
-    "manual-{request id}, after-{upstream run} or event-{log index}-{n}, and a child adds @{part}"
+    "manual-{request id}, after-{upstream run}, delay-{due time}.{log index} or "
+    "event-{log index}-{n}, and a child adds @{part}"
 )
 _CALENDAR_ALLOWED = (
     "{namespace}/{calendar} or {calendar}, each 1 to 63 of a-z 0-9 . _ -, beginning with a letter "

@@ -192,6 +192,7 @@ def job_spec(
         finish_within_ms=_finish_within(job, field, faults),
         pause_after_failures=_pause_after_failures(job, field, faults),
         start_paused=job.start_paused,
+        fixed_delay_ms=_fixed_delay(job, field, faults),
         params=params.declared(job, field, faults),
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),
         start_deadline_ms=_start_deadline(job, field, faults),
@@ -246,7 +247,7 @@ class SpecReader:
         else:
             spec = replace(job_spec(job, faults, self._config, field=field), payload=b"")
         valid = not faults.found and len(key) + sum(map(len, when)) <= CACHED_BYTES_MAX
-        valid = valid and not spec.params  # whether they need defaults depends on the schedules
+        valid = valid and not (spec.params or spec.fixed_delay_ms)  # These depend on the schedules.
         if (base is None or known is None) and valid and not has_relative_names(spec):
             for cache in (self._policies, self._schedules):
                 if len(cache) >= CACHED_MAX:
@@ -450,6 +451,21 @@ def _drains(value: int, field: str, faults: Violations) -> int:
     if not 0 <= value <= UNCOUNTED_DRAINS_MAX:
         faults.expected(field, value, f"0 to {UNCOUNTED_DRAINS_MAX}")
     return value
+
+
+def _fixed_delay(job: job_pb2.Job, field: str, faults: Violations) -> int:
+    if not (job.fixed_delay.seconds or job.fixed_delay.nanos):
+        return 0
+    conflicts = {
+        "a schedule; use one of the two": job.schedules,
+        "needs, which wait for scheduled times; use after": job.needs,
+        "calendars, which exclude scheduled times": job.exclusions,
+        "jitter, which delays scheduled times": job.jitter.ByteSize(),
+        "notify": job.HasField("notify"),
+    }
+    for other in filter(conflicts.get, conflicts):
+        faults.add(f"{field}.fixed_delay", f"cannot be combined with {other}")
+    return _length_or(job, "fixed_delay", 0, field, faults, least=SECOND_MS, most=366 * DAY_MS)
 
 
 def _finish_within(job: job_pb2.Job, field: str, faults: Violations) -> int:

@@ -47,7 +47,7 @@ def declared(job: job_pb2.Job, field: str, faults: Violations) -> tuple[Param, .
             continue
         if param.name in found:
             faults.add(where, f"got {param.name} twice, allowed: each once")
-        if param.default is None and (job.schedules or job.after):
+        if param.default is None and (job.schedules or job.after or job.fixed_delay.ByteSize()):
             hint = "; give it one such as today" if param.type is rules.ParamType.DATE else ""
             faults.add(
                 where, f"{param.name} needs a default, because the job starts by itself{hint}"

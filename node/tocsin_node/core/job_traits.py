@@ -70,6 +70,7 @@ TRAITS = {
     "needs_timeout_ms": Trait.NONE,
     "params": Trait.EXECUTION | Trait.GATE,
     "fan_out": Trait.EXECUTION | Trait.GATE,
+    "fixed_delay_ms": Trait.LINK,
 }
 
 

@@ -42,6 +42,7 @@ class Reason(enum.StrEnum):
     RUN_LAPSED = "RUN_LAPSED"  # the run missed its start deadline and is recorded as skipped
     KEY_USED = "KEY_USED"  # the job has used the key of a restored timer
     KEY_UNKNOWN = "KEY_UNKNOWN"  # the job no longer knows whether it has
+    RUN_SUPERSEDED = "RUN_SUPERSEDED"  # under `per_key`, its key has had a newer run
     RUN_ERASED = "RUN_ERASED"  # the run's input was erased after `run_retention`
     UNAUTHENTICATED = "UNAUTHENTICATED"  # the caller's token is no longer valid
     # The change exceeds what a namespace's owner may do, or what a `NAMESPACE:name` principal may

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from tocsin_node.core import schemas
 from tocsin_node.core.command import Behind, Plan, RequestKey, SkipHandled
 from tocsin_node.core.model import (
+    CONCURRENT,
     DAY_MS,
     SCHEDULED_CAUSES,
     Job,
@@ -137,7 +138,11 @@ class Handled:
         if any(0 < host.absent_since_ms < self._restore_ms for host in hosts):
             return "one of its hosts was absent"
         for run in self._retries(job.name):
-            is_ahead = run.origin.child or not spec.overlap is run.template.overlap is Overlap.ALLOW
+            is_alone = run.origin.key and not run.origin.is_superseded  # No run waits for its turn.
+            free = CONCURRENT if is_alone else (Overlap.ALLOW,)
+            is_ahead = (
+                run.origin.child or spec.overlap not in free or run.template.overlap not in free
+            )
             if is_ahead and run.ready_time_ms > self._until_ms:
                 return f"{run.name} waited for a later retry"
         return ""

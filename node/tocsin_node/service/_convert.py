@@ -45,6 +45,8 @@ from tocsin_node.core.model import (
     idempotency_key,
 )
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.rules.definitions import chains
+from tocsin_node.core.rules.definitions.jobs import active_count
 from tocsin_node.core.rules.events.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import silence
@@ -89,8 +91,8 @@ def put_period(
         proto.covers_count = period.count
 
 
-def job(state: State, stored: Job) -> job_pb2.Job:
-    """Converts a job's definition and current status."""
+def job(state: State, stored: Job, now_ms: int = 0) -> job_pb2.Job:
+    """Converts a job's definition, and its status now or at the last log entry."""
     proto = definition(stored.name, stored.spec)
     proto.uid = stored.uid
     proto.etag = stored.version
@@ -104,6 +106,8 @@ def job(state: State, stored: Job) -> job_pb2.Job:
         put_skipped(proto, pause.skipped_ms)
     if stored.paused:
         proto.paused_by = PAUSE_CAUSE[pause_causes.of_job(state, stored)]
+    elif (following := chains.unstarted(state, stored.name)) is not None:
+        put_time(proto.next_fire_time, following.due_time_ms)
     else:
         put_time(proto.next_fire_time, stored.next_time_ms)
     put_time(proto.create_time, stored.create_time_ms)
@@ -133,9 +137,7 @@ def job(state: State, stored: Job) -> job_pb2.Job:
     if (dropped := state.dropped_events.get(stored.name)) is not None:
         proto.dropped_event_count = dropped.count
         put_time(proto.last_dropped_event_time, dropped.time_ms)
-    proto.active_run_count = len(state.active.get(stored.name, ())) + len(
-        state.pending.get(stored.name, ())
-    )
+    proto.active_run_count = active_count(state, stored.name, max(now_ms, state.time_ms))
     return proto
 
 
@@ -225,6 +227,8 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
     proto.misfire_grace.SetInParent()
     proto.jitter.FromMilliseconds(spec.jitter_ms)
     proto.must_succeed_within.FromMilliseconds(spec.must_succeed_within_ms)
+    if spec.fixed_delay_ms:
+        proto.fixed_delay.FromMilliseconds(spec.fixed_delay_ms)
     if spec.finish_within_ms:
         proto.finish_within.FromMilliseconds(spec.finish_within_ms)
     if spec.exclusions:

@@ -321,7 +321,9 @@ class QueueService(ServiceBase):
         async for part in self._slices.begin().parts(state.unfinished()):
             for name in part:
                 run = state.runs.get(name)
-                if run is not None and run.end_time_ms is None and (sees_all or caller.sees(name)):
+                if run is None or run.end_time_ms is not None or run.awaits_delay(now_ms):
+                    continue
+                if sees_all or caller.sees(name):
                     by_job = kind is ScopeKind.NAMESPACE
                     key = namespace_of(run.job) if by_job else state.queue_of(run)
                     counts[key, "waiting" if run.lease is None else "held"] += 1

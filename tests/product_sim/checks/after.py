@@ -19,6 +19,8 @@ class After(Check):
     def ended(self, run):
         if run.parent or run.life.deleted or run.only:
             return
+        if run.is_superseded and run.state == "CANCELLED":
+            return
         for life in self.history.jobs.values():
             for after in life.definition.after:
                 if after.job == run.life.name and run.state in STARTS_AFTER[after.condition.name]:

@@ -86,4 +86,5 @@ def _may_overlap(one, other):
     jobs = one.definition, other.definition
     if all(job.each_host for job in jobs) and one.shown.part_name != other.shown.part_name:
         return True
-    return all(job.overlap_policy == "ALLOW" for job in jobs)
+    policies = ("ALLOW",) if one.key == other.key else ("ALLOW", "PER_KEY")
+    return all(job.overlap_policy in policies for job in jobs)

@@ -32,7 +32,9 @@ class JobChanges(Check):
         asked = self._asked(life, "delete_job")
         assert asked, f"nobody deleted {life.name}"
         if not any(request.cancel_active_runs for request in asked):
-            assert not life.unfinished, f"{life.name} was deleted with {list(life.unfinished)}"
+            for run in life.unfinished.values():
+                is_resting = run.is_next_time and run.shown.due_time_ms > self.history.time_ms
+                assert is_resting, f"{life.name} was deleted with {run}"
 
     def paused(self, life):
         is_braked = life.definition.pause_after_failures and any(
@@ -110,7 +112,7 @@ class Reschedules(Check):
         run = self.history.runs.get(request.name) if request.method == "reschedule_run" else None
         if run is None:
             return
-        is_triggered = run.cause == "TRIGGER" and not run.parent
+        is_triggered = run.cause in ("TRIGGER", "FIXED_DELAY")
         if request.reply:
             ends_backoff = request.delay == 0 and run.was_assigned
             assert is_triggered or ends_backoff, f"{run} was rescheduled"
@@ -178,8 +180,8 @@ class Refusals(Check):
         error = request.error
         if isinstance(error, NotAllowed):
             assert request.user.name != "admin", f"the admin was refused: {error}"
-        elif request.method == "repair" and error is not None and error.field == "name":
-            assert "no scheduled times" in error.message, f"repair: {error}"
+        elif request.method in ("repair", "backfill") and error and error.field == "name":
+            assert "no scheduled times" in error.message, f"{request.method}: {error}"
         elif error is not None and error.field == "keep_paused_times":
             assert request.met_other_schedules, f"no other edit changed the schedules: {error}"
         elif error is not None and not (error.field or "").startswith(self.FIELDS):

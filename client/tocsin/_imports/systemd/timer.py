@@ -111,8 +111,10 @@ def _translate(
                 _requirement(setting, timer, service_name, imported)
         except Refusal as refusal:
             imported.refuse(str(setting), str(refusal))
-    if not imported.job["schedules"] and imported.verdict != "refused":
-        raise Refusal("it has no OnCalendar or OnUnitActiveSec; add one")
+    if "fixed_delay" in imported.job:
+        del imported.job["schedules"], policies["misfire"]
+    elif not imported.job["schedules"] and imported.verdict != "refused":
+        raise Refusal("it has no OnCalendar, OnUnitActiveSec or OnUnitInactiveSec; add one")
     if search.is_installed and name not in search.enabled:
         policies["paused"] = True
         imported.different(name, "it is not enabled, so the job is created paused")
@@ -182,7 +184,14 @@ def _trigger(
             cause="counted from a fixed start, not from the service's last start",
         )
     elif setting.key == "OnUnitInactiveSec":
-        raise Refusal("Tocsin cannot count from the end of a run; use OnUnitActiveSec")
+        if sum(len(timer.all("Timer", key)) for key in _REPEATING) > 1:
+            raise Refusal("a fixed delay must be the job's only repeating trigger; keep one")
+        if not (span := parse_span(value)):
+            raise Refusal("a fixed delay must be 1s to 366d; change it")
+        imported.job["fixed_delay"] = delay = shown_duration(span)
+        how = "the first run is due at once, and a manual run does not restart the delay"
+        imported.different(shown, f"fixed_delay: {delay}; {how}", cause=how)
+        return
     elif setting.key not in ("OnBootSec", "OnStartupSec", "OnActiveSec"):
         raise Refusal("it is not a known setting; correct it")
     elif any(timer.all("Timer", key) for key in _REPEATING):
@@ -214,6 +223,8 @@ def _policy(setting: Setting, timer: Unit, imported: Imported, policies: dict[st
                 raise Refusal("jitter is limited to 24h; shorten it")
             if not span:
                 imported.same(shown, "no jitter")
+            elif timer.all("Timer", "OnUnitInactiveSec"):
+                imported.different(shown, "not applied: a fixed delay has no jitter")
             elif "jitter" in policies:
                 raise Refusal("a job has one jitter; keep either the delay or the offset")
             else:

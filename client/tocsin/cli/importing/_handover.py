@@ -30,7 +30,7 @@ def files(
 ) -> dict[str, str]:
     """The plan and its scripts. They include earlier imports whose job files are still there."""
     now = datetime.now(UTC).replace(microsecond=0)
-    steps = [_step(result, start, now) for result in results if result.schedules]
+    steps = [_step(result, start, now) for result in results if result.is_timed]
     if (folder / plan.FILE).exists():
         replaced = {result.path for result in results}
         for step in plan.read_plan(folder).steps:
@@ -109,7 +109,7 @@ def print_steps(
 
 
 def _print_stop_steps(results: Sequence[Result], start: datetime | None) -> None:
-    active = [each for each in results if each.schedules and not each.paused]
+    active = [each for each in results if each.is_timed and not each.paused]
     if start and all(each.fires for each in active):
         active.sort(key=lambda each: each.fires[0].time)
     for each in active:

@@ -35,6 +35,7 @@ class Result:
     text: str = ""
     schedules: Sequence[Schedule] = ()
     paused: bool = False
+    is_timed: bool = False  # It has a schedule or a fixed delay.
     queue: str = ""
     fires: Sequence[Fire] = ()
 

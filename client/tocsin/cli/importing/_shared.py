@@ -220,6 +220,10 @@ def _render(result: Result, source: str, queue: str, start: datetime | None) -> 
         result.imported.refuse(key, f"{fault.message}; correct it in the source")
         return
     job = read.good[0].job
+    if start and job.fixed_delay and not job.start_paused:
+        why = "a job with a fixed delay starts when it is applied; import it alone, without --start"
+        result.imported.refuse("--start", why)
+        return
     if has_node():
         try:
             _bridge.validate_job(job, None)
@@ -230,7 +234,7 @@ def _render(result: Result, source: str, queue: str, start: datetime | None) -> 
             after = start and start - timedelta(seconds=1)
             result.fires = _bridge.preview_offline(job.schedules, after, TIMES_SHOWN).fires
     result.text, result.schedules = text, job.schedules
-    result.paused = job.start_paused
+    result.paused, result.is_timed = job.start_paused, bool(job.schedules or job.fixed_delay)
     result.queue = job.queue or "default"
 
 

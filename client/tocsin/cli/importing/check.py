@@ -181,7 +181,7 @@ def _new_state(job: Job, workers: Sequence[WorkerInfo] | None, pause: str) -> _N
         return _NewState(True, False, f"paused until {shown_instant(job.resume_time)}")
     if job.paused:
         return _NewState(False, False, "paused")
-    if job.next_fire_time is None and not job.occurrence_run_count:
+    if job.next_fire_time is None and not (job.occurrence_run_count or job.fixed_delay):
         return _NewState(False, False, "it has no next time")
     if blocked := pause or next((stall.message for stall in job.stalls), ""):
         return _NewState(True, False, blocked)
@@ -190,7 +190,8 @@ def _new_state(job: Job, workers: Sequence[WorkerInfo] | None, pause: str) -> _N
     if not any(job.handler in each.handlers and job.queue in each.queues for each in workers):
         return _NewState(True, False, f"no worker offers {job.handler} on queue {job.queue}")
     if job.next_fire_time is None:
-        return _NewState(True, True, "its schedule has ended")
+        is_running = job.fixed_delay and not job.finished
+        return _NewState(True, True, "running" if is_running else "its schedule has ended")
     return _NewState(True, True, f"next at {shown_instant(job.next_fire_time)}")
 
 

@@ -17,6 +17,8 @@ def summary(job: Job) -> str:
     """A one-line summary of a job: its schedules and its next time."""
     if job.paused:
         return shown_pause(job) + (f" ({job.pause_note})" if job.pause_note else "")
+    if job.fixed_delay:
+        return f"{shown_starts(job)}, {'next ' * (not job.finished)}{shown_next(job)}"
     if not job.schedules and job.after:
         return f"runs after {', '.join(shown_after(after) for after in job.after)}"
     if not job.schedules:
@@ -32,6 +34,8 @@ def summary(job: Job) -> str:
 def shown_next(job: Job) -> str:
     if job.paused:
         return shown_pause(job) + (f": {job.pause_note}" if job.pause_note else "")
+    if job.fixed_delay and not (job.finished or job.next_fire_time):
+        return "after the current run"
     if not job.finished:
         return shown_instant(job.next_fire_time)
     return "finished" + _still_active(job)
@@ -50,6 +54,8 @@ def shown_after(after: After | str) -> str:
 def shown_starts(job: Job) -> str:
     """What starts the job's runs: schedules, other jobs, events, or only a trigger."""
     starts = [shown_schedule(schedule) for schedule in job.schedules]
+    if job.fixed_delay:
+        starts.append(f"fixed delay {shown_duration(job.fixed_delay)}")
     if job.after:
         starts.append(f"after {', '.join(a if isinstance(a, str) else a.job for a in job.after)}")
     if job.needs:

@@ -254,7 +254,9 @@ def _evicted_story(client: Client, name: str, *, stale: bool) -> list[Explanatio
 
 def _story_of(run: Run) -> Explanation:
     """Explains a run that no schedule created. A lease's token is its grant's log index."""
-    cause = f"after run {run.upstream}" if run.upstream else f"by {run.cause.lower()}"
+    cause = (
+        f"after run {run.upstream}" if run.upstream else f"by {run.cause.lower()}".replace("_", " ")
+    )
     steps = [_step("run", f"run {run.name} was created {cause}", time=run.create_time)]
     for attempt in run.attempts:
         token = attempt.fencing_token

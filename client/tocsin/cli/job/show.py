@@ -97,6 +97,7 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
             ("job", job.name),
             ("description", job.description.splitlines()),
             *[("schedule", shown_schedule(schedule)) for schedule in job.schedules],
+            *([("fixed delay", shown_duration(job.fixed_delay))] if job.fixed_delay else []),
             *[("needs", NEED.write(need)) for need in job.needs],
             *([("needs timeout", shown_duration(job.needs_timeout))] if job.needs else []),
             *[("after", shown_after(after)) for after in job.after],

@@ -11,6 +11,7 @@ from tocsin_node.core.model import (
     INCIDENT_EVENTS,
     RELEASED_EVENTS,
     JobSpec,
+    Overlap,
     PauseCause,
     Period,
     Range,
@@ -255,6 +256,8 @@ def definition_schema(spec: JobSpec) -> int:
 
     Under a lower schema, a member with an older release would ignore the definition's newer fields.
     """
+    if spec.overlap is Overlap.PER_KEY:
+        return max(required_schema(spec), schemas.TURNS_BY_KEY)
     if spec.notify is None:
         return max(required_schema(spec), Command.schema)
     if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):

@@ -115,7 +115,7 @@ class KeyState(enum.IntEnum):
     RETRIED = 1  # it is the newest, but it has ended before, so it cannot be replaced
     SUPERSEDED = 2  # a later trigger created another run, which may have been evicted since
     # These two need schema 9.
-    REPLACED = 3  # superseded, and cancelled by that trigger because it is from before a restore
+    REPLACED = 3  # superseded, and gets no further attempt, because of `per_key` or a restore
     CANCELLED = 4  # it is the newest, and its key was cancelled
 
 
@@ -125,6 +125,14 @@ class UsedKeys(Record, frozen=True):
     job: str
     digests: bytes = b""
     is_complete: bool = True  # False once a key did not fit
+
+
+class Chain(Record, frozen=True):
+    """How far a job with `fixed_delay` has come; see rules/definitions/chains.py."""
+
+    job: str
+    run: str = ""  # the unfinished run whose end starts the next delay
+    end_time_ms: int = 0  # of the run before it; 0 if there was none
 
 
 # -- pipelines

@@ -34,6 +34,10 @@ class Overlap(enum.StrEnum):
     QUEUE_ALL = "queue_all"
     CANCEL_RUNNING = "cancel_running"
     ALLOW = "allow"
+    PER_KEY = "per_key"  # needs schema 9; see rules/by_request/turns.py
+
+
+CONCURRENT = Overlap.ALLOW, Overlap.PER_KEY  # the policies that let a job have several active runs
 
 
 class Misfire(enum.StrEnum):
@@ -122,6 +126,7 @@ class JobSpec(Record, frozen=True):
     needs_timeout_ms: Annotated[int, Since(6)] = 0
     params: Annotated[tuple[Param, ...], Since(6)] = ()
     fan_out: Annotated[FanOut | None, Since(6)] = None  # splits each run into child runs
+    fixed_delay_ms: Annotated[int, Since(9)] = 0  # see rules/definitions/chains.py; 0: none
 
     @property
     def max_parallel(self) -> int:
@@ -188,7 +193,9 @@ class Job(Record, frozen=True):
 
     @property
     def finished(self) -> bool:
-        """Whether the job has schedules, but no further nominal time."""
+        """Whether the job has schedules or a fixed delay, but no further time."""
+        if self.template.fixed_delay_ms:
+            return self.used_up
         return bool(self.template.schedules) and self.next_time_ms is None
 
 

@@ -41,6 +41,7 @@ class Cause(enum.StrEnum):
     BACKFILL = "BACKFILL"  # a user requested past occurrences
     EVENT = "EVENT"  # an event for a subscription
     CHILD = "CHILD"  # the run does a parent run's work for one part or one host
+    FIXED_DELAY = "FIXED_DELAY"  # needs schema 9; see rules/definitions/chains.py
 
 
 # A run with one of these causes executes scheduled (nominal) times of its own job.
@@ -271,6 +272,12 @@ class Run(Record, frozen=True):
         origin = self.origin
         is_ahead = origin.due_time_ms > now_ms and origin.is_deferred
         return is_ahead and self.stage.state is RunState.PENDING
+
+    def awaits_delay(self, now_ms: int) -> bool:
+        """Whether it is the next run of a fixed delay, and not due. Users see it as no backlog."""
+        origin, stage = self.origin, self.stage
+        is_ahead = origin.due_time_ms > now_ms and origin.cause is Cause.FIXED_DELAY
+        return is_ahead and stage.state is RunState.PENDING and not stage.hand_retry_count
 
     @property
     def is_rerun(self) -> bool:

@@ -12,13 +12,14 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import (
+    CONCURRENT,
     DAY_MS,
     FINAL_STATES,
     Attempt,
     AttemptOutcome,
     Cause,
+    KeyState,
     Lease,
-    Overlap,
     RefusedReport,
     Run,
     RunProgress,
@@ -28,6 +29,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.by_request import turns
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.retry import backoff_ms
@@ -49,6 +51,7 @@ DRAINING = "draining"
 # `DRAINING`.
 EVICTED = "evicted"
 SNOOZED = "snoozed"  # the reason of a snoozed run, and the error kind of its attempt
+SUPERSEDED = "superseded by a newer run of its key"
 
 # Aliases for speed: reading a global is faster than reading an enum member.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
@@ -93,7 +96,7 @@ def excluded_by(state: State, run: Run) -> str | None:
     for name in _possible_rivals(state, own, run):
         if not holds.may_run_together(state, run, state.runs[name]):
             return None if holds.can_pass(state, own, run) else name
-    return None
+    return turns.waits_for(state, own, run)
 
 
 def _possible_rivals(state: State, own: RunIndex, run: Run) -> Iterable[str]:
@@ -108,7 +111,7 @@ def _possible_rivals(state: State, own: RunIndex, run: Run) -> Iterable[str]:
     if state.schema < schemas.EACH_HOST_EXCLUDES or not own.outdated:
         return ()
     # An edit may have added or removed `each_host`. Both searches are bounded by started parents.
-    if run.template.overlap is not Overlap.ALLOW:
+    if run.template.overlap not in CONCURRENT:
         return own.active
     if run.template.is_each_host or not may_mix:
         return ()
@@ -247,14 +250,20 @@ def finish(run: Run, end: RunState, *, now_ms: int, index: int, reason: str = ""
     )
 
 
+def _is_unwanted(run: Run) -> bool:
+    """Whether a run ends as cancelled unless its current attempt succeeds."""
+    return run.cancel_requested or run.origin.key_state is KeyState.REPLACED
+
+
 def after_failure(
     state: State, run: Run, *, index: int, retryable: bool, retry_after_ms: int = 0
 ) -> Run:
     """Schedules a retry after a failed or expired attempt, or ends the run."""
     failed = run.attempts[-1]
     cause = failed.error_kind or str(failed.outcome)
-    if run.cancel_requested:
-        return finish(run, RunState.CANCELLED, now_ms=state.time_ms, index=index, reason=run.reason)
+    if _is_unwanted(run):
+        why = run.reason if run.cancel_requested else SUPERSEDED
+        return finish(run, RunState.CANCELLED, now_ms=state.time_ms, index=index, reason=why)
     policy = run.template.retry
     if not retryable or failed.error_kind in policy.non_retryable_errors:
         why = f"{cause}: not retryable"
@@ -297,8 +306,8 @@ def snooze(state: State, run: Run, *, delay_ms: int, message: str, details: byte
     earlier = run.stage.snoozes or Snoozes(0, now_ms)
     snoozes = Snoozes(earlier.count + 1, earlier.first_time_ms)
     ended = changed(ended, attempt_count=run.attempt_count - 1, snoozes=snoozes)
-    if run.cancel_requested:
-        return finish(ended, RunState.CANCELLED, now_ms=now_ms, index=index, reason=run.reason)
+    if _is_unwanted(run):
+        return after_failure(state, ended, index=index, retryable=False)
     return changed(ended, state=_RETRY_WAIT, ready_time_ms=now_ms + delay_ms, reason=SNOOZED)
 
 
@@ -308,7 +317,7 @@ def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
     That is no fault of the run or the worker, so the attempt is not counted or recorded, and does
     not count toward `RELEASES_MAX`. A run that is being cancelled ends instead.
     """
-    if run.cancel_requested:
+    if _is_unwanted(run):
         return release(state, run, index=index, reason=reason)
     used = run.attempt_count - 1
     return changed(
@@ -332,7 +341,7 @@ def release(state: State, run: Run, *, index: int, reason: str) -> Run:
     ended = end_attempt(
         run, AttemptOutcome.RELEASED, now_ms=state.time_ms, index=index, error_message=reason
     )
-    if counts or run.cancel_requested:
+    if counts or _is_unwanted(run):
         return after_failure(state, ended, index=index, retryable=True)
     used = run.attempt_count - 1
     return changed(

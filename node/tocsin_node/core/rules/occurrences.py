@@ -264,6 +264,8 @@ def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> str |
         # For an `each_host` job, the parent runs always use `queue_all`. The job's own overlap
         # policy applies to their children on each host.
         policy = Overlap.QUEUE_ALL
+    elif policy is Overlap.PER_KEY:
+        policy, queued = Overlap.QUEUE_ALL, len(own.untriggered)
     reruns = own.pending_reruns if state.schema >= schemas.RERUNS_COVER_NOTHING else 0
     if policy is _ALLOW or (policy is Overlap.QUEUE_ALL and queued - reruns < QUEUE_ALL_MAX):
         if own.scheduled and capacity.must_coalesce(state, own.namespace.scope[1]):

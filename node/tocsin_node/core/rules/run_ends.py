@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, KeyState, Run, RunState
-from tocsin_node.core.rules.definitions import deleting
+from tocsin_node.core.rules.definitions import chains, deleting
 from tocsin_node.core.rules.events import alerts, notifications, overdue
 from tocsin_node.core.rules.pauses import auto_pause
 from tocsin_node.core.rules.pipelines import dependants, reruns, unrepaired
@@ -26,7 +26,7 @@ def after_end(state: State, run: Run, own: RunIndex) -> None:
     """Runs each step for a run that has ended. A child's end only counts toward its parent's."""
     # A partial run executes only some of the job's parts or hosts. Only its failure counts.
     counts = not run.origin.only or run.stage.state is _FAILED
-    # 1. Count the failures in a row, which steps 4 and 5 compare with their thresholds.
+    # 1. Count the failures in a row, which steps 4 and 6 compare with their thresholds.
     has_streak = counts and (state.streaks or run.stage.state is _FAILED)
     streak = _count_streak(state, run) if has_streak else 0
     # 2. Store the result, before a `recovered` event lists the times that remain failed.
@@ -41,27 +41,32 @@ def after_end(state: State, run: Run, own: RunIndex) -> None:
     if run.stage.state is _FAILED and run.job in state.dismissed:
         unrepaired.run_failed(state, run)
     # 3. Start the jobs that run `after` this one, in this entry, so that no failover loses them.
-    if state.dependants and not (
-        run.origin.only or run.stage.is_handled or run.origin.key_state is KeyState.REPLACED
-    ):
+    if state.dependants and not (run.origin.only or run.stage.is_handled or _was_replaced(run)):
         dependants.start(state, run)
-    # 4. Raise `dead_letter` or `recovered`, before the events of step 5 that follow from them.
+    # 4. Raise `dead_letter` or `recovered`, before the events of step 6 that follow from them.
     if state.subscriptions and counts:
         notifications.run_ended(state, run, streak)
-    # 5. Apply `must_succeed_within`, `finish_within` and `pause_after_failures`.
+    # 5. Start the next `fixed_delay`, or finish the job, which ends its deadline in step 6.
+    if state.chains and run.job in state.chains:
+        chains.run_ended(state, run)
+    # 6. Apply `must_succeed_within`, `finish_within` and `pause_after_failures`.
     if own.watched:
         if counts:
             alerts.set_back(state, run)
         overdue.run_ended(state, run)
         auto_pause.run_ended(state, run, streak)
-    # 6. Evict old runs only now: the steps above read them, and this run may be among them.
+    # 7. Evict old runs only now: the steps above read them, and this run may be among them.
     keep_runs, extras = run.template.keep_runs, state.extras
     is_over = len(own.done) + len(own.failed) > (keep_runs or state.limits.runs_per_job)
     if is_over or run.job in (extras.undone if keep_runs else extras.aged):
         retain(state, own)
-    # 7. Remove a deleted job last, because the other steps look it up.
+    # 8. Remove a deleted job last, because the other steps look it up.
     if state.tombstones and run.job in state.tombstones:
         deleting.drop_if_gone(state, run.job)
+
+
+def _was_replaced(run: Run) -> bool:
+    return run.origin.key_state is KeyState.REPLACED and run.state is RunState.CANCELLED
 
 
 def _count_streak(state: State, run: Run) -> int:

@@ -21,10 +21,10 @@ from tocsin_node.core.command import (
     SaveCheckpoint,
 )
 from tocsin_node.core.model import (
+    CONCURRENT,
     AttemptOutcome,
     Lease,
     Outcome,
-    Overlap,
     Run,
     RunProgress,
     RunState,
@@ -33,6 +33,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks
 from tocsin_node.core.rules import lease as leases
+from tocsin_node.core.rules.by_request import turns
 from tocsin_node.core.rules.events import notifications, overdue
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import holds
@@ -43,7 +44,6 @@ from tocsin_node.core.store.runs import LEAVE, enter_done, enter_leased, leave_l
 from tocsin_node.core.store.state import State
 
 _SUCCEEDED = AttemptOutcome.SUCCEEDED  # reading a global is faster than reading an enum member
-_ALLOW = Overlap.ALLOW
 CHECKPOINT_BYTES_MAX = 16 * 1024
 DEADLINE = "deadline"  # the ledger's reason for a missed start deadline
 STUCK = "stuck"  # the error kind of an expired attempt whose worker could not stop its handler
@@ -75,7 +75,7 @@ def grant_all(state: State, group: Grants) -> list[Result]:
         if spec.fan_out is not None:
             refusal = refusal or children.grant_refusal(state, run)
         elif own.granted_index == index and (
-            run.stage.last_token == index or spec.overlap is not _ALLOW
+            run.stage.last_token == index or spec.overlap not in CONCURRENT
         ):
             message = f"job {run.job} had a grant in the same entry"
             refusal = refusal or Rejected(Reason.BLOCKED, message)
@@ -86,6 +86,7 @@ def grant_all(state: State, group: Grants) -> list[Result]:
             continue
         if own.active and (state.pauses or state.access.offboarded) and run.origin.child is None:
             holds.make_way(state, own, run)
+            turns.make_way(state, own, run)
         if spec.start_deadline_ms is not None:
             close_ranges(state, run)
         if run.stage is not before or spec.lease_duration_ms != duration_ms:

@@ -14,6 +14,7 @@ from tocsin_node.core.model import (
     ByteLimits,
     Calendar,
     CalendarSpec,
+    Chain,
     Dropped,
     FinishDeadline,
     Job,
@@ -53,15 +54,15 @@ from tocsin_node.core.store.versions import PastVersions
 class FeatureState:
     __slots__ = (
         "access", "alarms", "alerts", "alone_index", "backup_time_ms", "byte_limits",
-        "calendar_jobs", "calendar_uses", "calendar_versions", "calendars", "changed_calendars",
-        "changed_gates", "changed_wide", "changed_zones", "counters", "deadlines", "dependants",
-        "dismissed", "dropped_events", "dropped_runs", "end_times", "entry_events", "extras",
-        "failed", "failed_count", "failing", "families", "gates", "incidents", "jobs_by_namespace",
-        "key_leases", "key_limits", "keyed", "last_runs", "limits", "links", "moves",
-        "namespace_leases", "needed_by", "outages", "pause_times", "pauses", "queue_leases",
-        "relay", "removed", "reported", "reruns", "restored", "retention", "roster",
-        "run_drops_left", "sharding", "strays", "streaks", "subscriptions", "transfers", "tzdata",
-        "usage", "used_keys", "wide", "wide_active", "withheld", "zone_rules", "zones",
+        "calendar_jobs", "calendar_uses", "calendar_versions", "calendars", "chains",
+        "changed_calendars", "changed_gates", "changed_wide", "changed_zones", "counters",
+        "deadlines", "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
+        "entry_events", "extras", "failed", "failed_count", "failing", "families", "gates",
+        "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed", "last_runs",
+        "limits", "links", "moves", "namespace_leases", "needed_by", "outages", "pause_times",
+        "pauses", "queue_leases", "relay", "removed", "reported", "reruns", "restored", "retention",
+        "roster", "run_drops_left", "sharding", "strays", "streaks", "subscriptions", "transfers",
+        "tzdata", "usage", "used_keys", "wide", "wide_active", "withheld", "zone_rules", "zones",
     )  # fmt: skip
 
     def __init__(self, jobs: dict[str, Job], versions: PastVersions) -> None:
@@ -85,6 +86,9 @@ class FeatureState:
         # -- keys of triggers
         self.keyed = KeyedRuns()
         self.used_keys: dict[str, UsedKeys] = {}  # by job
+
+        # -- fixed delays
+        self.chains: dict[str, Chain] = {}  # by job
 
         # -- pipelines
         # By job name, the jobs that list that job in `after`.

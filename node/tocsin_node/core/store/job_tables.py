@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_origin
 
-from tocsin_node.core.model import Dropped, LastRun, UsedKeys
+from tocsin_node.core.model import Chain, Dropped, LastRun, UsedKeys
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.last_runs import put_last_runs
 from tocsin_node.core.store.state import State
@@ -39,4 +39,5 @@ JOB_TABLES = (
     JobTable("last_runs", tuple[str, tuple[LastRun, ...]], load=put_last_runs),
     JobTable("dismissed", tuple[str, tuple[int, ...]], size=lambda row: 9 * len(row[1])),
     JobTable("used_keys", UsedKeys, size=lambda used: len(used.digests)),
+    JobTable("chains", Chain),
 )

@@ -59,6 +59,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     children: RunIndex | None = None  # the job's children, which are in none of the sets above
     pending_reruns: int = 0  # how many runs in `pending` have `Run.is_rerun`
     untriggered: Names = ()  # `pending` without the triggered runs, of which there can be millions
+    keyless: Names = ()  # the runs in `active` that have no key, and a policy in `CONCURRENT`
 
     def queued(self, now_ms: int) -> int:
         """The number of pending runs, without those that were triggered for a later time."""

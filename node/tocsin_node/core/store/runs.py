@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import (
+    CONCURRENT,
     Cause,
     Dropped,
     Extra,
@@ -61,7 +62,7 @@ def put_run(state: State, run: Run) -> None:
 
 
 def put_rescheduled(state: State, run: Run) -> None:
-    """Stores a pending, triggered run whose due time has changed."""
+    """Stores a pending run whose due time has changed."""
     own, before = state.index_for(run), state.runs[run.name].origin
     if own.deferred is not None and before.is_deferred:
         own.deferred.remove(before.due_time_ms, run.name)
@@ -306,6 +307,8 @@ def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
 def enter_leased(state: State, own: RunIndex, run: Run) -> None:
     name, spec = run.name, run.template
     own.active = added(own.active, name) if own.active else (name,)
+    if spec.overlap in CONCURRENT and not run.origin.key:
+        own.keyless = added(own.keyless, name)
     queue, namespace = state.queue_leases[spec.queue], own.namespace
     queue.held += 1
     namespace.held += 1
@@ -322,6 +325,8 @@ def enter_leased(state: State, own: RunIndex, run: Run) -> None:
 def leave_leased(state: State, own: RunIndex, run: Run) -> None:
     name, spec = run.name, run.template
     own.active = () if len(own.active) == 1 else without(own.active, name)
+    if own.keyless:
+        own.keyless = without(own.keyless, name)
     del state.leases[name]
     own.held -= 1
     own.namespace.held -= 1
@@ -329,6 +334,16 @@ def leave_leased(state: State, own: RunIndex, run: Run) -> None:
     if spec.concurrency_key:
         state.key_leases[key_name(run.job, spec)].held -= 1
         unindex_stray(state, name)
+
+
+def _enter_active(own: RunIndex, run: Run) -> None:
+    own.active = added(own.active, run.name)
+    if run.template.overlap in CONCURRENT and not run.origin.key:
+        own.keyless = added(own.keyless, run.name)
+
+
+def _leave_active(own: RunIndex, run: Run) -> None:
+    own.active, own.keyless = without(own.active, run.name), without(own.keyless, run.name)
 
 
 def _enter_running(state: State, own: RunIndex, run: Run) -> None:
@@ -340,7 +355,7 @@ def _enter_running(state: State, own: RunIndex, run: Run) -> None:
     if run.stage.lease is not None:
         enter_leased(state, own, run)
         return
-    own.active = added(own.active, run.name)
+    _enter_active(own, run)
     own.held += 1
     state.families.started[run.name] = None
 
@@ -349,20 +364,20 @@ def _leave_running(state: State, own: RunIndex, run: Run) -> None:
     if run.stage.lease is not None:
         leave_leased(state, own, run)
         return
-    own.active = without(own.active, run.name)
+    _leave_active(own, run)
     own.held -= 1
     del state.families.started[run.name]
     state.families.ended.append(run)
 
 
 def _enter_retry_wait(state: State, own: RunIndex, run: Run) -> None:
-    own.active = added(own.active, run.name)
+    _enter_active(own, run)
     state.waiting[run.name] = own
     own.namespace.waiting += 1
 
 
 def _leave_retry_wait(state: State, own: RunIndex, run: Run) -> None:
-    own.active = without(own.active, run.name)
+    _leave_active(own, run)
     del state.waiting[run.name]
     own.namespace.waiting -= 1
 

@@ -9,7 +9,15 @@ import functools
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 
-from tocsin_node.core.model import CHILD_MARK, JobSpec, Overlap, RunState, Scope, ScopeKind
+from tocsin_node.core.model import (
+    CHILD_MARK,
+    CONCURRENT,
+    JobSpec,
+    Overlap,
+    RunState,
+    Scope,
+    ScopeKind,
+)
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.fan_out.children import passed_by
@@ -21,6 +29,7 @@ from tocsin_node.leader.dispatch.ready import QUEUE, UNLIMITED, Ticket
 from tocsin_node.replica import Replica
 
 JOB, _KEY, _ALLOW = ScopeKind.JOB, ScopeKind.KEY, Overlap.ALLOW
+_PER_KEY = Overlap.PER_KEY
 
 
 class Capacity:
@@ -30,7 +39,7 @@ class Capacity:
         self._replica = replica
         # The number of grants that are proposed but not yet applied, for each queue, namespace, job
         # or concurrency key ("scope") that they count against. A job's count includes only runs
-        # with `overlap: allow`.
+        # with `overlap: allow` or `per_key`.
         self._reserved: dict[Scope, int] = {}
         self._granting: set[str] = set()  # jobs with a grant in flight
         # Heap of (time, scope): when a queue or namespace at its rate limit may start a run again.
@@ -93,21 +102,33 @@ class Capacity:
         if spec.fan_out is not None:
             return self._child_blocker(ticket)
         if job in self._granting and (
-            spec.overlap is not _ALLOW or (JOB, job) not in self._reserved
+            spec.overlap not in CONCURRENT or (JOB, job) not in self._reserved
         ):
             # Another run of this job is being granted, and one of the two runs forbids overlap.
             return JOB, job
-        if job in state.tombstones or (
-            own.active and rules.excluded_by(state, state.runs[ticket.run])
-        ):
+        if job in state.tombstones:
             return JOB, job
-        if own.max_held and spec.overlap is _ALLOW and self.room_for(ticket, (JOB, job)) <= 0:
+        if own.active and (other := rules.excluded_by(state, run := state.runs[ticket.run])):
+            if not holds.may_run_together(state, run, state.runs[other]):
+                return JOB, job
+            return turn_scope(other) if run.origin.key else keyless_scope(job)
+        if (
+            spec.overlap is _PER_KEY
+            and self._needs_keyless_turn(ticket)
+            and keyless_scope(job) in self._reserved
+        ):
+            return keyless_scope(job)
+        if own.max_held and spec.overlap in CONCURRENT and self.room_for(ticket, (JOB, job)) <= 0:
             return JOB, job
         if spec.concurrency_key:
             key = key_scope(ticket.namespace, spec)
             if self.room_for(ticket, key) <= 0:
                 return key
         return None
+
+    def _needs_keyless_turn(self, ticket: Ticket) -> bool:
+        run = self._replica.state.runs.get(ticket.run)  # A run that is picked ahead has no key.
+        return run is None or (not run.origin.key and run.state is RunState.PENDING)
 
     def _child_blocker(self, ticket: Ticket) -> Scope | None:
         state, job, spec = self._replica.state, ticket.job, ticket.spec
@@ -161,8 +182,10 @@ class Capacity:
                 self.reserve(_lane_scope(ticket.job, ticket.features), 1, reserved)
         else:
             self._granting.add(ticket.job)
-            if spec.overlap is _ALLOW:
+            if spec.overlap in CONCURRENT:
                 self.reserve((JOB, ticket.job), 1, reserved)
+                if spec.overlap is _PER_KEY and self._needs_keyless_turn(ticket):
+                    self.reserve(keyless_scope(ticket.job), 1, reserved)
         if spec.concurrency_key:
             self.reserve(key_scope(ticket.namespace, spec), 1, reserved)
 
@@ -210,6 +233,16 @@ def _lane_scope(job: str, features: Features) -> Scope:
     The last item of `features` names that host.
     """
     return _KEY, job + CHILD_MARK + features[-1]
+
+
+def turn_scope(run: str) -> Scope:
+    """Where runs wait for this active run, which has the same trigger key, under `per_key`."""
+    return QUEUE, run
+
+
+def keyless_scope(job: str) -> Scope:
+    """Where a job's runs without a trigger key wait for their turn, under `per_key`."""
+    return QUEUE, f"{job}/keyless"
 
 
 def hold_scope(job: str) -> Scope:

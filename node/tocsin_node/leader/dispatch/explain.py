@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Cause, JobSpec, Overlap, Run, RunState
+from tocsin_node.core.model import CONCURRENT, Cause, JobSpec, Overlap, Run, RunState
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.fan_out import parents
@@ -62,12 +62,15 @@ def for_later(due_ms: int) -> str:
 def behind(state: State, other: Run, now_ms: int, *, cause: Cause) -> str:
     """Explains that a run with this cause may not overlap `other`, and what would let it start."""
     parts = [f"waits for run {other.name} of the same job to end"]
-    if cause is other.cause is Cause.TRIGGER:
-        if state.jobs[other.job].template.overlap is not Overlap.ALLOW:
+    policy = state.jobs[other.job].template.overlap
+    if policy is other.template.overlap is Overlap.PER_KEY:
+        parts.append(f"runs {'of one' if other.origin.key else 'without a'} key take turns")
+    elif cause is other.cause is Cause.TRIGGER:
+        if policy not in CONCURRENT:
             parts.append("to let triggered runs overlap, set overlap: allow")
         else:
             command = f"tocsin job move-runs {other.job} --current"
-            parts.append(f"runs from before overlap: allow get it with {command}")
+            parts.append(f"runs from before overlap: {policy} get it with {command}")
     is_backing_off = other.state is RunState.RETRY_WAIT and other.ready_time_ms > now_ms
     if is_backing_off and state.schema >= schemas.ENDS_BACKOFF:
         wait = "snooze" if other.is_snoozed else "backoff"

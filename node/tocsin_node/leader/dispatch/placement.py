@@ -12,9 +12,21 @@ from functools import partial
 from heapq import heapify, heappop, heapreplace
 
 from tocsin_node.core.job_traits import has_gates
-from tocsin_node.core.model import CHILD_MARK, Job, JobSpec, Overlap, Run, Scope, namespace_of
+from tocsin_node.core.model import (
+    CHILD_MARK,
+    CONCURRENT,
+    Cause,
+    Job,
+    JobSpec,
+    Overlap,
+    Run,
+    Scope,
+    namespace_of,
+)
 from tocsin_node.core.rules import lease as rules
+from tocsin_node.core.rules.resources.capacity import is_near_ceiling, upstream_refusal
 from tocsin_node.core.store.pruned_heap import PrunedHeap
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import features, prefetch
 from tocsin_node.leader.dispatch.capacity import (
     JOB,
@@ -22,7 +34,9 @@ from tocsin_node.leader.dispatch.capacity import (
     child_scopes,
     hold_scope,
     key_scope,
+    keyless_scope,
     passed_scope,
+    turn_scope,
 )
 from tocsin_node.leader.dispatch.prompts import Prompts
 from tocsin_node.leader.dispatch.ready import (
@@ -173,6 +187,8 @@ class Placement:
                 # The run has missed its start deadline and will be cancelled, unless a later
                 # occurrence is merged into it first.
                 self._delay(ticket, now_ms + SLEEP_MS_MAX)
+            elif spec.fixed_delay_ms and _feeds_backlog(state, run):
+                self._delay(ticket, now_ms + SLEEP_MS_MAX)
             elif (scope := blocker(ticket)) is not None:
                 self._block(ticket, scope)
             else:
@@ -224,6 +240,8 @@ class Placement:
             self.read_caps(name for kind, name in changes.gates if kind is NAMESPACE)
             self.ready.outdated |= any(kind is QUEUE for kind, _ in changes.gates)
             self.recheck_all()  # a namespace may have been allowed to use a queue
+        if self._blocked:
+            self._recheck(map(turn_scope, changes.runs))
         for parent in changes.state.families.ended:
             self._free(parent.job, parent.template)
         for name in changes.edited if self._blocked else ():
@@ -246,6 +264,8 @@ class Placement:
     def _free(self, job: str, spec: JobSpec) -> None:
         if (JOB, job) in self._blocked:
             self._freed[JOB, job] = None
+        if self._blocked and spec.overlap in CONCURRENT:
+            self._recheck((keyless_scope(job),))
         if spec.fan_out is not None:
             self._recheck(child_scopes(job))
         if job in self._passed:
@@ -335,7 +355,9 @@ class Placement:
                     del self._passed[job]
 
     def _room(self, ticket: Ticket, scope: Scope) -> int:
-        exclusive = scope[0] is JOB and ticket.spec.overlap is not Overlap.ALLOW
+        if ticket.spec.overlap is Overlap.PER_KEY and scope == keyless_scope(ticket.job):
+            return 1
+        exclusive = scope[0] is JOB and ticket.spec.overlap not in CONCURRENT
         return 1 if exclusive else self.capacity.room_for(ticket, scope)
 
     def _reopen(self, scope: Scope) -> None:
@@ -561,6 +583,12 @@ class Placement:
             del self._tickets[ticket.run]
             if ticket.run not in state.leases and ticket.run in state.waiting:
                 self.place((state.runs[ticket.run],))
+
+
+def _feeds_backlog(state: State, run: Run) -> bool:
+    """Whether a fixed delay must wait for the jobs that run after it, as a schedule would."""
+    is_limited = run.cause is Cause.FIXED_DELAY and is_near_ceiling(state)
+    return is_limited and upstream_refusal(state, run.job) is not None
 
 
 def _is_blocked(item: tuple[int, Ticket]) -> bool:

@@ -14,6 +14,7 @@ from itertools import chain, islice
 
 from tocsin_node.core.model import Job, JobSpec, PauseCause, RunState, ScopeKind, namespace_of
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
@@ -57,6 +58,10 @@ class Diagnosis:
         self._state, self._now_ms, self._serving = state, now_ms, serving
         self._unserved: dict[Route, Stall | None] = {}
         self._upstream = BlockedJobs(Causes(state), sees)
+
+    @property
+    def now_ms(self) -> int:
+        return self._now_ms
 
     def of(self, job: Job, proposed: JobSpec | None = None) -> list[Stall]:
         """Returns what blocks a job, or what would block it after an edit to `proposed`."""
@@ -198,8 +203,10 @@ class Diagnosis:
             run = state.runs[name]
             required = features.required_by(run, state.payload_of(run))
             route = run.template.queue, run.template.handler, required
+            if route[:2] != current[:2] and run is chains.unstarted(state, run.job):
+                route = current  # The proposed edit will replace it.
             origin = run.origin
-            is_later = origin.is_deferred and origin.due_time_ms > self._now_ms
+            is_later = run.is_for_later(self._now_ms) or run.awaits_delay(self._now_ms)
             if run.state is RunState.LEASED or (is_later and route[:2] == current[:2]):
                 continue
             if (waiting := routes.get(route)) is None:
@@ -208,6 +215,7 @@ class Diagnosis:
             if len(waiting.names) < EXAMPLES:
                 waiting.names.append(name)
         count = own.queued(self._now_ms) + len(own.active) - own.held
+        count -= chains.is_resting(state, own.name, self._now_ms)
         if uniform and count and len(routes) <= 1:
             routes.setdefault(next(iter(routes), current), _Waiting()).count = count
         return routes

@@ -83,6 +83,9 @@ class Backfills(ServiceBase):
             repeat.id, repeat.job, repeat.repeated = index, name, True
             return job_pb2.BackfillJobResponse(backfill=repeat)
         job = self._replica.state.job(name)
+        if job is not None and job.template.fixed_delay_ms:
+            faults.add("name", f"job {name} has a fixed delay, so no scheduled times; trigger it")
+            faults.refuse_if_any()
         if job is None:
             raise RequestError("JOB_NOT_FOUND", f"no job {name}", detail={"job": name})
         notes = list(self._left_out(job, from_ms, to_ms, again=request.again))

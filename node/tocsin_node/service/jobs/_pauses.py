@@ -27,7 +27,11 @@ COUNTED_MAX = 2_000  # most waiting runs examined when counting those that a pau
 CANCELLED_AT_ONCE = 100
 # The most scheduled runs that can wait under each overlap policy. Further occurrences are merged
 # into the last waiting run.
-_WAITING_MAX = {Overlap.QUEUE_ONE: 1, Overlap.QUEUE_ALL: QUEUE_ALL_MAX}
+_WAITING_MAX = {
+    Overlap.QUEUE_ONE: 1,
+    Overlap.QUEUE_ALL: QUEUE_ALL_MAX,
+    Overlap.PER_KEY: QUEUE_ALL_MAX,
+}
 SKIPPED = "skipped when its job was resumed"
 DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
 

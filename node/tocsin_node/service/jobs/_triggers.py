@@ -26,6 +26,7 @@ from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import Job, Run, idempotency_key, manual_run_name, namespace_of
 from tocsin_node.core.result import Reason, Rejected, Result
 from tocsin_node.core.rules.by_request import keyed
+from tocsin_node.core.rules.by_request.keyed import overtakes_retry
 from tocsin_node.core.rules.definitions.jobs import created_by
 from tocsin_node.replica import Proposer, Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -448,10 +449,11 @@ class Triggers(ServiceBase):
         )
 
     def _shown(self, made: Run | _Existing) -> run_pb2.Run:
-        if isinstance(made, Run):
-            return _convert.run(self._replica.state, made)
-        proto = _convert.run(self._replica.state, made.run)
-        proto.repeated, proto.replaced, proto.kept = made.repeated, made.replaced, made.kept
+        state, run = self._replica.state, made if isinstance(made, Run) else made.run
+        proto = _convert.run(state, run)
+        proto.overtakes_retry = overtakes_retry(state, run)
+        if isinstance(made, _Existing):
+            proto.repeated, proto.replaced, proto.kept = made.repeated, made.replaced, made.kept
         return proto
 
     def _add_results(self, results: Any, made: Iterable[_Made]) -> None:
@@ -481,6 +483,8 @@ class Triggers(ServiceBase):
                 _convert.put_input(proto, state, run)
             if run is not one:
                 proto.replaced = True
+            if state.keyed.unfinished and overtakes_retry(state, run):
+                proto.overtakes_retry = True
 
 
 def _input_of(trigger: Trigger, field: str, faults: Violations) -> tuple[object, ...]:

@@ -12,6 +12,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Cause, Job, Run, namespace_of
+from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import backfill
 from tocsin_node.core.rules.resources import capacity
@@ -119,12 +120,12 @@ class JobReads(ServiceBase):
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
         if (own := state.run_indexes.get(job)) is None:
             return ""
-        if count := own.queued(now_ms):
+        if count := own.queued(now_ms) - chains.is_resting(state, job, now_ms):
             names = chain(
                 islice(own.pending, SCAN_NAMES), islice(reversed(own.pending), SCAN_NAMES)
             )
             for run in map(state.runs.__getitem__, names):
-                if not run.is_for_later(now_ms):
+                if not (run.is_for_later(now_ms) or run.awaits_delay(now_ms)):
                     return self._waits_for(run)
             # The due runs are somewhere among many timers.
             active = state.runs[next(iter(own.active))] if own.active else None

@@ -30,6 +30,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.rules.by_request import updating
+from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
@@ -175,6 +176,7 @@ class Review:
             for run in runs
             if (run.template.queue, run.template.handler) == (spec.queue, spec.handler)
             and not same_execution(state.spec_of(run), spec)
+            and run is not chains.unstarted(state, name)
         ]
         more = " or more" if len(runs) == _RUNS_MAX else ""
         for scheduled in (True, False):

@@ -19,8 +19,7 @@ from tocsin_node.admission import RequestError, Violations, refuse_field
 from tocsin_node.admission.pauses import check_pause_end, pause_end_ms
 from tocsin_node.core import command as commands
 from tocsin_node.core import schemas
-from tocsin_node.core.command import Command, Plan, RequestKey
-from tocsin_node.core.compat import required_schema
+from tocsin_node.core.command import Command, Plan, RequestKey, definition_schema
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind, namespace_of, utc_name
 from tocsin_node.core.rules import checks
 from tocsin_node.core.rules.auth import all_namespaces
@@ -557,7 +556,7 @@ class JobWrites(ServiceBase):
 
     def _require_support(self, spec: JobSpec) -> None:
         """During an upgrade, rejects a definition that older members cannot store or schedule."""
-        self._require_schema(required_schema(spec))
+        self._require_schema(definition_schema(spec))
         self._require_syntax(each.cron for each in spec.schedules if each.cron)
 
     def _shown(self, changed: object, name: str) -> job_pb2.Job:

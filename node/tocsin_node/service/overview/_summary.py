@@ -145,7 +145,7 @@ class Summary:
                 self._response.dead_letter_count += 1
         elif stage.state is RunState.LEASED:
             self._response.running_count += 1
-        else:
+        elif not run.awaits_delay(self._now_ms):
             self._queue_waiting[run.template.queue] += 1
             if run.is_for_later(self._now_ms):
                 self._queue_deferred[run.template.queue] += 1

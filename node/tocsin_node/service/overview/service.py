@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 from tocsin.v1 import overview_pb2 as pb
 from tocsin_node import admission
 from tocsin_node.admission import Violations
+from tocsin_node.admission.fields import duration_text
 from tocsin_node.core.model import DAY_MS, Job
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
@@ -337,6 +338,8 @@ def _match(
             match.schedules.append(describe(schedule))
         except BadSchedule:
             match.schedules.append(schedule.cron)
+    if delay_ms := job.template.fixed_delay_ms:
+        match.schedules.append(f"{duration_text(delay_ms)} after each run")
     if (index := state.run_indexes.get(job.name)) is not None:
         newest = list(islice(reversed(index.runs), RECENT_RUNS))
         match.runs.extend(run_summary(state.runs[name], now_ms) for name in reversed(newest))

@@ -424,6 +424,8 @@ def _item_status(name: str, reason: Reason) -> Any:
         Reason.RUN_FINISHED: f"run {name} has already ended",
         Reason.RUN_NOT_ENDED: f"run {name} has not ended, so it cannot be retried",
         Reason.RUN_SUCCEEDED: f"run {name} has succeeded; trigger its job to run it again",
+        Reason.RUN_SUPERSEDED: f"run {name} was superseded, and with overlap per_key only a key's "
+        "newest input runs; retry the newest run, or trigger the key again",
         Reason.RUN_ERASED: f"the input of run {name} was erased after limits.run_retention; "
         "trigger the job instead",
         Reason.RUN_LAPSED: f"run {name} missed its start deadline or was handled before a "

@@ -11,7 +11,7 @@ from tocsin_node.service import _convert
 
 
 def job_with_stalls(state: State, job: Job, diagnosis: Diagnosis) -> job_pb2.Job:
-    proto = _convert.job(state, job)
+    proto = _convert.job(state, job, diagnosis.now_ms)
     count, next_ms = diagnosis.deferred(job)
     if next_ms is not None:
         proto.deferred_run_count = count

@@ -11,13 +11,22 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 
 from tocsin.v1.usage_pb2 import QueueDemand
-from tocsin_node.core.model import Cause, Job, Overlap, Run, Scope, ScopeKind, namespace_of
+from tocsin_node.core.model import (
+    CONCURRENT,
+    Cause,
+    Job,
+    Overlap,
+    Run,
+    Scope,
+    ScopeKind,
+    namespace_of,
+)
 from tocsin_node.core.rules import lease
 from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.store.counters import key_scope
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.dispatch.capacity import Capacity
+from tocsin_node.leader.dispatch.capacity import Capacity, keyless_scope
 from tocsin_node.leader.dispatch.ready import UNLIMITED
 from tocsin_node.planning.forecast import MINUTE_MS, OccurrenceCounter
 from tocsin_node.replica import Replica
@@ -121,9 +130,11 @@ def _take_room(state: State, own: RunIndex, run: Run, taken: Counter[Scope]) -> 
 
     If so, the run is counted in `taken`, which leaves less room for the runs checked after it.
     """
-    may_overlap = run.template.overlap is Overlap.ALLOW or run.origin.child is not None
+    may_overlap = run.template.overlap in CONCURRENT or run.origin.child is not None
     most = own.max_held if may_overlap else 1
     rooms = {own.scope: most - own.held} if most else {}
+    if run.template.overlap is Overlap.PER_KEY and not run.origin.key:
+        rooms[keyless_scope(run.job)] = 1
     key = key_scope(run.job, run.template)
     if key is not None and (most := limits.most_held(state, run, key)):
         rooms[key] = most - state.held_in(key)

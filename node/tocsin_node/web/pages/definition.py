@@ -61,6 +61,8 @@ def definition_of(job: job_pb2.Job, config: Config | None) -> Definition:
     words, usual = _words(job), _words(_with_defaults(job, config or _BUILT_IN))
     work = [words.pop(key) for key in _WORK if key in words]
     shown = Definition(words.get("schedules", ""), work, {}, {}, list(map(_options_of, job.needs)))
+    if delay := words.pop("fixed_delay", ""):
+        shown.schedules = f"Runs {delay} after the end of each run."
     if job.handler == http_payload.HANDLER:
         with contextlib.suppress(HttpPayloadError):
             _add_request(shown, HttpPayload.from_json_bytes(job.payload))

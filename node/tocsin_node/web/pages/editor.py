@@ -37,7 +37,7 @@ from tocsin_node.web.pages.view import View
 
 FORM_BYTES_MAX = 2 * 1024 * 1024
 
-_PREVIEWED = ("job", "when", "cron", "every", "at", "tz", "exclude", "what", "more")
+_PREVIEWED = ("job", "when", "cron", "every", "at", "fixed_delay", "tz", "exclude", "what", "more")
 
 
 class Proposal(NamedTuple):
@@ -147,7 +147,7 @@ async def preview(request: Request) -> Response:
     except ApiError as error:
         problem = "; ".join(message for _, message in error.violations) or str(error)
         return view.render("_preview", preview=None, problem=problem)
-    return view.render("_preview", preview=found, problem="")
+    return view.render("_preview", preview=found, problem="", delay=job.fixed_delay.seconds)
 
 
 async def review(request: Request) -> Response:

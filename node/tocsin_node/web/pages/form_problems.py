@@ -28,6 +28,7 @@ STAND_INS = {
     "program": "true",
     "cron": "0 0 * * *",
     "every": "1h",
+    "fixed_delay": "1h",
     "parts": "10000",
 }
 

@@ -22,7 +22,12 @@ from tocsin_node.web.pages.form_fields import (
 _PLAIN = ("description", "queue", "max_attempts", "attempt_timeout")
 # Radio groups, with the fields that each choice enables. The first of those is required.
 _CHOICES: dict[str, dict[str, tuple[str, ...]]] = {
-    "when": {"cron": ("cron", "tz"), "every": ("every",), "at": ("at", "tz")},
+    "when": {
+        "cron": ("cron", "tz"),
+        "every": ("every",),
+        "at": ("at", "tz"),
+        "fixed_delay": ("fixed_delay",),
+    },
     "what": {"command": ("command",), "handler": ("handler",), "url": ("url",)},
 }
 _CHILD_LIMITS = ("max_parallel", "tolerate")

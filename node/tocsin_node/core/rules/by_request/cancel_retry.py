@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from tocsin_node.core import shares
 from tocsin_node.core.command import NOTIFY_SCHEMA, CancelRuns, RequestKey, RetryRuns, SweepRuns
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Extra, KeyState, Run, RunState, changed, namespace_of
+from tocsin_node.core.model import Extra, KeyState, Overlap, Run, RunState, changed, namespace_of
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, runs
 from tocsin_node.core.rules.by_request import params
@@ -84,6 +84,8 @@ def cannot_retry(
         return None if ignore_needs and run.awaits_needs else Reason.RUN_NOT_ENDED
     if run.state is RunState.SUCCEEDED:
         return Reason.RUN_SUCCEEDED
+    if run.origin.is_superseded and state.jobs[run.job].template.overlap is Overlap.PER_KEY:
+        return Reason.RUN_SUPERSEDED
     if run.nominal_time_ms is not None and (run.reason == runs.LAPSED or run.stage.is_handled):
         return Reason.RUN_LAPSED
     queue = run.template.queue

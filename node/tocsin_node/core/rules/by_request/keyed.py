@@ -10,6 +10,7 @@ therefore never gets a new input: a replacement cancels it, and creates another.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from tocsin_node.core.model import (
     Job,
     KeyState,
     Origin,
+    Overlap,
     Run,
     RunProgress,
     RunState,
@@ -28,7 +30,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks, runs
+from tocsin_node.core.rules import checks, lease, runs
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.recovery import restores
@@ -111,6 +113,37 @@ def supersede(state: State, job: str, key: str) -> None:
 def end_replaced(state: State, name: str) -> None:
     """Cancels a superseded run that cannot take its successor's input. No dependant starts."""
     runs.cancel(state, _mark(state, state.runs[name], KeyState.REPLACED), REPLACED)
+
+
+def end_earlier(state: State, job: str, key: str) -> None:
+    """Under `per_key`, cancels a key's superseded runs, but lets a running attempt finish.
+
+    A key has several only from before its job got this policy. Those that one trigger leaves keep
+    their turn, which comes before the newest run's.
+    """
+    for name in sorted(state.keyed.unfinished.get((job, key), ()))[:CANCELLED_MAX]:
+        if not offboarding.is_apart(state, state.runs[name]):
+            run = _mark(state, state.runs[name], KeyState.REPLACED)
+            if run.state is not RunState.LEASED:
+                runs.cancel(state, run, lease.SUPERSEDED)
+
+
+def frees_a_run(state: State, job: Job, key: str) -> bool:
+    """Whether a new run of a key ends a waiting one, and so needs no room of its own."""
+    run = newest(state, job.name, key) if job.template.overlap is Overlap.PER_KEY else None
+    return run is not None and run.name in state.waiting and not offboarding.is_apart(state, run)
+
+
+def overtakes_retry(state: State, run: Run) -> bool:
+    """Whether an earlier run of a key waits for a retry, and may execute after this newer one."""
+    names = state.keyed.unfinished.get((run.job, run.origin.key))
+    if not names or run.template.overlap is not Overlap.ALLOW or run.origin.is_superseded:
+        return False
+    earlier = map(state.runs.__getitem__, islice(names, CANCELLED_MAX))
+    return any(
+        each.state is RunState.RETRY_WAIT and not offboarding.is_earlier(state, each)
+        for each in earlier
+    )
 
 
 def _mark(state: State, run: Run, key_state: KeyState) -> Run:

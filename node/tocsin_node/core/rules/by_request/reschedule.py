@@ -1,4 +1,4 @@
-"""Changes the due time of a triggered run that has not started, or ends a retry's backoff."""
+"""Changes the due time of a delayed run that has not started, or ends a retry's backoff."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def cannot_reschedule(state: State, command: RescheduleRun) -> Rejected | None:
         if not (command.delay_ms or command.at_time_ms):
             return None
         advice = "to start its next attempt at once, use --now, which is a delay of 0"
-    if run.cause is not Cause.TRIGGER or run.origin.child is not None:
+    if run.cause not in (Cause.TRIGGER, Cause.FIXED_DELAY) or run.origin.child is not None:
         reason, problem = Reason.RUN_NOT_TRIGGERED, "was not created by a trigger"
     elif checks.ended(run):
         reason, problem = Reason.RUN_FINISHED, "has already ended"

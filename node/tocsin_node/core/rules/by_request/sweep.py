@@ -95,5 +95,6 @@ def concerns(state: State, run: Run, *, retry: bool, index: int) -> bool:
     return (
         checks.ended(run)
         and run.end_index < index
-        and cancel_retry.cannot_retry(state, run.name) in (None, Reason.QUOTA_EXCEEDED)
+        and cancel_retry.cannot_retry(state, run.name)
+        in (None, Reason.QUOTA_EXCEEDED, Reason.RUN_SUPERSEDED)
     )

@@ -32,6 +32,7 @@ from tocsin_node.core.model import (
     Cause,
     Job,
     Origin,
+    Overlap,
     PauseCause,
     Run,
     RunProgress,
@@ -43,7 +44,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, occurrences, runs
 from tocsin_node.core.rules.by_request import keyed
-from tocsin_node.core.rules.definitions import bulk, calendars, deleting, zones
+from tocsin_node.core.rules.definitions import bulk, calendars, chains, deleting, zones
 from tocsin_node.core.rules.events import alerts, notifications, overdue
 from tocsin_node.core.rules.pauses import holds, silence
 from tocsin_node.core.rules.pipelines import dependants
@@ -234,10 +235,10 @@ def delete_job(state: State, command: DeleteJob) -> Result:
     if (refused := cannot_delete(state, command)) is not None:
         return refused
     job = state.jobs[command.name]
-    names = list(itertools.islice(_unfinished(state, job), DELETED_RUNS_MAX))
     _put_version(
         state, replace(job, deleted=True, version=state.index, update_time_ms=state.time_ms)
     )
+    names = list(itertools.islice(_unfinished(state, job), DELETED_RUNS_MAX))
     if command.keep_archived_runs:
         state.removed.add(Removed(job.name, job.uid, state.time_ms))
     else:
@@ -257,15 +258,19 @@ def cannot_delete(state: State, command: DeleteJob) -> Rejected | None:
         return checks.no_job(command.name)
     if command.version and command.version != job.version:
         return checks.etag_mismatch(job)
-    if not command.cancel_active and not state.is_idle(job):
-        own = state.run_indexes[job.name]
-        count = len(own.pending) + len(own.active)
+    if not command.cancel_active and (count := active_count(state, job.name, state.time_ms)):
         return Rejected(
             Reason.JOB_HAS_ACTIVE_RUNS,
             f"job {job.name} has {count} unfinished runs",
             {"count": str(count)},
         )
     return None
+
+
+def active_count(state: State, job: str, now_ms: int) -> int:
+    """Counts a job's unfinished runs, without the next run of a fixed delay until it is due."""
+    count = len(state.pending.get(job, ())) + len(state.active.get(job, ()))
+    return count - chains.is_resting(state, job, now_ms)
 
 
 def _unfinished(state: State, job: Job) -> Iterator[str]:
@@ -404,9 +409,8 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
     old = keyed.replaceable(state, command) if command.key else None
     origin, stage = _beginning(state, command)
     if old is not None and command.keep_existing:
-        checks.remember(state, command.request, old.name)
-        return Applied(keyed.keep(state, old, is_for_now=not origin.is_deferred))
-    if old is not None and keyed.takes_input(state, old):
+        run = keyed.keep(state, old, is_for_now=not origin.is_deferred)
+    elif old is not None and keyed.takes_input(state, old):
         run = keyed.replace_run(state, job, old, origin)
     else:
         if name in state.runs:
@@ -417,7 +421,9 @@ def trigger_job(state: State, command: TriggerJob) -> Result:
         put_run(state, run)
         if old is not None:
             keyed.end_replaced(state, old.name)
-    if job.template.finish_within_ms:
+    if command.key and job.template.overlap is Overlap.PER_KEY:
+        keyed.end_earlier(state, job.name, command.key)
+    if job.template.finish_within_ms and not (old is not None and command.keep_existing):
         overdue.watch(state, run)
     checks.remember(state, command.request, run.name)
     return Applied(run)
@@ -485,6 +491,8 @@ def cannot_trigger(state: State, command: TriggerJob) -> Rejected | None:
         added_bytes = 0 if command.keep_existing else size - freed_bytes
         return capacity.refusal(state, shares.PAYLOADS, job.name, added_bytes)
     refused = capacity.refusal(state, shares.PENDING_RUNS, command.name)
+    if refused is not None and keyed.frees_a_run(state, job, command.key):
+        refused = None
     if refused is None and size:
         return capacity.refusal(state, shares.PAYLOADS, command.name, size)
     return refused
@@ -535,3 +543,5 @@ def _begin_version(state: State, job: Job, plan: Plan, **changes: Any) -> Job:
 def _put_version(state: State, job: Job) -> None:
     state.edits.append(Edit((job,), state.jobs.get(job.name)))
     put_job(state, job)
+    if job.template.fixed_delay_ms or job.name in state.chains:
+        chains.renew(state, job.name)

@@ -38,7 +38,9 @@ _SKIPPED_BY = {
     "misfire": "it was noticed too late",
     "deadline": "its start deadline passed",
 }
-_WATCHED_CAUSES = frozenset({Cause.SCHEDULE, Cause.MISFIRE, Cause.TRIGGER, Cause.AFTER})
+_WATCHED_CAUSES = frozenset(
+    {Cause.SCHEDULE, Cause.MISFIRE, Cause.TRIGGER, Cause.AFTER, Cause.FIXED_DELAY}
+)
 _SEARCHED_MAX = 1_000  # how many of a job's oldest unfinished runs `_unfinished` looks at
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import EventKind, PauseCause, Run, RunState
+from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import needs
@@ -41,5 +42,7 @@ def run_ended(state: State, run: Run, streak: int) -> None:
             cause, shown = PauseCause.FAILURES, note
         holds.set_pause(state, job.name, cause, hold=True, is_automatic=True)
         put_job(state, replace(job, paused=True, pause_note=shown))
+        if job.name in state.chains:
+            chains.renew(state, job.name)
         event = notifications.job_event(state, EventKind.AUTO_PAUSED, job, run.name, note)
         notifications.tell(state, event)

@@ -18,10 +18,10 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import Decision
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
+    CONCURRENT,
     Cause,
     Job,
     Origin,
-    Overlap,
     Pause,
     PauseCause,
     Period,
@@ -206,7 +206,7 @@ def make_way(state: State, own: RunIndex, run: Run) -> None:
                 if own.max_held or not may_run_together(state, run, other):
                     family = replace(family, is_passed=True)
                     put_run(state, changed(other, family=family, revision=state.index))
-            elif not (run.template.overlap is other.template.overlap is Overlap.ALLOW):
+            elif not _are_concurrent(run, other):
                 put_run(state, changed(other, state=RunState.PENDING, revision=state.index))
 
 
@@ -216,11 +216,11 @@ def may_overlap(run: Run) -> bool:
     An `each_host` parent always may, because its overlap policy applies to its children on each
     host.
     """
-    return run.template.overlap is Overlap.ALLOW or run.template.is_each_host
+    return run.template.overlap in CONCURRENT or run.template.is_each_host
 
 
 def may_run_together(state: State, one: Run, other: Run) -> bool:
-    """Whether two runs of a job may be active at once.
+    """Whether two runs of a job may be active at once, apart from their keys (see turns.py).
 
     Only `each_host` runs are kept apart host by host. Any other run may execute on any host.
     """
@@ -229,8 +229,12 @@ def may_run_together(state: State, one: Run, other: Run) -> bool:
         state.schema >= schemas.EACH_HOST_EXCLUDES
         and specs[0].is_each_host != specs[1].is_each_host
     ):
-        return specs[0].overlap is specs[1].overlap is Overlap.ALLOW
+        return _are_concurrent(one, other)
     return may_overlap(one) and may_overlap(other)
+
+
+def _are_concurrent(one: Run, other: Run) -> bool:
+    return one.template.overlap in CONCURRENT and other.template.overlap in CONCURRENT
 
 
 def is_passed(run: Run) -> bool:

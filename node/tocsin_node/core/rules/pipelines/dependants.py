@@ -56,6 +56,12 @@ def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> R
     """
     if state.sharding.shards and (refused := ties.job_refusal(state, name, spec)) is not None:
         return refused
+    if spec.fixed_delay_ms and name in state.needed_by and not (before and before.fixed_delay_ms):
+        message = (
+            f"other jobs need the scheduled times of {name}, and a fixed delay has none; "
+            "change their `needs` to `after` first"
+        )
+        return Rejected(Reason.UPSTREAM_UNSCHEDULED, message, {"job": name})
     if not (spec.after or spec.needs):
         return None
     known = upstream_jobs(before) if before is not None else []
@@ -79,7 +85,12 @@ def refusal(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> R
         job = state.job(need.job)
         is_new = name not in state.needed_by.get(need.job, ())
         if job is not None and not job.template.schedules and is_new:
-            message = f"{name} needs {need.job}, which has no schedule; use `after` for such a job"
+            has = (
+                "a fixed delay, and so no scheduled times"
+                if job.template.fixed_delay_ms
+                else "no schedule"
+            )
+            message = f"{name} needs {need.job}, which has {has}; use `after` for such a job"
             return Rejected(Reason.UPSTREAM_UNSCHEDULED, message, {"job": need.job})
     return _upstream_refusal(state, name, spec)
 

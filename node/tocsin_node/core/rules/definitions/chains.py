@@ -1,0 +1,74 @@
+"""`fixed_delay`: the end of one run creates the next, as a delayed run.
+
+These runs form the job's "chain". `state.chains` names its one unfinished run, so the end of any
+other run, such as a trigger or a manual retry, continues nothing. No limit refuses the next run.
+
+Until it starts, that run only stands for the job's next time. An edit, pause or deletion therefore
+removes it without a record, and an edit or resume creates another.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Cause, Chain, Job, Origin, Run, new_run, utc_name
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.events import overdue
+from tocsin_node.core.store.jobs import put_job
+from tocsin_node.core.store.runs import put_run, remove_run
+from tocsin_node.core.store.state import State
+
+
+def unstarted(state: State, job: str) -> Run | None:
+    """The run of a job's chain, if it was never granted."""
+    chain = state.chains.get(job)
+    run = state.runs.get(chain.run) if chain else None
+    return None if run is None or run.last_token else run
+
+
+def is_resting(state: State, job: str, now_ms: int) -> bool:
+    """Whether one of a job's pending runs only waits for its fixed delay to pass."""
+    run = unstarted(state, job)
+    return run is not None and run.awaits_delay(now_ms)
+
+
+def run_ended(state: State, run: Run) -> None:
+    if state.chains[run.job].run != run.name:
+        return
+    state.chains[run.job] = Chain(run.job, end_time_ms=state.time_ms)
+    job = state.jobs[run.job]
+    if job.template.fixed_delay_ms and (run.last_token or run.stage.is_handled):
+        put_job(state, replace(job, run_count=job.run_count + 1))
+    renew(state, run.job)
+
+
+def renew(state: State, name: str) -> None:
+    """Gives a job the next run that it should now have, if any. A started run continues."""
+    job, chain = state.jobs[name], state.chains.get(name) or Chain(name)
+    delay_ms = job.template.fixed_delay_ms
+    due_ms = max(state.time_ms, chain.end_time_ms and chain.end_time_ms + delay_ms)
+    if (old := unstarted(state, name)) is not None:
+        remove_run(state, old.name)
+        state.deadlines.pop(old.name, None)
+        if old.template.fixed_delay_ms == delay_ms:
+            due_ms = max(state.time_ms, old.due_time_ms)  # It may have been rescheduled.
+    elif chain.run and not offboarding.is_withheld(state, state.runs[chain.run]):
+        return  # An earlier team's run may never end, so the next team does not wait for that.
+    if not delay_ms:
+        del state.chains[name]
+    elif job.paused or job.deleted or job.used_up:
+        state.chains[name] = replace(chain, run="")
+    else:
+        state.chains[name] = replace(chain, run=_create(state, job, due_ms))
+
+
+def _create(state: State, job: Job, due_ms: int) -> str:
+    # After a restore, a counter would repeat idempotency keys that the lost cluster has used.
+    name = f"{job.name}/delay-{utc_name(due_ms)}.{state.index}"
+    if name in state.changed_runs:
+        name += f"-{len(state.changed_runs)}"
+    run = new_run(job, name, Origin(Cause.FIXED_DELAY, None, due_ms, state.time_ms, state.index))
+    put_run(state, run)
+    if job.template.finish_within_ms:
+        overdue.watch(state, run)
+    return name

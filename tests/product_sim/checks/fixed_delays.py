@@ -1,0 +1,52 @@
+"""schedules.md, "A fixed delay": a job has one such run, due a delay after the previous end."""
+
+from tests.product_sim.checks.check import Check
+from tests.product_sim.model import ms
+
+
+class FixedDelays(Check):
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._links = {}  # by life: the run whose end starts the next delay
+        self._ends = {}  # by life: when the previous one ended
+        self._removed = {}  # by life: the unstarted run that this entry has removed
+
+    def created(self, run):
+        if run.cause != "FIXED_DELAY":
+            return
+        life, delay = run.life, run.definition.fixed_delay
+        old = self._links.get(life)
+        assert old is None or self.sim.is_earlier(old), f"{run} begins a second chain beside {old}"
+        self._links[life] = run
+        due_ms = self._ends[life] + ms(delay) if life in self._ends else 0
+        if (old := self._removed.pop(life, None)) and old.definition.fixed_delay == delay:
+            due_ms = old.shown.due_time_ms
+        expected = max(due_ms, self.history.time_ms)
+        assert run.shown.due_time_ms == expected, f"{run} is not due at {expected}"
+
+    def ended(self, run):
+        if self._links.get(run.life) is run:
+            del self._links[run.life]
+            self._ends[run.life] = self.history.time_ms
+
+    def evicted(self, run):
+        if self._links.get(run.life) is run:
+            self._removed[run.life] = self._links.pop(run.life)
+
+    def defined(self, life):
+        if life not in self._links and not life.definitions[-2:][0].fixed_delay:
+            self._ends.pop(life, None)
+            self._removed.pop(life, None)
+
+    def resumed(self, life):
+        self._removed.pop(life, None)
+
+    def entry_applied(self):
+        self._removed.clear()
+        for life in self.history.jobs.values():
+            run = self._links.get(life)
+            if life.definition.fixed_delay and not life.paused:
+                assert run, f"{life.name} has no next run"
+                assert run.was_assigned or run.definition is life.definition, f"{run} is outdated"
+            else:
+                assert run is None or run.was_assigned, f"{run} waits, but its job has stopped"
