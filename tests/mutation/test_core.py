@@ -234,7 +234,7 @@ MUTATIONS = (
     Mutation(
         "two grants that exclude each other share an entry",
         runs.grant_all,
-        " or spec.overlap is not _ALLOW",
+        " or spec.overlap not in CONCURRENT",
         "",
     ),
     Mutation(
@@ -275,8 +275,8 @@ MUTATIONS = (
     Mutation(
         "overlap is blind to a run that waits for its retry",
         run_store._enter_retry_wait,
-        "added(own.active, run.name)",
-        "own.active",
+        "_enter_active(own, run)",
+        "pass",
     ),
     Mutation(
         "a manual trigger is absorbed",

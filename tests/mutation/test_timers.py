@@ -17,7 +17,7 @@ MUTATIONS = (
     Mutation(
         "a replacement is not stored", keyed.replace_run, "put_rescheduled(state, run)", "pass"
     ),
-    Mutation("a kept run is replaced", jobs.trigger_job, "command.keep_existing", "False"),
+    Mutation("a kept run is replaced", jobs.trigger_job, "command.keep_existing:", "False:"),
     Mutation("only the newest run is cancelled", keyed.cancel_key, "get, older)", "get, ())"),
     Mutation(
         "a repeat cancels again",

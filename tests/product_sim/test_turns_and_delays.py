@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.product_sim import definitions, simulation
+from tests.product_sim import definitions, handover, simulation
 from tests.product_sim.actions import FAULTS, timers
 from tests.product_sim.sharded import busy
 from tests.scheduler_sim import workers
@@ -35,6 +35,13 @@ def test_the_rules_hold_among_other_features(seed, script):
 @pytest.mark.parametrize("seed", range(16))
 def test_the_rules_hold_while_shards_change(seed, script):
     busy.play(seed, script=script)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("script", [with_turns, with_delays])
+@pytest.mark.parametrize("seed", range(16))
+def test_the_rules_hold_when_another_team_takes_over(seed, script):
+    handover.play(seed, script=script)
 
 
 async def fail_for_now(sim, worker, context):
