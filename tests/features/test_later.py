@@ -67,7 +67,7 @@ async def test_waiting_runs_and_the_schedule_ignore_each_other(policy):
         later = [await c.client.trigger(JOB, delay=HOUR) for _ in range(100)]
         await c.advance("2m")
         runs = await c.runs(JOB)
-        expected = 2 if policy in (OverlapPolicy.ALLOW, OverlapPolicy.QUEUE_ALL) else 1
+        expected = 2 if policy in ("ALLOW", "QUEUE_ALL", "PER_KEY") else 1
         assert sum(run.cause is RunCause.SCHEDULE for run in runs) == expected
         starts = await serve(c)
         await c.advance("1m")

@@ -163,3 +163,20 @@ def test_a_delay_must_be_a_duration(delay):
 def test_a_unit_test_sees_the_snooze():
     with pytest.raises(Snooze, match="not ready"):
         run_handler(once)
+
+
+async def test_a_woken_run_does_not_count_as_one_that_never_started():
+    async with Cluster.embedded() as c:
+        worker = Worker(app="shop")
+
+        @worker.job
+        async def export():
+            raise Snooze("10m")
+
+        await c.serve(worker)
+        await worker.sync_async()
+        await c.client.trigger("export")
+        await c.advance("1m")
+        await c.client.pause_queue("default")
+        await c.advance("1h")
+        assert (await c.client.get_usage("default")).longest_wait is None

@@ -153,8 +153,8 @@ MUTATIONS = (
     Mutation(
         "of runs that are given out together, one goes beside another of its job",
         Capacity.blocker,
-        "rules.excluded_by(state, run := state.runs[ticket.run])",
-        "False",
+        "if own.active and",
+        "if False and",
         noticed_by=(
             test_dispatcher.test_a_run_of_a_herd_does_not_go_beside_a_more_urgent_one_of_its_job
         ),

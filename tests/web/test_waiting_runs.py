@@ -47,14 +47,14 @@ async def test_an_endless_snooze_is_visible(tmp_path, monkeypatch):
         document, _ = job_form.draft_of(job_form.form_of(document_of(job))).read()
         assert document.job.payload == job.payload
 
-        name = (await client.trigger("red/a")).name
+        name, woken = (await client.trigger("red/a")).name, None
         worker = create_shell_worker(credentials=admin, queues=["red"])
         async with working(worker), asyncio.timeout(DEADLINE_S):
             async for changes in client.watch_runs(filter="snoozed=true"):
                 if any(each.snooze_count == 2 for each in changes.runs):
                     break
-                if changes.runs:
-                    await client.reschedule_run(name, delay=0)
+                if changes.runs and not woken:  # The watch also reports the waking.
+                    woken = await client.reschedule_run(name, delay=0)
         token = (await site.teams.user("viewer:red")).secret
         for path, words in ("/runs", "2 snoozes since"), (f"/runs/{name}", "2 times since"):
             shown = await text(site, path, token=token)

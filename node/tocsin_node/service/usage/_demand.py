@@ -109,7 +109,10 @@ class Backlog:
             return
         due_ms = stage.ready_time_ms if stage.released_to_ms else run.origin.due_time_ms
         if due_ms < self.oldest_due_ms.get(namespace, UNLIMITED) and not (
-            stage.attempt_count or stage.hand_retry_count or run.origin.cause is _BACKFILL
+            stage.attempt_count
+            or stage.snoozes
+            or stage.hand_retry_count
+            or run.origin.cause is _BACKFILL
         ):
             self.oldest_due_ms[namespace] = due_ms
         # This lookup creates the queue's entry, so the queue is listed even if no run can start.
