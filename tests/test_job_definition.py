@@ -121,7 +121,9 @@ SAMPLES = {
     "calendars": {"exclusions": ["team/holidays"], "on_excluded": "ON_EXCLUDED_NEXT"},
     "notify": {
         "notify": {
-            "events": ["EVENT_KIND_RECOVERED"],
+            "events": ["EVENT_KIND_RECOVERED", "EVENT_KIND_SUCCEEDED"],
+            "only_with_output": True,
+            "include_output": True,
             "jobs": ["team/first"],
             "after_failures": 3,
             "summary": "79s",

@@ -16,7 +16,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import DecodeError, Message
 
 from tocsin import _scripts
-from tocsin.v1 import job_pb2
+from tocsin.v1 import job_pb2, run_pb2
 
 _INPUT = ("params", "args", "env")
 _KEY = ("key", "keep_existing")
@@ -66,6 +66,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     9: {
         "ApplyAccessRequest": ("release_runs",),
         "Job": ("fixed_delay",),
+        "Notify": ("only_with_output", "include_output"),
         "ResumeJobRequest": ("end_restore",),
         "RestoredJob": ("plain_pause", "resume_time"),
         "TriggerJobsRequest.Trigger": ("restored",),
@@ -109,6 +110,8 @@ def _set_fields(message: Message) -> Iterator[NewerField]:
             yield NewerField(_scripts.SCHEMA, key)
     if getattr(message, "overlap_policy", None) == job_pb2.OVERLAP_POLICY_PER_KEY:
         yield NewerField(9, "overlap per_key")
+    if isinstance(message, job_pb2.Notify) and run_pb2.EVENT_KIND_SUCCEEDED in message.events:
+        yield NewerField(9, "the event succeeded")
     for field, value in message.ListFields():
         if (schema := _SCHEMAS.get(field.full_name)) is not None and not _is_zero_duration(value):
             yield NewerField(schema, field.name)

@@ -83,6 +83,8 @@ def test_a_subscription_is_created_changed_listed_shown_and_deleted(
         "jobs": ["default/a", "default/b"],
         "afterFailures": 0,
         "allNamespaces": False,
+        "onlyWithOutput": False,
+        "includeOutput": False,
     }
     assert "events           recovered" in tocsin("job", "get", "ops").stdout
     for action in ("get", "delete", "test"):

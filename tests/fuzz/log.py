@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from tests.fuzz import repeating
 from tests.properties.world import held_in
+from tests.support import successes
 from tests.support.transfers import derived
 from tocsin_node.core import command as c
 from tocsin_node.core import machine, schemas
@@ -65,6 +66,7 @@ class Log:
             )
         _check_withheld(state)
         repeating.check(state)
+        successes.check_entry(state)
         observer.note(commands, results)
         if state.log_index % self._restart_every == 0:
             self.restart()

@@ -7,8 +7,10 @@ from tests.properties.tzif import OneChange
 from tests.properties.world import World
 from tests.release import mixed_history
 from tests.release.mixed_history import JOBS, MINUTE_MS, START_MS, seen
+from tests.support.successes import result_of
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
+from tocsin_node.core import schemas
 from tocsin_node.core.access import ADMIN_NAMESPACE, ROOT, Actor
 from tocsin_node.core.model import PauseCause
 from tocsin_node.core.result import Applied
@@ -20,7 +22,7 @@ from tocsin_node.service.jobs._restored import continued
 NAMESPACES = ("default", "other", "third")
 JOB_NAMES = (*(f"j{number}" for number in range(JOBS)), "notify", "digest")
 FIRST_TZDATA = "2100a"
-EVENTS = tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY}))
+EVENTS = tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY, m.EventKind.SUCCEEDED}))
 PAYLOADS = (b"", b'{"a":1}', b'{"a":2,"b":3}', b'{"a":[[[[[]]]]]}')
 PARAMS = m.Param("p", default="1"), m.Param("p", "INTEGER", "2"), m.Param("a", "NUMBER", "1.25")
 
@@ -30,6 +32,13 @@ def zone_rules(key, release):
     offset_s = int(release[:4]) % 5 * 60
     data = OneChange(offset_s, offset_s + 3_600, START_MS // 1_000 + 1_200).file()
     return m.ZoneRules(key, release, data)
+
+
+def _with_output(command):
+    """Gives some successes the result of a shell command."""
+    if isinstance(command, c.Complete) and command.result and command.token % 2:
+        return replace(command, result=result_of("printed\n" * (command.token % 5)))
+    return command
 
 
 class Shard(mixed_history.Shard):
@@ -59,6 +68,8 @@ class Shard(mixed_history.Shard):
     def apply(self, *commands):
         """Proposes commands. Returns the last one's value or True, if it was applied at once."""
         commands = proposable(commands, self.state.schema)
+        if self.state.successes.subscriptions:
+            commands = list(map(_with_output, commands))
         if self.is_slow or not commands:
             self.in_flight += commands
             return None
@@ -149,6 +160,13 @@ class Shard(mixed_history.Shard):
             summary_ms=self.pick(0, 5 * MINUTE_MS),
             all_namespaces=is_for_all,
         )
+        if self.state.schema >= schemas.SUCCESS_EVENTS and (index := self.state.index) % 2:
+            notify = replace(
+                notify,
+                events=tuple(sorted((*notify.events, m.EventKind.SUCCEEDED))),
+                only_with_output=index % 3 == 0,
+                include_output=bool(notify.jobs),
+            )
         queue = self.maybe(0.8 * is_for_all, "admin", "default")
         return m.JobSpec("h", queue=queue, overlap=m.Overlap.ALLOW, notify=notify)
 

@@ -72,7 +72,7 @@ MUTATIONS = (
     # -- notifications
     Mutation(
         "what happens to a subscription is an event",
-        notifications._watched,
+        notifications.watched_job,
         "job.template.notify is not None",
         "False",
         seeds(play_told, SEEDS),

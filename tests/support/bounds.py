@@ -92,6 +92,8 @@ BOUNDS = {
     "rules.events.notifications.SUBSCRIPTIONS_MAX": Bound(
         2, "refusal", "len(others) >= SUBSCRIPTIONS_MAX"
     ),
+    "rules.events.notifications.SUCCESSES_MAX": Bound(2),
+    "rules.events.successes.OUTPUT_CHARS_MAX": Bound(20),
     "rules.events.notifications.WAITING_MAX": Bound(4),
     "rules.events.notifications._FIRST_LINE_CHARS_MAX": Bound(8),
     "rules.occurrences.QUEUE_ALL_MAX": Bound(3),
@@ -99,7 +101,7 @@ BOUNDS = {
     "rules.by_request.params._BRACKETS_MAX": Bound(4),
     "rules.by_request.params._NUMBER_CHARS_MAX": Bound(3),
     "rules.by_request.params._VALUES_BYTES_MAX": Bound(8),
-    "rules.recovery.outages.OUTAGES_MAX": Bound(2),
+    "rules.recovery.outages.OUTAGES_MAX": Bound(1),
     "rules.fan_out.parents.STARTED_MAX": Bound(3),
     "rules.fan_out.parents.STEP": Bound(2),
     "rules.pipelines.repairs.AT_ONCE": Bound(2),

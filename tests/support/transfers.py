@@ -234,6 +234,7 @@ def derived(state):
         "uses": {key: past.uses for key, past in state.versions.items()},
         "families": [families.children, families.orphans, families.lanes, families.started],
         "alerts": (state.alerts.raised, +Counter(state.alerts.raised_by_namespace)),
+        "successes": (vars(state.successes), state.relay.success_count),
         "waiting": sorted(state.waiting),
         "failed": {job: list(names) for job, names in state.failed.items()},
         "links": (state.links.queue_jobs, state.links.pairs, state.links.deadline_queues),

@@ -259,6 +259,18 @@ async def test_the_form_offers_the_queues_of_the_namespace(web):
         assert (offered["granted"], offered["jobs"]) == (None, [])
 
 
+async def test_successes_and_their_output_are_sent_only_on_request(editor):
+    form = await editor.form("/subscriptions/new?namespace=red")
+    boxes = ("on_succeeded", "notify_only_with_output", "notify_include_output")
+    assert not any(map(form.get, boxes))
+    form |= {"job": "red/mail", "destination": "mail", "watch": "notify_job", "notify_job": "up"}
+    job = await editor.save(form | dict.fromkeys(boxes, "true"))
+    assert (job.notify.only_with_output, job.notify.include_output) == (True, True)
+    form = await editor.form("/jobs/red/mail/edit")
+    assert all(map(form.get, boxes))
+    assert "Nothing has changed" in await editor.text("/editor/review", form)
+
+
 async def test_a_subscription_is_created_and_edited(editor):
     form = await editor.form("/subscriptions/new?namespace=red")
     form |= {"job": "red/chat", "destination": "chat", "notify_summary": "5m"}

@@ -108,6 +108,8 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
         for kind in job.notify.events:
             message.notify.events.append(to_enum(run_pb2.EventKind, EventKind(kind)))
         message.notify.all_namespaces = job.notify.all_namespaces
+        message.notify.only_with_output = job.notify.only_with_output
+        message.notify.include_output = job.notify.include_output
         message.notify.after_failures = job.notify.after_failures
         if job.notify.summary is not None:
             message.notify.summary.CopyFrom(wire_duration(job.notify.summary))

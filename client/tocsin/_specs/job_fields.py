@@ -614,6 +614,18 @@ ATTRIBUTE_FIELDS = (
         attribute="notify.all_namespaces",
     ),
     Field(
+        "notify_only_with_output",
+        Flag(),
+        "Send succeeded only if the command printed something.",
+        attribute="notify.only_with_output",
+    ),
+    Field(
+        "notify_include_output",
+        Flag(),
+        "Send the end of the output with succeeded, for named jobs. Masking can miss a secret.",
+        attribute="notify.include_output",
+    ),
+    Field(
         "notify_after_failures",
         Number(1, 10_000),
         "Run once per streak of failures, when N runs of a job have failed in a row.",

@@ -30,13 +30,18 @@ def add_blocked_command(name: str, events: Iterable[str]) -> str:
 
 
 def option_words(notify: Notify) -> str:
-    """The options that reduce the number of messages, or "" if there are none."""
+    """The options that shape the messages, or "" if there are none."""
     words = []
     if notify.after_failures:
         words.append(f"once per streak of {notify.after_failures}")
     if notify.summary:
         words.append(f"summary every {shown_duration(notify.summary)}")
-    return ", ".join(words)
+    return ", ".join([*words, *success_words(notify)])
+
+
+def success_words(notify: Notify) -> list[str]:
+    words = ["successes only with output"] if notify.only_with_output else []
+    return [*words, "includes output"] if notify.include_output else words
 
 
 def watches_only_alarms(notify: Notify) -> bool:

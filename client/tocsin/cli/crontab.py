@@ -10,6 +10,7 @@ import contextlib
 import functools
 import os
 import re
+import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -37,7 +38,7 @@ from tocsin.crontab._machine import (
     is_user,
     path_problems,
 )
-from tocsin.crontab._names import digest_of, distinct_names
+from tocsin.crontab._names import digest_of, distinct_names, slugify
 from tocsin.crontab._plan import NotACrontab
 from tocsin.errors import ApiError, ConfigError, InvalidArgument, NotFound, Unavailable
 from tocsin.schedule import Cron
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 # Labels a job with its source crontab, so that a later import can find removed lines.
+WATCHED_MAX = 100  # the most jobs that one subscription can name
 LABEL = "crontab"
 FOLDER_LABEL = "crontab-folder"  # Finds the jobs of a file that was removed from its folder.
 
@@ -396,10 +398,33 @@ def _finish(
     if any(step.action in ("create", "unknown") for step in steps):
         for difference in DIFFERENCES_FROM_CRON:
             _output.note(f"note: {difference}")
+    _note_mail(steps, options["namespace"])
     _note_users(sorted({step.entry.run_as for step in steps if step.entry.run_as}))
     if refused and options["strict"]:
         _output.note("error: lines were refused, so nothing was imported (--strict)")
         click.get_current_context().exit(EXIT_REFUSED)
+
+
+def _note_mail(steps: Sequence[_Step], namespace: str) -> None:
+    """Prints the commands that create subscriptions in place of each MAILTO."""
+    groups: dict[tuple[str, str, bool], list[str]] = {}
+    for step in steps:
+        if step.action != "refused" and (address := step.entry.env.get("MAILTO")):
+            key = step.job.labels[LABEL], address, step.entry.mails_successes
+            groups.setdefault(key, []).append(step.job.name)
+    counts: Counter[str] = Counter()
+    for (label, address, mails_successes), jobs in groups.items():
+        prefix, destination = f"{namespace}/{slugify(label, 50)}-mail", slugify(address, 63)
+        events = "default,blocked,unblocked"
+        events += ",succeeded --only-with-output --include-output" * mails_successes
+        for first in range(0, len(jobs), WATCHED_MAX):
+            counts[prefix] += 1
+            words = [f"{prefix}-{counts[prefix]}", "--update", "--destination", destination]
+            watched = shlex.join(f"--job={job}" for job in jobs[first : first + WATCHED_MAX])
+            _output.note(
+                f"note: to mail {address}, give the notify worker the destination {destination}, "
+                f"and run: tocsin notification create {shlex.join(words)} --on {events} {watched}"
+            )
 
 
 def _note_users(users: Sequence[str]) -> None:

@@ -60,7 +60,7 @@ ADMIN_QUEUE = "admin-notifications"
 _BY_DEFAULT = click.core.ParameterSource.DEFAULT
 TEST_WAIT = timedelta(seconds=30)
 _EVENTS = [kind.lower() for kind in EventKind if kind is not EventKind.SUMMARY][1:]
-_DEFAULT_EVENTS = "all but attempt_failed, blocked, unblocked and alarms"
+_DEFAULT_EVENTS = "all but succeeded, attempt_failed, blocked, unblocked and alarms"
 
 
 class _Events(_Choice):
@@ -113,6 +113,14 @@ def notification() -> None:
     "--all-namespaces",
     is_flag=True,
     help="Watch every namespace, including future ones. For an admin, in the namespace admin.",
+)
+@click.option(
+    "--only-with-output", is_flag=True, help="Send succeeded only if the command printed something."
+)
+@click.option(
+    "--include-output",
+    is_flag=True,
+    help="Send the end of the output with succeeded, for named jobs. Masking can miss a secret.",
 )
 @click.option(
     "--after-failures",
@@ -296,6 +304,8 @@ def _definition(name: str, options: Mapping[str, Any]) -> Job:
             options["after_failures"] or 0,
             options["summary"],
             options["all_namespaces"],
+            options["only_with_output"],
+            options["include_output"],
         ),
         retry_policy=RetryPolicy(
             max_attempts=options["max_attempts"],

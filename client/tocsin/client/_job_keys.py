@@ -118,6 +118,8 @@ class UpdateKeys(JobFields, total=False):
     notify_on: Sequence[str] | None
     notify_job: Sequence[str] | None
     notify_all_namespaces: bool
+    notify_only_with_output: bool
+    notify_include_output: bool
     notify_after_failures: int | None
     notify_summary: Duration
 

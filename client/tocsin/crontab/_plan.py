@@ -73,6 +73,7 @@ class Entry:
         original: the line as written.
         notes: what was decided for this line, for the plan.
         run_as: the user that the worker switches to; None for the worker's own.
+        mails_successes: False if the line has cronie's option -n.
     """
 
     line_number: int
@@ -88,6 +89,7 @@ class Entry:
     original: str
     notes: tuple[str, ...]
     run_as: str | None = None
+    mails_successes: bool = True
 
     def payload(self) -> ShellPayload:
         """The payload of the job, for the handler `shell`."""

@@ -236,7 +236,7 @@ class _Reader:
             self._warn(
                 line_number,
                 f"no mail is sent to {value}; the output is kept with each run instead",
-                "read it with `tocsin logs`, or mail failures with `tocsin notification create`",
+                "read it with `tocsin logs`, or mail it with a subscription to the event succeeded",
             )
         elif name == "TZ":
             self._warn(
@@ -337,6 +337,7 @@ class _Reader:
                 original=original,
                 notes=(zone_note, *notes),
                 run_as=user if self.all_users else None,
+                mails_successes=option is None,
             )
         )
 

@@ -147,6 +147,7 @@ class EventKind(enum.StrEnum):
         SUMMARY: Several events, collected because of `Notify.summary`. It cannot be subscribed to.
         BLOCKED: A cause has blocked some jobs for 60 seconds; see `Event.incident`.
         UNBLOCKED: That cause blocks no job any longer.
+        SUCCEEDED: A run succeeded.
     """
 
     UNKNOWN = "UNKNOWN"
@@ -162,6 +163,7 @@ class EventKind(enum.StrEnum):
     SUMMARY = "SUMMARY"
     BLOCKED = "BLOCKED"
     UNBLOCKED = "UNBLOCKED"
+    SUCCEEDED = "SUCCEEDED"
 
 
 class AttemptOutcome(enum.StrEnum):

@@ -65,8 +65,8 @@ class Notify:
     """Makes a job a subscription. Each matching event creates a run of it.
 
     Attributes:
-        events: The kinds of event. If empty, all except ATTEMPT_FAILED, BLOCKED, UNBLOCKED and
-            alarms.
+        events: The kinds of event. If empty, all except SUCCEEDED, ATTEMPT_FAILED, BLOCKED,
+            UNBLOCKED and alarms.
         jobs: Jobs in the subscription's namespace. If empty, all of them.
         after_failures: Send one DEAD_LETTER per streak, once this many runs of a job have failed in
             a row, and RECOVERED only after that. At most 10,000. 0 sends every DEAD_LETTER.
@@ -74,6 +74,9 @@ class Notify:
             SUMMARY. Not for webhooks and commands.
         all_namespaces: Watch the jobs of every namespace, including future ones. Only an admin can
             set it, for a job in the namespace `admin`. An update cannot turn it off.
+        only_with_output: Send SUCCEEDED only if the run's command printed something.
+        include_output: Put the masked end of a command's output in SUCCEEDED. It needs `jobs`.
+            Masking can miss a secret.
     """
 
     events: Sequence[EventKind | str] = ()
@@ -81,6 +84,8 @@ class Notify:
     after_failures: int = 0
     summary: timedelta | None = None
     all_namespaces: bool = False
+    only_with_output: bool = False
+    include_output: bool = False
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "events", tuple(EventKind(each) for each in items(self.events)))
@@ -147,6 +152,7 @@ class Event:
         needed_by: For RECOVERED, up to 10 jobs of the same namespace that one of those times blocks
             or will block.
         incident: For BLOCKED and UNBLOCKED, the cause and its jobs. `job` is the first of them.
+        output: For SUCCEEDED with `Notify.include_output`, the masked end of the command's output.
     """
 
     kind: EventKind
@@ -174,6 +180,7 @@ class Event:
     failed_time: Sequence[datetime] = ()
     failed_time_count: int = 0
     needed_by: Sequence[str] = ()
+    output: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

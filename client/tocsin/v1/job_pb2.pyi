@@ -1031,6 +1031,8 @@ class Notify(_message.Message):
     AFTER_FAILURES_FIELD_NUMBER: _builtins.int
     SUMMARY_FIELD_NUMBER: _builtins.int
     ALL_NAMESPACES_FIELD_NUMBER: _builtins.int
+    ONLY_WITH_OUTPUT_FIELD_NUMBER: _builtins.int
+    INCLUDE_OUTPUT_FIELD_NUMBER: _builtins.int
     after_failures: _builtins.int
     """Send one DEAD_LETTER per streak, once this many runs of a job have failed in a row, and
     RECOVERED only after that. At most 10,000. Default: send every DEAD_LETTER.
@@ -1039,9 +1041,15 @@ class Notify(_message.Message):
     """Watch the jobs of every namespace, including future ones. Only an admin can set it, in the
     namespace `admin` and without `jobs`. An update cannot turn it off. Default: false.
     """
+    only_with_output: _builtins.bool
+    """Send SUCCEEDED only if the run's command printed something. Default: false."""
+    include_output: _builtins.bool
+    """Put the masked end of a command's output in SUCCEEDED. It needs `jobs`. Masking can miss a
+    secret. Default: false.
+    """
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
-        """The kinds of event. Default: all except ATTEMPT_FAILED and alarms."""
+        """The kinds of event. Default: all except SUCCEEDED, ATTEMPT_FAILED, BLOCKED, UNBLOCKED and alarms."""
 
     @_builtins.property
     def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1063,10 +1071,12 @@ class Notify(_message.Message):
         after_failures: _builtins.int = ...,
         summary: _duration_pb2.Duration | None = ...,
         all_namespaces: _builtins.bool = ...,
+        only_with_output: _builtins.bool = ...,
+        include_output: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["summary", b"summary"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "all_namespaces", b"all_namespaces", "events", b"events", "jobs", b"jobs", "summary", b"summary"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "all_namespaces", b"all_namespaces", "events", b"events", "include_output", b"include_output", "jobs", b"jobs", "only_with_output", b"only_with_output", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -141,6 +141,8 @@ class _EventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EventKind.V
     """A cause has blocked some jobs for 60 seconds. It is sent only to subscriptions that name it."""
     EVENT_KIND_UNBLOCKED: _EventKind.ValueType  # 14
     """That cause blocks no job any longer. It is sent only to subscriptions that name it."""
+    EVENT_KIND_SUCCEEDED: _EventKind.ValueType  # 15
+    """A run succeeded. It is sent only to subscriptions that name it."""
 
 class EventKind(_EventKind, metaclass=_EventKindEnumTypeWrapper):
     """The events that a subscription can receive."""
@@ -170,6 +172,8 @@ EVENT_KIND_BLOCKED: EventKind.ValueType  # 13
 """A cause has blocked some jobs for 60 seconds. It is sent only to subscriptions that name it."""
 EVENT_KIND_UNBLOCKED: EventKind.ValueType  # 14
 """That cause blocks no job any longer. It is sent only to subscriptions that name it."""
+EVENT_KIND_SUCCEEDED: EventKind.ValueType  # 15
+"""A run succeeded. It is sent only to subscriptions that name it."""
 Global___EventKind: _TypeAlias = EventKind  # noqa: Y015
 
 class _AttemptOutcome:
@@ -303,6 +307,7 @@ class Event(_message.Message):
     FAILED_TIME_COUNT_FIELD_NUMBER: _builtins.int
     NEEDED_BY_FIELD_NUMBER: _builtins.int
     INCIDENT_FIELD_NUMBER: _builtins.int
+    OUTPUT_FIELD_NUMBER: _builtins.int
     kind: Global___EventKind.ValueType
     """What happened."""
     job: _builtins.str
@@ -339,6 +344,8 @@ class Event(_message.Message):
     """The number of its parts or hosts that failed."""
     failed_time_count: _builtins.int
     """The number of such times."""
+    output: _builtins.str
+    """For SUCCEEDED with `Notify.include_output`, the masked end of the output. Hidden from viewers."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """The cluster time of that entry."""
@@ -407,10 +414,11 @@ class Event(_message.Message):
         failed_time_count: _builtins.int = ...,
         needed_by: _abc.Iterable[_builtins.str] | None = ...,
         incident: Global___Incident | None = ...,
+        output: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "incident", b"incident", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_uid", b"job_uid", "kind", b"kind", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "output", b"output", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -18,6 +18,7 @@ SUMMARY_ERROR_CHARS = 120
 _TITLES = {
     EventKind.ATTEMPT_FAILED: ("failed and will be retried", "warning"),
     EventKind.DEAD_LETTER: ("failed", "failure"),
+    EventKind.SUCCEEDED: ("succeeded", "success"),
     EventKind.RECOVERED: ("recovered", "success"),
     EventKind.ALERT_RAISED: ("has not succeeded in time", "failure"),
     EventKind.ALERT_CLEARED: ("succeeded, and its alert is cleared", "success"),
@@ -94,7 +95,8 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
     if event.events:
         text = _summary(event, room)
     else:
-        text = _display.shorten(_inert(_display.render(event.error_message).rstrip()), room)
+        text = _display.render(event.error_message or event.output).rstrip()
+        text = _display.shorten(_inert(text), room)
     if text:
         lines.append(f"```\n{text}\n```" if style.fenced else text)
     return title, "\n".join(lines), severity
@@ -156,7 +158,7 @@ def _summary(summary: Event, room: int) -> str:
         if newest.kind is EventKind.AUTO_PAUSED:  # its own message only repeats the title
             failures = (each for each in reversed(group) if each.kind is EventKind.DEAD_LETTER)
             cause = next(failures, newest)
-        text = cause.error_message or cause.error_kind
+        text = cause.error_message or cause.error_kind or cause.output
         if newest.incident:
             line += _cause(newest)
         elif error := _display.last_line(text, SUMMARY_ERROR_CHARS):

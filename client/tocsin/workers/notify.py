@@ -211,6 +211,8 @@ def body_of(context: Context) -> bytes:
                 else None
             ),
         }
+    if event is not None and event.output:
+        value["output"] = event.output
     if event is not None and event.failed_part_count:
         value["failed_parts"] = list(event.failed_parts)
         value["failed_part_count"] = event.failed_part_count

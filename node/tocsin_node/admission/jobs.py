@@ -602,9 +602,23 @@ def _notify(job: job_pb2.Job, field: str, faults: Violations) -> Notify | None:
             wanted = f"{ADMIN_NAMESPACE}/{job.name.rpartition('/')[2][:63]}"
             allowed = f"a name such as {printable(wanted)}, because it watches all namespaces"
             faults.expected(f"{field}.name", job.name, allowed)
-    return Notify(
-        tuple(sorted(events)), watched, after_failures, summary_ms, job.notify.all_namespaces
-    )
+    _check_successes(job, field, faults)
+    flags = job.notify.all_namespaces, job.notify.only_with_output, job.notify.include_output
+    return Notify(tuple(sorted(events)), watched, after_failures, summary_ms, *flags)
+
+
+def _check_successes(job: job_pb2.Job, field: str, faults: Violations) -> None:
+    if run_pb2.EVENT_KIND_SUCCEEDED not in job.notify.events:
+        for name in ("only_with_output", "include_output"):
+            if getattr(job.notify, name):
+                faults.add(f"{field}.notify.{name}", "allowed only with the event SUCCEEDED")
+        return
+    if job.notify.include_output and not job.notify.jobs:
+        problem = "allowed only for named jobs of the subscription's namespace"
+        faults.add(f"{field}.notify.include_output", problem)
+    if _OVERLAP.get(job.overlap_policy, Overlap.ALLOW) is not Overlap.ALLOW:
+        problem = "allowed with the event SUCCEEDED: only ALLOW, so that failures need not wait"
+        faults.add(f"{field}.overlap_policy", problem)
 
 
 def _names_program(payload: bytes) -> bool:

@@ -25,3 +25,7 @@ class Relayed(Record, frozen=True):
     uid: int  # the subscription's uid
     event: Event | None
     dropped_count: int = 0
+
+    @property
+    def is_success(self) -> bool:
+        return self.event is not None and self.event.is_success

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from tocsin._display import excerpt
+from tocsin._display import excerpt, render
 from tocsin._urls import error_without_paths
 from tocsin.params import text_of
 from tocsin.v1 import calendar_pb2, job_pb2, queue_pb2, run_pb2, worker_pb2
@@ -238,6 +238,8 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
         proto.notify.events.extend(EVENT[kind] for kind in spec.notify.events)
         proto.notify.jobs.extend(spec.notify.jobs)
         proto.notify.all_namespaces = spec.notify.all_namespaces
+        proto.notify.only_with_output = spec.notify.only_with_output
+        proto.notify.include_output = spec.notify.include_output
         proto.notify.after_failures = spec.notify.after_failures
         if spec.notify.summary_ms:
             proto.notify.summary.FromMilliseconds(spec.notify.summary_ms)
@@ -398,6 +400,8 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     # Events leave the cluster, and any worker's error can quote a URL with a key.
     message = excerpt(stored.error_message, ERROR_CHARS_MAX)
     proto.error_message = error_without_paths(message) if stored.run else message
+    if stored.output:
+        proto.output = error_without_paths(render(stored.output).rstrip())
     proto.failure_streak = stored.streak
     proto.failed_parts.extend(stored.failed_parts)
     proto.failed_part_count = stored.failed_part_count

@@ -10,7 +10,7 @@ import click
 
 from tocsin._display import escape, with_later
 from tocsin._specs.job_params import describe
-from tocsin._specs.subscription_words import event_names
+from tocsin._specs.subscription_words import event_names, success_words
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
 from tocsin.cli import _complete, _output, _stalls
@@ -159,6 +159,8 @@ def _notify_fields(job: Job) -> list[tuple[str, str]]:
         fields.append(("after failures", f"{job.notify.after_failures} in a row, once per streak"))
     if job.notify.summary:
         fields.append(("summary", f"every {shown_duration(job.notify.summary)}"))
+    if words := success_words(job.notify):
+        fields.append(("options", ", ".join(words)))
     if job.dropped_event_count:
         last = shown_instant(job.last_dropped_event_time)
         fields.append(("dropped", f"{job.dropped_event_count} events, the last {last}"))

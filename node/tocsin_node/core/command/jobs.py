@@ -10,6 +10,7 @@ from tocsin_node.core.compat import Since, required_schema
 from tocsin_node.core.model import (
     INCIDENT_EVENTS,
     RELEASED_EVENTS,
+    EventKind,
     JobSpec,
     Overlap,
     PauseCause,
@@ -260,6 +261,8 @@ def definition_schema(spec: JobSpec) -> int:
         return max(required_schema(spec), schemas.TURNS_BY_KEY)
     if spec.notify is None:
         return max(required_schema(spec), Command.schema)
+    if EventKind.SUCCEEDED in spec.notify.events:
+        return max(required_schema(spec), schemas.SUCCESS_EVENTS)
     if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):
         return max(required_schema(spec), schemas.INCIDENTS)
     released = all(kind in RELEASED_EVENTS for kind in spec.notify.events)

@@ -278,6 +278,7 @@ class EventKind(enum.StrEnum):
     SUMMARY = "summary"  # a batch of other events; it cannot be subscribed to
     BLOCKED = "blocked"  # jobs cannot run until someone acts; see `Incident`
     UNBLOCKED = "unblocked"
+    SUCCEEDED = "succeeded"  # needs schema 9
 
 
 # A subscription that is created without a list of events is stored with these. It also receives
@@ -310,6 +311,9 @@ class Notify(Record, frozen=True):
     # Batch events into summaries, and run at most once in this interval. 0: one run per event.
     summary_ms: Annotated[int, Since(6)] = 0
     all_namespaces: Annotated[bool, Since(7)] = False
+    # Options of the `succeeded` event.
+    only_with_output: Annotated[bool, Since(9)] = False
+    include_output: Annotated[bool, Since(9)] = False
 
 
 class Incident(Record, frozen=True):
@@ -355,6 +359,12 @@ class Event(Record, frozen=True):
     failed_times_ms: Annotated[tuple[int, ...], Since(7)] = ()
     failed_time_count: Annotated[int, Since(7)] = 0
     needed_by: Annotated[tuple[str, ...], Since(7)] = ()
+    output: Annotated[str, Since(9)] = ""  # see `Notify.include_output`
+
+    @property
+    def is_success(self) -> bool:
+        """Whether it is `succeeded`, or a summary of such events."""
+        return (self.events[0] if self.events else self).kind is EventKind.SUCCEEDED
 
 
 class Dropped(Record, frozen=True):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, KeyState, Run, RunState
 from tocsin_node.core.rules.definitions import chains, deleting
-from tocsin_node.core.rules.events import alerts, notifications, overdue
+from tocsin_node.core.rules.events import alerts, notifications, overdue, successes
 from tocsin_node.core.rules.pauses import auto_pause
 from tocsin_node.core.rules.pipelines import dependants, reruns, unrepaired
 from tocsin_node.core.store import after_results
@@ -55,12 +55,15 @@ def after_end(state: State, run: Run, own: RunIndex) -> None:
             alerts.set_back(state, run)
         overdue.run_ended(state, run)
         auto_pause.run_ended(state, run, streak)
-    # 7. Evict old runs only now: the steps above read them, and this run may be among them.
+    # 7. Raise `succeeded`, after the events that matter more.
+    if state.successes.subscriptions:
+        successes.run_ended(state, run)
+    # 8. Evict old runs only now: the steps above read them, and this run may be among them.
     keep_runs, extras = run.template.keep_runs, state.extras
     is_over = len(own.done) + len(own.failed) > (keep_runs or state.limits.runs_per_job)
     if is_over or run.job in (extras.undone if keep_runs else extras.aged):
         retain(state, own)
-    # 8. Remove a deleted job last, because the other steps look it up.
+    # 9. Remove a deleted job last, because the other steps look it up.
     if state.tombstones and run.job in state.tombstones:
         deleting.drop_if_gone(state, run.job)
 

@@ -232,6 +232,8 @@ def _load_runs(state: State, rows: _Runs) -> None:
         own.runs = added(own.runs, run.name)
         if run.origin.key:
             state.keyed.put(run)
+        elif run.origin.event:
+            state.successes.put(run)
         if run.version != job.version:
             use_version(state, run)
         if (child := run.origin.child) is not None:

@@ -297,7 +297,7 @@ TABLES = (
         "relay_outbox",
         Relayed,
         lambda state: state.relay.outbox,
-        lambda state, relayed: state.relay.outbox.append(relayed),
+        lambda state, relayed: state.relay.append(relayed),
     ),
     _pairs("relay_dropped", tuple[str, int], lambda state: state.relay.dropped),
     _pairs("relay_received", tuple[int, Position], lambda state: state.relay.received),

@@ -46,6 +46,7 @@ from tocsin_node.core.store.removed import RemovedJobs
 from tocsin_node.core.store.retention import Retention
 from tocsin_node.core.store.run_index import Names, OrderedSet
 from tocsin_node.core.store.sharding import Sharding
+from tocsin_node.core.store.successes import SuccessIndex
 from tocsin_node.core.store.transfers import Transfers
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
@@ -61,8 +62,9 @@ class FeatureState:
         "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed", "last_runs",
         "limits", "links", "moves", "namespace_leases", "needed_by", "outages", "pause_times",
         "pauses", "queue_leases", "relay", "removed", "reported", "reruns", "restored", "retention",
-        "roster", "run_drops_left", "sharding", "strays", "streaks", "subscriptions", "transfers",
-        "tzdata", "usage", "used_keys", "wide", "wide_active", "withheld", "zone_rules", "zones",
+        "roster", "run_drops_left", "sharding", "strays", "streaks", "subscriptions", "successes",
+        "transfers", "tzdata", "usage", "used_keys", "wide", "wide_active", "withheld",
+        "zone_rules", "zones",
     )  # fmt: skip
 
     def __init__(self, jobs: dict[str, Job], versions: PastVersions) -> None:
@@ -108,6 +110,7 @@ class FeatureState:
         # -- events
         # By the name of a job or namespace, the subscriptions that watch it.
         self.subscriptions: dict[str, OrderedSet] = {}
+        self.successes = SuccessIndex()
         # For each job that has had a failed run and no success since, the log index of the first
         # such failure. It is maintained only while there are subscriptions.
         self.failing: dict[str, int] = {}

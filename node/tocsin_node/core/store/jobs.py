@@ -124,6 +124,7 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
             _discard(state.calendar_jobs, calendar, before.name)
         for watched in _watched_by(before):
             _discard(state.subscriptions, watched, before.name)
+            state.successes.put_job(before.name, None)
     if job is not None and not job.deleted:
         state.links.count_pairs(job, +1)
         state.links.count_kinds(job.template, +1)
@@ -135,6 +136,7 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
             state.calendar_jobs.setdefault(calendar, {})[job.name] = None
         for watched in _watched_by(job):
             state.subscriptions.setdefault(watched, {})[job.name] = None
+            state.successes.put_job(job.name, job)
     if job is not None and job.template.notify is not None and job.template.notify.all_namespaces:
         state.access.all_watchers[job.name] = None
         state.access.close_admin_namespace(state.index)
@@ -144,12 +146,14 @@ def _index_after(state: State, before: Job | None, job: Job | None) -> None:
 def put_copy(state: State, subscription: Job) -> None:
     """Stores a copy of one of the home shard's subscriptions to all namespaces."""
     state.relay.copies[subscription.name] = subscription
+    state.successes.put_job(subscription.name, subscription)
     state.subscriptions.setdefault(ALL_WATCHERS, {})[subscription.name] = None
 
 
 def drop_copy(state: State, name: str) -> None:
     if state.relay.copies.pop(name, None) is not None:
         state.relay.dropped.pop(name, None)
+        state.successes.put_job(name, None)
         _discard(state.subscriptions, ALL_WATCHERS, name)
         _forget_unwatched(state)
 

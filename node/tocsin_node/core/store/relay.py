@@ -17,7 +17,22 @@ class Relay:
         self.copies: dict[str, Job] = {}
         # The events that the home shard has not yet confirmed receiving, oldest first.
         self.outbox: deque[Relayed] = deque()
+        self.success_count = 0  # how many of those are successes
         # By subscription, how many events were dropped because the outbox was full.
         self.dropped: dict[str, int] = {}
         # In the home shard: by shard id, the position of the newest event received from that shard.
         self.received: dict[int, Position] = {}
+
+    def append(self, relayed: Relayed) -> None:
+        self.outbox.append(relayed)
+        self.success_count += relayed.is_success
+
+    def batch(self, count: int) -> tuple[Relayed, ...]:
+        """The oldest events. Successes do not count, so they put no event in a later batch."""
+        events: list[Relayed] = []
+        for each in self.outbox:
+            events.append(each)
+            count -= not each.is_success
+            if not count:
+                break
+        return tuple(events)

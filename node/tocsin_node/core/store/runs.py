@@ -50,6 +50,8 @@ def put_run(state: State, run: Run) -> None:
         state.families.put_child(run)
     elif run.origin.key:
         state.keyed.put(run)
+    elif run.origin.event:
+        state.successes.put(run)
     if before is None:
         own.runs = added(own.runs, name)
         if run.origin.cause is _TRIGGER and not len(state.waiting) % STAGGER_EVERY and own.pending:
@@ -223,6 +225,8 @@ def remove_run(state: State, name: str) -> Run:
         state.families.drop(run)
     if run.origin.key:
         state.keyed.remove(run)
+    elif run.origin.event:
+        state.successes.remove(run)
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
     state.usage.remove_run(own.namespace, run)
@@ -394,6 +398,8 @@ def enter_done(state: State, own: RunIndex, run: Run) -> None:
     own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
     if run.origin.key_state:  # A success is not stored through `put_run`.
         state.keyed.put(run)
+    elif run.origin.event:
+        state.successes.remove(run)
     if run.stage.extra:
         _enter_extra(state, run)
 

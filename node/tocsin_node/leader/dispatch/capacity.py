@@ -25,7 +25,7 @@ from tocsin_node.core.rules.fan_out.parents import is_ending
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import limits
 from tocsin_node.leader.dispatch.features import Features
-from tocsin_node.leader.dispatch.ready import QUEUE, UNLIMITED, Ticket
+from tocsin_node.leader.dispatch.ready import QUEUE, SUCCESS_PRIORITY, UNLIMITED, Ticket
 from tocsin_node.replica import Replica
 
 JOB, _KEY, _ALLOW = ScopeKind.JOB, ScopeKind.KEY, Overlap.ALLOW
@@ -99,6 +99,8 @@ class Capacity:
             return QUEUE, f"{ticket.namespace}//earlier"
         if state.pauses and holds.is_held(state, state.runs[ticket.run]):
             return hold_scope(job)
+        if ticket.priority == SUCCESS_PRIORITY and (own.held or job in self._granting):
+            return JOB, job  # One at a time, so that successes do not fill the senders' slots.
         if spec.fan_out is not None:
             return self._child_blocker(ticket)
         if job in self._granting and (

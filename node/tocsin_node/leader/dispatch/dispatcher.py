@@ -163,6 +163,8 @@ class Dispatcher(LeaderLoop):
         spec, blocked = state.template_of(run), self._placement.place_of(run.name) is BLOCKED
         if run.is_parent:
             return "its children are about to be created"
+        if blocked and run.name in state.successes.unsent:
+            return "a success waits for the subscription's other deliveries"
         offering = self.sessions.serving(spec.queue, spec.handler)
         required = features.required_by(run, state.payload_of(run))
         is_early = self.sessions.returns.awaits_fleet()

@@ -48,6 +48,7 @@ from tocsin_node.leader.dispatch.ready import (
     QUEUE,
     READY,
     SKIPS_MAX,
+    SUCCESS_PRIORITY,
     UNLIMITED,
     Offer,
     Place,
@@ -171,6 +172,8 @@ class Placement:
             spec, own, payload = run.template, state.waiting[name], state.payload_of(run)
             namespace, size_bytes = own.namespace.scope[1], len(payload) + len(run.stage.checkpoint)
             priority = min(spec.priority, caps[namespace]) if namespace in caps else spec.priority
+            if origin.event and origin.event.is_success:
+                priority = SUCCESS_PRIORITY
             order = sequence_number(origin, number)
             ticket = Ticket(
                 origin.due_time_ms, order, name, job, namespace, spec, priority, size_bytes, own
@@ -356,6 +359,8 @@ class Placement:
 
     def _room(self, ticket: Ticket, scope: Scope) -> int:
         if ticket.spec.overlap is Overlap.PER_KEY and scope == keyless_scope(ticket.job):
+            return 1
+        if scope[0] is JOB and ticket.priority == SUCCESS_PRIORITY:
             return 1
         exclusive = scope[0] is JOB and ticket.spec.overlap not in CONCURRENT
         return 1 if exclusive else self.capacity.room_for(ticket, scope)

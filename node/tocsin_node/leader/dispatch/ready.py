@@ -34,6 +34,8 @@ from tocsin_node.leader.dispatch.crowd import Crowd
 from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting this long raises a run's effective priority by one
+# The priority of a run that delivers successes. No aging lifts it above another run.
+SUCCESS_PRIORITY = -1_000_000
 SKIPS_MAX = 1_000  # a search for the next run gives up after this many outdated heap items
 # When a run stops being ready, its `Ticket` is left in the heaps and skipped later. The heaps are
 # rebuilt once such tickets outnumber those of ready runs by this many.

@@ -470,7 +470,7 @@ def extra_bytes(run: Run) -> int:
     These bytes are the run's parameters or, for a notification that summarizes events, the events.
     """
     if run.event is not None:
-        return len(run.event.events) * SUMMARY_EVENT_BYTES
+        return len(run.event.events) * SUMMARY_EVENT_BYTES + len(run.event.output.encode())
     return len(run.origin.params) + DEFAULTS_BYTES if run.template.params else 0
 
 

@@ -54,6 +54,7 @@ def _redact_run(run: run_pb2.Run) -> None:
     if run.HasField("event"):
         for event in (run.event, *run.event.events):
             event.ClearField("error_message")
+            event.ClearField("output")
     if run.children.HasField("error"):
         run.children.error.ClearField("message")
     for attempt in run.attempts:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
-from itertools import islice
 
 from tocsin_node.admission import RequestError
 from tocsin_node.core.command import ConfirmRelayed, RelayEvents
@@ -62,7 +61,7 @@ class EventRelay(LeaderLoop):
     async def _send_all(self) -> None:
         replica = self._replica
         async with self._sending:
-            while events := tuple(islice(replica.state.relay.outbox, BATCH_EVENTS)):
+            while events := replica.state.relay.batch(BATCH_EVENTS):
                 command = RelayEvents(replica.config.shard_id, events)
                 if isinstance(result := await self._peers.execute(HOME, command), Rejected):
                     raise RequestError(result.reason, result.message)

@@ -35,6 +35,7 @@ from tocsin_node.web.pages.form_fields import (
 )
 
 _PLAIN = ("description", "queue", "max_attempts", "notify_after_failures")
+_FLAGS = ("notify_only_with_output", "notify_include_output")
 _TARGETS = ("destination", "url", "url_secret", "program")  # the choices of `to`, and their fields
 _KINDS = next(field.kind for field in FIELDS if field.key == "notify_on")
 assert isinstance(_KINDS, Choice)
@@ -47,6 +48,7 @@ EVENTS = {
     for name in _KINDS.names
 }
 ALARMS = [name for name in EVENTS if name.startswith("alarm_")]
+_UNSELECTED = ("attempt_failed", "succeeded", *ALARMS)
 
 
 def new_form(namespace: str, queue: str) -> dict[str, str]:
@@ -54,7 +56,7 @@ def new_form(namespace: str, queue: str) -> dict[str, str]:
         name=f"{namespace}/",
         handler="unset",
         queue=queue,
-        notify=Notify([name.upper() for name in EVENTS if name not in ("attempt_failed", *ALARMS)]),
+        notify=Notify([name.upper() for name in EVENTS if name not in _UNSELECTED]),
         retry_policy=RetryPolicy(
             max_attempts=defaults.ATTEMPTS,
             initial_backoff=defaults.INITIAL_BACKOFF,
@@ -73,6 +75,7 @@ def form_of(document: Mapping[str, Any], job: Job) -> dict[str, str]:
     assert job.notify is not None, "it is a subscription"
     rest, form = dict(document), defaultdict[str, str](str)
     move(rest, form, "job", *_PLAIN, "notify_summary")
+    form |= {key: "true" for key in _FLAGS if rest.pop(key, None)}
     form["stored_events"] = " ".join(rest.pop("notify_on", ()))
     form |= {f"on_{name}": "true" for name in event_names(job.notify)}
     form["notify_job"] = ", ".join(rest.pop("notify_job", ()))
@@ -113,7 +116,7 @@ def _target_fields(payload: NotifyPayload) -> dict[str, str]:
 def draft_of(form: Form) -> Draft:
     draft = Draft(form)
     draft.take_name()
-    draft.take(*_PLAIN)
+    draft.take(*_PLAIN, *_FLAGS)
     _take_events(draft)
     if draft.text("watch") == "notify_all_namespaces":
         draft.document["notify_all_namespaces"] = "true"

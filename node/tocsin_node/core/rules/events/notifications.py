@@ -52,6 +52,8 @@ from tocsin_node.core.store.state import State
 SUBSCRIPTIONS_MAX = 100
 WAITING_MAX = 1_000  # a subscription with this many unfinished runs gets no further runs
 OUTBOX_MAX = 10_000  # the most events that a shard queues for sending to the home shard
+# Successes count toward neither of those. Each subscription, and the outbox, holds this many more.
+SUCCESSES_MAX = 1_000
 RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
 _FIRST_LINE_CHARS_MAX = 128  # how much of its first line a shortened message keeps
@@ -108,7 +110,7 @@ def run_ended(state: State, run: Run, streak: int) -> None:
             failures that preceded it.
     """
     if run.state is RunState.FAILED:
-        if _watched(state, run.job) is not None:
+        if watched_job(state, run.job) is not None:
             state.failing.setdefault(run.job, state.index)
             _tell(state, EventKind.DEAD_LETTER, run, streak)
     elif run.state is RunState.SUCCEEDED and state.failing.pop(run.job, None) is not None:
@@ -167,7 +169,7 @@ def offer(state: State, subscription: Job, event: Event) -> bool:
 
 def can_take(state: State, subscription: Job, event: Event) -> bool:
     name = subscription.name
-    return not subscription.paused and _is_here(state, name) and _has_room(state, name, event)
+    return not subscription.paused and is_here(state, name) and _has_room(state, name, event)
 
 
 def _has_room(state: State, name: str, event: Event) -> bool:
@@ -175,27 +177,39 @@ def _has_room(state: State, name: str, event: Event) -> bool:
 
     From schema 6, the limit on pending runs does not apply to its first `RESERVED` unfinished runs,
     nor to `alert_raised` and `alarm_raised` events. `WAITING_MAX` always applies.
+    Successes have their own limit and no reserve, and other events are judged without them.
     """
     if name in state.relay.copies:
-        return len(state.relay.outbox) < OUTBOX_MAX
+        if event.is_success:
+            return state.relay.success_count < SUCCESSES_MAX
+        return len(state.relay.outbox) - state.relay.success_count < OUTBOX_MAX
+    namespace, successes = namespace_of(name), state.successes.counts
+    if event.is_success:
+        room = capacity.room(state, shares.PENDING_RUNS, namespace)
+        return successes[name] < SUCCESSES_MAX and room > 0
     own = state.run_indexes.get(name)
-    unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active)
+    unfinished = 0 if own is None else own.queued(state.time_ms) + len(own.active) - successes[name]
     if unfinished >= WAITING_MAX:
         return False
     if state.schema >= schemas.RESERVED_NOTIFICATIONS and (
         unfinished < RESERVED or event.kind in _URGENT
     ):
         return True
-    return capacity.room(state, shares.PENDING_RUNS, namespace_of(name)) > 0
+    ignored = len(state.successes.unsent), successes[namespace]
+    return capacity.room(state, shares.PENDING_RUNS, namespace, ignored) > 0
 
 
-def _watched(state: State, name: str) -> Job | None:
+def watched_job(state: State, name: str) -> Job | None:
     """The named job; None if it raises no events because it is deleted or is a subscription."""
     job = state.job(name)
     return None if job is None or job.template.notify is not None else job
 
 
 def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
+    tell(state, run_event(state, kind, run, streak))
+
+
+def run_event(state: State, kind: EventKind, run: Run, streak: int = 0) -> Event:
     last = run.attempts[-1] if run.attempts else None
     failed = last is not None and last.outcome is not AttemptOutcome.SUCCEEDED
     event = Event(
@@ -230,7 +244,7 @@ def _tell(state: State, kind: EventKind, run: Run, streak: int = 0) -> None:
         and state.schema >= schemas.PARENT_DETAILS
     ):
         event = replace(event, failed_parts=family.failed_names, failed_part_count=family.failed)
-    tell(state, _about(state, event, run))
+    return _about(state, event, run)
 
 
 def _with_child_error(state: State, event: Event, parent: Run, summary: str) -> Event:
@@ -290,7 +304,7 @@ def watch_keys(job: str) -> tuple[str, ...]:
 
 def tell(state: State, event: Event) -> None:
     """Sends an event about a job to each subscription that wants it, now or after a pause."""
-    if (job := _watched(state, event.job)) is None or not (names := watchers(state, job.name)):
+    if (job := watched_job(state, event.job)) is None or not (names := watchers(state, job.name)):
         return
     silences = silence.excuses_delay if event.kind in _OF_DELAYS else silence.covers
     is_repeat = event.kind is EventKind.DEAD_LETTER and state.failing.get(job.name, 0) < state.index
@@ -312,7 +326,7 @@ def _tell_each(
     for name in sorted(names):
         job = state.subscription(name)
         notify = _notify(job)
-        if not (any(receives(notify, kind) for kind in kinds) and _is_here(state, name)):
+        if not (any(receives(notify, kind) for kind in kinds) and is_here(state, name)):
             continue
         is_news, has_heard = True, is_repeat
         if notify.after_failures and event.kind in _OF_STREAKS:
@@ -352,7 +366,7 @@ def _notify(subscription: Job) -> Notify:
     return subscription.template.notify
 
 
-def _is_here(state: State, name: str) -> bool:
+def is_here(state: State, name: str) -> bool:
     """Whether this shard may deliver events to a subscription.
 
     It may if it owns the subscription's namespace, or forwards the subscription's events to the
@@ -392,7 +406,8 @@ def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:
         count_dropped(state, name, 1)
         return False
     state.entry_events += 1
-    due_ms = summaries.due_ms(state, job, notify.summary_ms) if notify.summary_ms else state.time_ms
+    interval_ms = notify.summary_ms
+    due_ms = summaries.due_ms(state, job, event, interval_ms) if interval_ms else state.time_ms
     origin = Origin(
         Cause.EVENT,
         nominal_time_ms=None,
@@ -424,5 +439,5 @@ def _queue_for_home(state: State, copy: Job, event: Event) -> bool:
         relay.dropped[copy.name] = relay.dropped.get(copy.name, 0) + 1
         return False
     state.entry_events += 1
-    relay.outbox.append(Relayed((state.index, state.entry_events), copy.name, copy.uid, event))
+    relay.append(Relayed((state.index, state.entry_events), copy.name, copy.uid, event))
     return True

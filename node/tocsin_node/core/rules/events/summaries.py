@@ -3,6 +3,7 @@
 Such a run is a "summary". An event is added to the subscription's newest run if that run has never
 been granted. Otherwise the event gets a new run, due `summary_ms` after the newest. A summary is an
 ordinary replicated run, so all its events are sent again if its worker dies.
+Successes have summaries and intervals of their own, apart from all other events.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def join(state: State, subscription: Job, event: Event) -> bool:
 
     The run must have room, use the subscription's current definition, and never have been granted.
     """
-    run = _newest(state, subscription)
+    run = _newest(state, subscription, event)
     if run is None or run.event is None or run.version != subscription.version:
         return False
     if run.state is not RunState.PENDING or run.last_token or offboarding.is_apart(state, run):
@@ -42,7 +43,9 @@ def join(state: State, subscription: Job, event: Event) -> bool:
     if restores.separates(state, run.create_time_ms, state.time_ms):
         return False
     own = state.run_indexes[subscription.name]
-    behind = len(own.pending) + len(own.active) > FULL_SUMMARIES_MAX
+    successes = state.successes.counts[subscription.name]
+    others = len(own.pending) + len(own.active) - successes
+    behind = (successes if event.is_success else others) > FULL_SUMMARIES_MAX
     events = run.event.events or (_brief(run.event),)
     if len(events) >= (EVENTS_MAX_BEHIND if behind else EVENTS_MAX):
         return False
@@ -54,10 +57,12 @@ def join(state: State, subscription: Job, event: Event) -> bool:
     return True
 
 
-def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
+def due_ms(state: State, subscription: Job, event: Event, interval_ms: int) -> int:
     """When a new run of the subscription is due."""
-    run = _newest(state, subscription)
+    run = _newest(state, subscription, event)
     if run is None:
+        if subscription.name in state.successes.subscriptions and not event.is_success:
+            return state.time_ms  # The evicted run may have been a success.
         # If the previous run was evicted, count from its end, because its due time is unknown.
         ends = (last.end_time_ms for last in state.last_runs.get(subscription.name, ()))
         return max(state.time_ms, max(ends, default=-interval_ms) + interval_ms)
@@ -68,11 +73,15 @@ def due_ms(state: State, subscription: Job, interval_ms: int) -> int:
     return max(state.time_ms, run.due_time_ms + interval_ms)
 
 
-def _newest(state: State, subscription: Job) -> Run | None:
+def _newest(state: State, subscription: Job, event: Event) -> Run | None:
     own = state.run_indexes.get(subscription.name)
-    names = () if own is None else islice(reversed(own.runs), _SEARCHED_MAX)
-    return next((run for run in map(state.runs.__getitem__, names) if run.event), None)
+    runs = map(state.runs.__getitem__, reversed(own.runs if own else ()))
+    similar = (run for run in runs if not run.event or run.event.is_success == event.is_success)
+    return next((run for run in islice(similar, _SEARCHED_MAX) if run.event), None)
 
 
 def _brief(event: Event) -> Event:
+    if event.output:  # The start of the last line, so that no URL loses its scheme.
+        line = event.output.rstrip("\r\n ").rpartition("\n")[2]
+        return replace(event, output=line[:ERROR_CHARS_MAX])
     return replace(event, error_message=event.error_message.rstrip("\r\n ")[-ERROR_CHARS_MAX:])

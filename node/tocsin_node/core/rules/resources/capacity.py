@@ -178,8 +178,13 @@ def quota(state: State, resource: Resource, namespace: str) -> int:
     return min(own or general, general)
 
 
-def room(state: State, resource: Resource, namespace: str) -> int:
-    """How much more of a resource the cluster's limit allows a namespace, ignoring its quota."""
+def room(
+    state: State, resource: Resource, namespace: str, ignored: tuple[int, int] = (0, 0)
+) -> int:
+    """How much more of a resource the cluster's limit allows a namespace, ignoring its quota.
+
+    `ignored` is usage that does not count: that of all namespaces, and that of this one.
+    """
     meter = _METERS[resource]
     limit, total = meter.limit(state), meter.total(state)
     if not limit:
@@ -190,7 +195,8 @@ def room(state: State, resource: Resource, namespace: str) -> int:
         total = counted_pending(state)
     if state.transfers.incoming:
         total += reserved(state, resource)
-    return shares.room(limit=limit, total=total, held=meter.held(state)[namespace])
+    held = meter.held(state)[namespace] - ignored[1]
+    return shares.room(limit=limit, total=total - ignored[0], held=held)
 
 
 def room_for_children(state: State, namespace: str) -> int:

@@ -183,6 +183,8 @@ def _followers(state: State, run: str, *, succeeded: bool) -> int:
     count = len(state.dependants.get(job, ()))
     if not succeeded or job in state.failing or job in state.alerts.raised:
         count += len(notifications.watchers(state, job))
+    if succeeded and (subscribed := state.successes.subscriptions):
+        count += len(subscribed.intersection(notifications.watchers(state, job)))
     return count
 
 

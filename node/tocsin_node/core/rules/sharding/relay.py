@@ -64,9 +64,9 @@ def confirm(state: State, command: ConfirmRelayed) -> Result:
     """
     relay = state.relay
     while relay.outbox and relay.outbox[0].position <= command.position:
-        relay.outbox.popleft()
+        relay.success_count -= relay.outbox.popleft().is_success
     for name in sorted(relay.dropped):
         state.entry_events += 1
         position, uid = (state.index, state.entry_events), relay.copies[name].uid
-        relay.outbox.append(Relayed(position, name, uid, None, relay.dropped.pop(name)))
+        relay.append(Relayed(position, name, uid, None, relay.dropped.pop(name)))
     return Applied()
