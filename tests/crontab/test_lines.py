@@ -214,7 +214,7 @@ NICKNAMES = "expected one of @annually, @daily, @hourly, @midnight, @monthly, @w
         (
             "@reboot",
             "@reboot is not supported: a cluster has no single boot time",
-            "run it when a worker starts: tocsin worker shell --on-start true",
+            "add to your worker's options: tocsin worker shell --on-start true",
         ),
         ("@Daily", "got @Daily, " + NICKNAMES, "write @daily true"),
         ("@every_minute", "got @every_minute, " + NICKNAMES, "write five time fields"),

@@ -220,8 +220,9 @@ def _check_snooze(state, before, after, delay_ms):
     assert kept == failures, "a snooze displaced a failure"
     assert len(after.attempts) - len(kept) <= 1 + lease.SNOOZES_KEPT, "too many snoozes are kept"
     assert after.attempt_count == before.attempt_count - 1, "a snooze used an attempt"
-    assert after.state == ("CANCELLED" if before.cancel_requested else "RETRY_WAIT")
-    if not before.cancel_requested:
+    ends = before.cancel_requested or before.origin.key_state.name == "REPLACED"
+    assert after.state == ("CANCELLED" if ends else "RETRY_WAIT")
+    if not ends:
         assert after.ready_time_ms == state.time_ms + delay_ms
         assert after.checkpoint == before.checkpoint
 

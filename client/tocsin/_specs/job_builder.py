@@ -17,7 +17,8 @@ from tocsin._specs.job_fields import (
 )
 from tocsin._specs.payload import check_built_in, check_json, check_params
 from tocsin._specs.relative_times import RelativeTime, resolve_time
-from tocsin._specs.times import known_zone
+from tocsin._specs.times import known_zone, shown_duration
+from tocsin.errors import SNOOZE_MAX_S
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
     Job,
@@ -148,6 +149,8 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
     if ways == ["url"]:
         return HTTP_HANDLER, _http_payload(options)
     parts = {name: options[name] for name in ("shell", "env", "cwd", "secret_env") if options[name]}
+    if (delay := options["snooze"]) is not None and not 1 <= delay.total_seconds() <= SNOOZE_MAX_S:
+        raise SpecError(f"--snooze: got {shown_duration(delay)}, allowed: 1s to 31d")
     for name in "user", "background", "kill_grace", "snooze", "snooze_exit_code":
         if (value := options[name]) is not None:
             key = PAYLOAD_KEYS.get(name, name)

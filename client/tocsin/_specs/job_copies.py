@@ -13,7 +13,7 @@ from tocsin.types import Job
 from tocsin.worker._declared import param_values
 
 _FIXED = ("job", "handler", "params")
-_SCHEDULES = ("cron", "every", "every_local", "at", "schedule", "schedules")
+_SCHEDULES = ("cron", "every", "every_local", "at", "schedule", "schedules", "fixed_delay")
 
 
 @dataclass(frozen=True)

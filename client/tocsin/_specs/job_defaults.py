@@ -15,7 +15,7 @@ _NAMESPACE = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 _SETTINGS = ("namespace", "tz", "queue")
 _PER_JOB = (
     *("job", "handler", "args", "params", "after", "needs"),
-    *("cron", "every", "every_local", "at", "schedule", "schedules"),
+    *("cron", "every", "every_local", "at", "schedule", "schedules", "fixed_delay"),
 )
 
 

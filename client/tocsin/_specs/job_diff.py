@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -83,7 +83,9 @@ def history_lines(change: JobChange) -> list[str]:
         brief = Job(
             name=new.name, handler=new.handler, payload=new.payload, schedules=new.schedules
         )
-        words = _changed_words(Job(name=new.name, handler=""), brief)
+        words = _changed_words(
+            Job(name=new.name, handler=""), replace(brief, fixed_delay=new.fixed_delay)
+        )
         lines = Change(new.name, True, {}, words, ((), ())).lines()[1:]
         return lines + ["  (the earlier definition is not known)"] * (change.kind != "created")
     is_hidden = old.payload_hidden or new.payload_hidden

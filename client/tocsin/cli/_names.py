@@ -38,6 +38,8 @@ def resolve_run(
 ) -> str:
     """A run's name unchanged, or the name of a job's newest run, with `key` if given.
 
+    With `archived`, the caller reads history, so the next run of a fixed delay is the last choice.
+
     Raises:
         NotFound: there is no such job, or it has no runs.
     """
@@ -54,8 +56,10 @@ def resolve_run(
             except (NotAllowed, NotFound):
                 raise error from None
     job = parent_of(name)
-    for run in client.list_runs(job, stale_ok=stale, with_archived=archived):
-        return run.name
+    runs = iter(client.list_runs(job, stale_ok=stale, with_archived=archived))
+    for run in runs:
+        is_next_time = archived and (run.cause, run.state) == ("FIXED_DELAY", "PENDING")
+        return (next(runs, run) if is_next_time else run).name
     client.get_job(job, stale_ok=stale)
     raise NotFound(
         f"job {job} has no runs",

@@ -72,7 +72,7 @@ def print_run(run: Run) -> None:
                 "state",
                 run.state
                 + " (snoozed)" * run.snoozed
-                + ", cancel requested" * run.cancel_requested,
+                + ", cancel requested" * (run.cancel_requested and not run.superseded),
             ),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
             *([("erased", "input and output, after limits.run_retention")] if run.erased else []),

@@ -42,8 +42,8 @@ BATCHES_MAX = 4  # maximum concurrent calls
 def _warn_of_retry(job: str) -> None:
     """Warns once for each job, because during an outage this applies to every trigger."""
     logging.getLogger("tocsin.client").warning(
-        "an earlier run of this key of job %s waits for a retry, and may run after the new one; "
-        "if only the newest input matters, set overlap: per_key",
+        "warning: an earlier run of this key of job %s waits for a retry, and may run after the "
+        "new one; if only the newest input matters, set overlap: per_key",
         job,
     )
 

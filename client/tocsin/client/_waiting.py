@@ -251,6 +251,8 @@ def _ended_badly(runs: list[Run]) -> str:
     attempts = (a for a in reversed(first.attempts) if a.outcome is not AttemptOutcome.SNOOZED)
     error = next((a.error for a in attempts if a.error is not None), None)
     why = render(str(error)) if error is not None else first.state_reason
+    if first.superseded and first.state is RunState.CANCELLED:
+        why = first.state_reason
     if first.children is not None and first.children.error is not None:
         why += f"\n{render(str(first.children.error))}"
     told = f"{first.name} ended as {first.state}" + (f": {why}" if why else "")

@@ -279,7 +279,7 @@ class _Reader:
             first = "export the variables, and " if options[0] == "--pass-env" else ""
             raise Refusal(
                 "@reboot is not supported: a cluster has no single boot time",
-                f"{first}run it when a worker starts: tocsin worker shell {shlex.join(options)}",
+                f"{first}add to your worker's options: tocsin worker shell {shlex.join(options)}",
             )
         schedule = checked_schedule(fields, column, raw_command, time_zone)
         user = self._checked_user(column)

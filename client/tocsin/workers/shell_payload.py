@@ -122,7 +122,7 @@ class ShellPayload:
         if code is not None and not (type(code) is int and 1 <= code <= 255):
             raise ShellPayloadError(f"snooze_exit_code: got {_kind(code)}, expected 1 to 255")
         if code is not None and delay is None:
-            raise ShellPayloadError("snooze_exit_code: needs a delay to snooze for")
+            raise ShellPayloadError("snooze_exit_code: also set snooze, the delay")
 
     def _settle_interpreter(self) -> None:
         _check_path("shell", self.shell)

@@ -454,7 +454,7 @@ def _drains(value: int, field: str, faults: Violations) -> int:
 
 
 def _fixed_delay(job: job_pb2.Job, field: str, faults: Violations) -> int:
-    if not (job.fixed_delay.seconds or job.fixed_delay.nanos):
+    if not job.HasField("fixed_delay"):
         return 0
     conflicts = {
         "a schedule; use one of the two": job.schedules,

@@ -292,7 +292,8 @@ def _split(expr: str) -> list[str]:
     if texts[0] == "@EVERY":
         return texts
     if text[0] == "@":
-        raise BadSchedule("BAD_CRON", "expression", expr, _EXPRESSION_ALLOWED, "unknown alias")
+        problem = "unknown alias" + "; see tocsin worker shell --on-start" * (texts[0] == "@REBOOT")
+        raise BadSchedule("BAD_CRON", "expression", expr, _EXPRESSION_ALLOWED, problem)
     if len(texts) in (6, 7) and (
         "?" in (texts[-2], texts[-4]) or re.match(r"[12]\d{3}\b", texts[-1])
     ):

@@ -102,7 +102,8 @@ def print_steps(
     if len(results) <= DETAILED_MAX:
         _print_stop_steps(results, start)
     if start is None:
-        _output.note(f"2. Run: {apply} (no times run between these steps; --start avoids that gap)")
+        hint = "; --start avoids that gap" * any(each.schedules for each in results)
+        _output.note(f"2. Run: {apply} (no times run between these steps{hint})")
     is_alone = len(list(folder.parent.iterdir())) == 1
     _output.note(f"3. Confirm: tocsin import check {shlex.quote(str(out if is_alone else folder))}")
     _output.note(f"To go back: sh {shlex.quote(str(folder / scripts.BACK_FILE))}")

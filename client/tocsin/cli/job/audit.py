@@ -17,7 +17,7 @@ from tocsin._specs.relative_times import RelativeTime, parse_time, resolve_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stalls
 from tocsin.cli._json import as_json
-from tocsin.cli._names import parent_of
+from tocsin.cli._names import parent_of, read_run
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options, stale_option
 from tocsin.cli._output import Column
 from tocsin.cli._values import Parsed, usage_errors
@@ -111,6 +111,8 @@ def audit(
             _output.note(f"{item.name}: results no longer known: {item.unknown_result_count}")
     if len(audits) == 1 and settings.output in ("table", "wide"):
         _print_unsuccessful(audits[0])
+        if not audits[0].occurrence_count:
+            _output.note(f"no scheduled times; for other runs: tocsin run list {audits[0].name}")
     faults = sum(item.fault_count for item in audits)
     if not faults:
         return
@@ -179,8 +181,10 @@ def explain(
             found = _evicted_story(client, name, stale=stale)
         else:
             with contextlib.suppress(NotFound):  # reported below
-                _print_stalls(settings, client.get_job(name, stale_ok=stale))
-            if time is None:
+                _print_stalls(settings, job := client.get_job(name, stale_ok=stale))
+                if job.fixed_delay and time is None:
+                    run = read_run(client, job.name, stale=stale)
+            if time is None and run is None:
                 ranges = client.list_occurrences(name, stale_ok=stale)
                 if not ranges:
                     raise click.UsageError(
@@ -188,7 +192,8 @@ def explain(
                         + _newest_run_advice(client, name, stale=stale)
                     )
                 time = ranges[-1].to_time
-            found = client.explain(name, time, stale_ok=stale)
+            found = client.explain(name, time, stale_ok=stale) if time else []
+            found += [_story_of(run)] if run else []
     if settings.output in ("table", "wide"):
         for number, story in enumerate(found):
             if number:

@@ -10,6 +10,7 @@ import click
 
 from tocsin._display import escape, with_later
 from tocsin._specs.job_params import describe
+from tocsin._specs.job_words import words_of
 from tocsin._specs.subscription_words import event_names, success_words
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
@@ -37,7 +38,7 @@ from tocsin.types import (
     RetryPolicy,
 )
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
-from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
+from tocsin.workers.shell_payload import SNOOZE_EXIT_CODE, ShellPayload, ShellPayloadError
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -120,6 +121,7 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
             *dismiss.undone_fields(job),
             ("handler", job.handler),
             ("payload", _shown_payload(job)),
+            *_snooze_fields(job),
             ("queue", job.queue),
             ("priority", _shown_priority(job.priority, priority_cap)),
             ("overlap", job.overlap_policy.lower()),
@@ -224,6 +226,12 @@ def _shown_retry(retry: RetryPolicy) -> str:
     return (
         f"{retry.max_attempts} attempts, wait {wait} x{retry.backoff_multiplier:g} up to {longest}"
     )
+
+
+def _snooze_fields(job: Job) -> list[tuple[str, str]]:
+    words = words_of(job)
+    code = words.get("snooze_exit_code", SNOOZE_EXIT_CODE)
+    return [("snooze", f"{words['snooze']} after exit code {code}")] if "snooze" in words else []
 
 
 def _shown_payload(job: Job) -> str:

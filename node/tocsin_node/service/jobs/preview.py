@@ -7,8 +7,10 @@ from collections.abc import Iterator
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import Job, Schedule
+from tocsin_node.admission.fields import duration_text
+from tocsin_node.core.model import Job, Schedule, utc_text
 from tocsin_node.core.rules.definitions import calendars as calendar_rules
+from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.definitions.zones import with_rules
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
@@ -100,6 +102,12 @@ class JobPreview(ServiceBase):
             if found is not None:
                 proto.exclusion_note, proto.skipped = found.note, found.moved_to_ms is None
                 _convert.put_time(proto.moved_to_time, found.moved_to_ms)
+        if not tried and (job := state.job(name)) and (delay_ms := job.template.fixed_delay_ms):
+            response.descriptions.append(f"with a fixed delay of {duration_text(delay_ms)}")
+            if (run := chains.unstarted(state, name)) and run.due_time_ms > after_ms:
+                proto = response.fires.add(local_time=utc_text(run.due_time_ms))
+                _convert.put_time(proto.time, run.due_time_ms)
+            response.warnings.append("each further time is known only when a run ends")
         for schedule in tried:
             response.descriptions.append(describe(schedule))
             response.warnings.extend(surprises(schedule))

@@ -23,12 +23,14 @@ from tocsin_node.core.model import (
     DAY_MS,
     DEFAULT_NAMESPACE,
     JobSpec,
+    KeyState,
     Need,
     Notify,
     Overlap,
     ScheduleKind,
     namespace_of,
 )
+from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import updating
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.store.state import State
@@ -98,6 +100,8 @@ class Review:
         found += script_review.warnings(spec, earlier, has_shebangs=has_shebangs)
         if stored is not None and not same_execution(stored.spec, spec):
             found += self._of_waiting_runs(name, spec)
+        if spec.overlap is Overlap.PER_KEY:
+            found += self._of_old_inputs(name)
         if spec.notify is not None and self.knows_stored:
             found += self._of_subscription(name, spec.notify)
         for need in spec.needs:
@@ -162,6 +166,17 @@ class Review:
             namespace_of(name) == namespace for name in self.related
         )
 
+    def _of_old_inputs(self, name: str) -> Iterator[str]:
+        """An edit to `per_key` cancels nothing. Only the next trigger of a key does."""
+        state = self.state
+        active = map(state.runs.__getitem__, islice(state.active.get(name, ()), _RUNS_MAX))
+        old = [run for run in active if run.origin.key_state is KeyState.SUPERSEDED]
+        if names := [run.name for run in old if not offboarding.is_earlier(state, run)]:
+            yield (
+                f"{len(names)} of its runs can still retry an old input after a newer one; trigger "
+                f"their keys again, or cancel them, as in: tocsin run cancel {' '.join(names[:3])}"
+            )
+
     def _of_waiting_runs(self, name: str, spec: JobSpec) -> Iterator[str]:
         """Warns about waiting runs that will keep the job's earlier definition.
 
@@ -193,6 +208,13 @@ class Review:
                 "1 waiting run keeps" if len(some) == 1 else f"{len(some)}{more} waiting runs keep"
             )
             yield f"{count} an earlier definition; to use this one, run: {fix}"
+        snoozed = (run for run in old if run.is_snoozed and not offboarding.is_earlier(state, run))
+        for run in islice(snoozed, 1):
+            yield (
+                "a snoozed run keeps its definition until it ends; to use this one, run: "
+                f"tocsin run cancel {run.name} && tocsin run retry {run.name} --current"
+            )
+        old = [run for run in old if not run.is_snoozed]
         if started := sum(run.origin.period is None and updating.has_started(run) for run in old):
             count = "1 started run keeps" if started == 1 else f"{started}{more} started runs keep"
             yield (
