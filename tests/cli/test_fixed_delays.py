@@ -20,7 +20,7 @@ async def test_commands_show_a_pollers_last_run_and_next_time(team):
         ("job audit poll", "no scheduled times"),
     ):
         assert words in team.tocsin(line).output.lower(), line
-    assert len((await team.client.preview(job="poll")).fires) == 1
+    assert len((await team.client.preview("poll")).fires) == 1
     change = SimpleNamespace(before=None, after=await team.client.get_job("poll"), kind="created")
     assert "fixed_delay" in "".join(history_lines(change))
 
