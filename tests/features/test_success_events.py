@@ -104,3 +104,17 @@ def test_a_viewer_sees_no_output(role, output):
     run = run_pb2.Run(name="a/mail/1", event={"output": "text", "events": [{"output": "text"}]})
     redact(run, Caller("ann", (role,)))
     assert run.event.output == run.event.events[0].output == output
+
+
+async def test_a_second_import_keeps_subscriptions_and_names_obsolete_ones(cluster, tmp_path):
+    tocsin, names = Tocsin(cluster, tmp_path), []
+    for people in ("ops", "dba"), ("dba",):
+        lines = (f"MAILTO={each}@example.com\n@daily echo {each}\n" for each in people)
+        (tmp_path / "ann").write_text("".join(lines))
+        notes = tocsin("crontab", "import", tmp_path / "ann", "--tz", "UTC").stderr
+        for line in notes.splitlines():
+            if words := shlex.split(line.partition("and run: tocsin ")[2]):
+                assert tocsin(*words).exit_code == 0
+                names.append(words[2])
+    assert names[0] != names[1] == names[2]
+    assert f"tocsin notification delete {names[0]}\n" in notes

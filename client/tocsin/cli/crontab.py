@@ -11,6 +11,7 @@ import functools
 import os
 import re
 import shlex
+import zlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -206,6 +207,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
                         _output.note(f"warning: {warning}")
             for name in lost:
                 client.delete_job(name, cancel_active_runs=True, keep_archived_runs=True)
+        _note_old_mail(client, steps, options["namespace"])
         note_schedules(client, (step.job for step in steps if step.action in {"create", "update"}))
     _finish(settings, plans, steps, gone, options, lost=lost, done=done)
 
@@ -398,33 +400,49 @@ def _finish(
     if any(step.action in ("create", "unknown") for step in steps):
         for difference in DIFFERENCES_FROM_CRON:
             _output.note(f"note: {difference}")
-    _note_mail(steps, options["namespace"])
+    for note in _mail_notes(steps, options["namespace"]).values():
+        _output.note(note)
     _note_users(sorted({step.entry.run_as for step in steps if step.entry.run_as}))
     if refused and options["strict"]:
         _output.note("error: lines were refused, so nothing was imported (--strict)")
         click.get_current_context().exit(EXIT_REFUSED)
 
 
-def _note_mail(steps: Sequence[_Step], namespace: str) -> None:
-    """Prints the commands that create subscriptions in place of each MAILTO."""
+def _mail_notes(steps: Sequence[_Step], namespace: str) -> dict[str, str]:
+    """How to create the subscriptions that replace each MAILTO, by names that edits keep."""
     groups: dict[tuple[str, str, bool], list[str]] = {}
     for step in steps:
         if step.action != "refused" and (address := step.entry.env.get("MAILTO")):
             key = step.job.labels[LABEL], address, step.entry.mails_successes
             groups.setdefault(key, []).append(step.job.name)
-    counts: Counter[str] = Counter()
+    notes = {}
     for (label, address, mails_successes), jobs in groups.items():
-        prefix, destination = f"{namespace}/{slugify(label, 50)}-mail", slugify(address, 63)
-        events = "default,blocked,unblocked"
+        destination, events = slugify(address, 63), "default,blocked,unblocked"
         events += ",succeeded --only-with-output --include-output" * mails_successes
         for first in range(0, len(jobs), WATCHED_MAX):
-            counts[prefix] += 1
-            words = [f"{prefix}-{counts[prefix]}", "--update", "--destination", destination]
+            digest = zlib.crc32(ascii((label, address, mails_successes, first)).encode())
+            name = f"{_mail_prefix(namespace, label)}{digest:08x}"
+            words = shlex.join([name, "--update", "--destination", destination])
             watched = shlex.join(f"--job={job}" for job in jobs[first : first + WATCHED_MAX])
-            _output.note(
-                f"note: to mail {address}, give the notify worker the destination {destination}, "
-                f"and run: tocsin notification create {shlex.join(words)} --on {events} {watched}"
+            notes[name] = (
+                f"note: to mail {address}, put a URL like mailtos://HOST?from=...&to=... in the "
+                f"file {namespace}/{destination} of the notify worker's --destinations-dir, "
+                f"and run: tocsin notification create {words} --on {events} {watched}"
             )
+    return notes
+
+
+def _mail_prefix(namespace: str, label: str) -> str:
+    return f"{namespace}/{slugify(label, 48)}-mail-"
+
+
+def _note_old_mail(client: Client, steps: Sequence[_Step], namespace: str) -> None:
+    prefixes = {_mail_prefix(namespace, step.job.labels[LABEL]) for step in steps}
+    with contextlib.suppress(ApiError):  # The import itself has succeeded.
+        names = (job.name for job in client.list_jobs(namespace, "handler=notify"))
+        own = {name for name in names if name[:-8] in prefixes}
+        if old := " ".join(sorted(own - _mail_notes(steps, namespace).keys())):
+            _output.note(f"warning: a MAILTO is gone; run: tocsin notification delete {old}")
 
 
 def _note_users(users: Sequence[str]) -> None:

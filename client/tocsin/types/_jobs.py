@@ -88,7 +88,9 @@ class Notify:
     include_output: bool = False
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "events", tuple(EventKind(each) for each in items(self.events)))
+        object.__setattr__(
+            self, "events", tuple(EventKind(str(each).upper()) for each in items(self.events))
+        )
         object.__setattr__(self, "jobs", items(self.jobs))
 
 

@@ -609,12 +609,13 @@ def _notify(job: job_pb2.Job, field: str, faults: Violations) -> Notify | None:
 
 def _check_successes(job: job_pb2.Job, field: str, faults: Violations) -> None:
     if run_pb2.EVENT_KIND_SUCCEEDED not in job.notify.events:
+        problem = "allowed only with the event SUCCEEDED; add it to --on (notify_on)"
         for name in ("only_with_output", "include_output"):
             if getattr(job.notify, name):
-                faults.add(f"{field}.notify.{name}", "allowed only with the event SUCCEEDED")
+                faults.add(f"{field}.notify.{name}", problem)
         return
     if job.notify.include_output and not job.notify.jobs:
-        problem = "allowed only for named jobs of the subscription's namespace"
+        problem = "allowed only for named jobs of its own namespace; add --job (notify_job)"
         faults.add(f"{field}.notify.include_output", problem)
     if _OVERLAP.get(job.overlap_policy, Overlap.ALLOW) is not Overlap.ALLOW:
         problem = "allowed with the event SUCCEEDED: only ALLOW, so that failures need not wait"

@@ -134,6 +134,8 @@ async def preview(request: Request) -> Response:
         shown["job"] = f"{namespace}/new"
     try:
         _, _, job, _ = await asyncio.to_thread(_read, shown)
+        if job.HasField("fixed_delay") and not job.fixed_delay.seconds:
+            raise Invalid([Problem("fixed_delay", "The delay must be at least 1s.")])
         asked = job_pb2.PreviewFireTimesRequest(
             name=job.name if is_stored else "",
             schedules=job.schedules,
