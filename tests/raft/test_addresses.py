@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import threading
 
 import pytest
 
@@ -135,3 +136,23 @@ async def test_records_take_turns_and_outlast_a_dns_outage(dns):
             assert await connected_ip(dialer) == "127.0.0.1"
             dns.clear()
             assert await connected_ip(dialer) == "127.0.0.2"
+
+
+def test_a_lookup_that_hangs_is_shared_and_does_not_delay_the_stop(monkeypatch):
+    answer, asked, answered = threading.Event(), [], []
+
+    def resolve(*_, **__):
+        asked.append(threading.current_thread())
+        answered.append(answer.wait(20))
+        return []
+
+    async def dial():
+        calls = [asyncio.create_task(Dialer("gone.test", 1).connect()) for _ in range(3)]
+        await until(lambda: asked)
+        return calls
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    asyncio.run(dial())
+    answer.set()
+    asked[0].join()
+    assert answered == [True]

@@ -9,11 +9,14 @@ import socket
 from typing import Any
 
 from tocsin_node.runtime.tasks import spawn
+from tocsin_node.runtime.threads import in_own_thread
 
 CONNECT_TIMEOUT_S = 4.0
 # If a connection attempt takes this long, the next DNS record is tried in parallel.
 NEXT_RECORD_DELAY_S = 0.25
 RESOLVE_PERIOD_S = 1.0
+
+_lookups: dict[object, asyncio.Future[list[Any]]] = {}  # those that have not ended
 
 
 class Unreachable(Exception):
@@ -47,12 +50,19 @@ class Dialer:
         if loop.time() - self._resolved_at < RESOLVE_PERIOD_S:
             return
         try:
-            # The lookup has no timeout, because an abandoned one would still occupy an executor
-            # thread.
-            self._records = await loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+            self._records = await asyncio.shield(_lookup(self._host, self._port))
         except OSError as error:
             self._resolve_error = error.strerror or str(error)
         self._resolved_at = loop.time()
+
+
+def _lookup(host: str, port: int) -> asyncio.Future[list[Any]]:
+    """A lookup cannot be interrupted, so callers share one, and a stop does not wait for it."""
+    key = asyncio.get_running_loop(), host, port
+    if key not in _lookups:
+        _lookups[key] = in_own_thread(lambda: socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM))
+        _lookups[key].add_done_callback(lambda _: _lookups.pop(key))
+    return _lookups[key]
 
 
 async def _race(records: list[Any]) -> socket.socket:
