@@ -236,6 +236,8 @@ class History:
     def _end(self, run):
         life = run.life
         del life.unfinished[run.name]
+        if run.state != "SUCCEEDED" and "coalesced" not in run.shown.reason:
+            run.lost_index = run.shown.end_index
         run.lapsed = run.shown.reason == "start deadline passed"
         if run.lapsed and not run.is_again:
             life.times.update(dict.fromkeys(run.times))

@@ -56,6 +56,7 @@ class Run:
         self.set_index = 0  # of the entry in which a request set this existing run again
         self.is_set_for_now = False  # that request was a trigger for now
         self.is_superseded = False  # under `per_key`, so that it gets no further attempt
+        self.lost_index = 0  # of the last entry in which it failed or was cancelled for good
         self.lapsed = False  # it missed its start deadline
         self.create_index = self.queue_index = shown.create_index  # the latter moves with a retry
 

@@ -1,5 +1,7 @@
 """jobs.md, "Dependencies": each end of an upstream run starts each of its dependants once."""
 
+from collections import Counter
+
 from tests.product_sim.checks.check import Check
 from tests.product_sim.checks.executions import period_of
 
@@ -15,6 +17,7 @@ class After(Check):
         super().__init__(sim)
         self._owed = []  # jobs, each with an upstream run
         self._periods = {}  # that dependent runs inherit
+        self._covered = Counter()  # further upstream runs, by dependent run
 
     def ended(self, run):
         if run.parent or run.life.deleted or run.only:
@@ -37,13 +40,28 @@ class After(Check):
         assert owed, f"{run} follows no end of {run.shown.upstream}"
         self._owed.remove(owed[0])
         upstream = owed[0][1]
+        self._periods[run] = self._period_of(upstream)
+
+    def _period_of(self, upstream):
         if times := upstream.times:
-            self._periods[run] = upstream.shown.nominal_time_ms, min(times), max(times), len(times)
-        else:
-            self._periods[run] = self._periods.get(upstream, (None, None, None, 0))
+            return upstream.shown.nominal_time_ms, min(times), max(times), len(times)
+        return self._periods.get(upstream, (None, None, None, 0))
+
+    def _is_covered(self, life, upstream):
+        """pausing.md: once 100 runs of a held job wait, the newest dependent one covers more."""
+        runs = [run for run in life.unfinished.values() if run.cause == "AFTER"]
+        if not (life.hold_index and runs and len(life.unfinished) >= 100):
+            return False
+        run = runs[-1]
+        old, new = self._periods[run], self._period_of(upstream)
+        if old[0] and new[0]:
+            new = new[0], min(old[1], new[1]), max(old[2], new[2]), old[3] + new[3]
+        self._periods[run] = new if new[0] else old
+        self._covered[run] += 1
+        return run.shown.covers_count > self._covered[run]
 
     def entry_applied(self):
-        owed, self._owed = self._owed, []
+        owed, self._owed = [each for each in self._owed if not self._is_covered(*each)], []
         assert not owed, f"{owed[0][0].name} has no run after {owed[0][1]}"
 
     def called(self, run, call):

@@ -25,9 +25,8 @@ def _is_lost(child):
         return child.state == "CANCELLED"
     return any(
         other.shown.part_name == child.shown.part_name
-        and other.state in ("FAILED", "CANCELLED")
-        and "coalesced" not in other.shown.reason
-        and other.shown.end_index >= child.shown.end_index
+        and other.state != "SUCCEEDED"  # A retry may have queued it again.
+        and other.lost_index >= child.shown.end_index
         for other in child.life.runs
     )
 
