@@ -247,7 +247,7 @@ MUTATIONS = (
     Mutation(
         "a run is granted after its cancellation",
         lease.after_failure,
-        "if run.cancel_requested",
+        "if _is_unwanted(run)",
         "if False",
     ),
     Mutation(

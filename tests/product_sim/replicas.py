@@ -124,5 +124,5 @@ class _Table(dict):
         return super().pop(name, *default)
 
     def _report(self, name, record):
-        if self.stored is not None:
+        if self.stored is not None and name:  # `stagger` adds and removes the name "".
             self.stored.append((name, record))

@@ -182,6 +182,9 @@ class Recovery(Check):
         assert all(time.ms <= self._until_ms for time in times), f"{run} lost later times: {times}"
 
     def queued(self, run, times):
+        """recovery.md: a job that was stopped, or changed after the restore, gets its runs."""
+        if run.life.paused or max(run.life.versions) > self.history.restore_index:
+            return
         for each in self.history.ended:
             is_cause = each.shown.name == run.shown.upstream
             assert not (is_cause and each.shown.stage.is_handled), f"skipping {each} started {run}"

@@ -252,11 +252,14 @@ class History:
         upstream = [each for each in self.ended if each.shown.name == run.shown.upstream]
         if period is None:
             return []
-        if upstream:
+        if upstream and not upstream[-1].shown.stage.is_handled:
             found = [time.ms for time in upstream[-1].times]
         elif self._sim.jobs[life.name].after:
             above = self._lives[self._sim.jobs[life.name].after[0].job]
             found = self.scheduled(above, period.from_ms - 1, period.to_ms)
+            if period.is_merged:  # It can span times that had runs of their own.
+                own = {ms for ms, t in life.times.items() if t.end_index and not t.is_covered}
+                found = [ms for ms in found if ms not in own]
         else:
             found = self.scheduled(life, period.from_ms - 1, period.to_ms)
         # A time that an `after` job inherits from a rerun was a gap in its results until now.
