@@ -227,7 +227,8 @@ class World:
 
     def retry(self) -> None:
         names = tuple(self.random.sample(sorted(self.state.runs), min(6, len(self.state.runs))))
-        self.user(c.RetryRuns(self.request(), names, self.state.index % 2 == 0))
+        is_current = self.state.schema >= 5 and self.state.index % 2 == 0
+        self.user(c.RetryRuns(self.request(), names, is_current))
         if self.state.schema >= 6:
             self.user(c.MoveRuns(self.request(), tuple(sorted(self.state.waiting))))
 
