@@ -182,8 +182,9 @@ class Recovery(Check):
         assert all(time.ms <= self._until_ms for time in times), f"{run} lost later times: {times}"
 
     def queued(self, run, times):
-        """recovery.md: a job that was stopped, or changed after the restore, gets its runs."""
-        if run.life.paused or max(run.life.versions) > self.history.restore_index:
+        """recovery.md: a job that was held, or changed after the restore, gets its runs."""
+        pause = self.history.state.pauses.get(run.life.name)
+        if (pause and pause.hold_index) or max(run.life.versions) > self.history.restore_index:
             return
         for each in self.history.ended:
             is_cause = each.shown.name == run.shown.upstream
