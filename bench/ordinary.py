@@ -35,7 +35,9 @@ SHAPES = ("function:1x8", "function:10x8", "command:1x8", "http:1x8", "http:1x20
 SHAPES += ("reuse:1x8", "logs:1x8", "slow:1x8", "prefetch:1x8")
 TEAMS = 50
 SLOW_SHARE = 10  # `slow` runs this many times fewer jobs
-QUIET_CORES = 0.15  # below this, the uploads of logs have ended
+STARTED_CORES = 0.5  # below this, the processes have finished starting
+QUIET_CORES = 0.08  # within this of the idle load, the uploads of logs have ended
+SAMPLE_S = 0.5
 LOGS = {"logs": b"done\n", "command": b"hi\n"}
 LOGS_CHECKED = 20
 _SHAPE = re.compile(r"(function|prefetch|logs|command|https?|reuse|slow):([1-9]\d?)x([1-9]\d{0,3})")
@@ -119,18 +121,20 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
             scratch.environment[name] = COMPILED
             scratch.start(name, _worker_command(kind, str(scratch.config), slots, pem))
         await cluster.until_workers(client, int(workers))
-        await _until_quiet(cluster)
+        await _until_below(cluster, STARTED_CORES)
         due = datetime.fromtimestamp(_load.instant_for(count, lead_s=7), UTC)
         await _load.store(client, [_job(kind, number, due, url) for number in range(count)])
         await cluster.until_archived(client)
-        if time.time() > due.timestamp() - 0.5:
+        if time.time() > due.timestamp() - 0.3 - SAMPLE_S:
             raise RuntimeError(f"storing {count} jobs took too long; they are due already")
         leader, _ = await cluster.leader(client)
+        await asyncio.sleep(due.timestamp() - 0.2 - SAMPLE_S - time.time())
+        idle_cores = await _busy_cores(cluster)
         await asyncio.sleep(due.timestamp() - 0.1 - time.time())
         before = tree_cpu_s(cluster.pids())
         await _until_finished(cluster, client, count)
         await cluster.until_archived(client)
-        await _until_quiet(cluster)
+        await _until_below(cluster, idle_cores + QUIET_CORES)
         used = used_s(before, tree_cpu_s(cluster.pids()))
         runs = [run async for run in client.list_runs()]
         await _check(client, kind, runs, count)
@@ -172,11 +176,15 @@ async def _until_finished(cluster: Cluster, client: AsyncClient, count: int) -> 
     await until("no run is active", none_active, patience_s=60 + count / 10, every_s=0.5)
 
 
-async def _until_quiet(cluster: Cluster) -> None:
+async def _busy_cores(cluster: Cluster) -> float:
+    before = tree_cpu_s(cluster.pids())
+    await asyncio.sleep(SAMPLE_S)
+    return sum(used_s(before, tree_cpu_s(cluster.pids())).values()) / SAMPLE_S
+
+
+async def _until_below(cluster: Cluster, cores: float) -> None:
     async def is_quiet() -> bool:
-        before = tree_cpu_s(cluster.pids())
-        await asyncio.sleep(0.5)
-        return sum(used_s(before, tree_cpu_s(cluster.pids())).values()) < 0.5 * QUIET_CORES
+        return await _busy_cores(cluster) < cores
 
     await until("the cluster is idle", is_quiet, patience_s=600, every_s=0)
 
