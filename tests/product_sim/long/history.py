@@ -34,6 +34,7 @@ class Time:
     outdated_index: int = 0  # the last repair that has replaced one of its inputs
     input_restarted: bool = False  # a repair began while an input waited with an old definition
     awaited_index: int = 0  # the last repair that found a run waiting for its failed backfill
+    expected_index: int = 0  # the last repair that began while it had a pending run
     skip_index: int = 0  # when a policy dropped it
     by_backfill: dict = field(default_factory=dict)  # its result in each backfill or repair
 
@@ -191,6 +192,7 @@ class History:
     def _note_waiting_runs(self):
         for waiting in (run for run in self.runs.values() if run.state == "PENDING"):
             for time in waiting.times:
+                time.expected_index = self.index
                 runs = (run for each in self.inputs(time) for run in each.unfinished)
                 time.input_restarted |= any(r.shown.version < max(r.life.versions) for r in runs)
                 backfill = waiting.shown.origin.rerun

@@ -54,6 +54,7 @@ def may_be_stale(history, time):
             and max(each.by_backfill) > time.input_index
         )
         or each.is_awaited
+        or each.expected_index > time.input_index
         or may_be_stale(history, each)
         for each in history.inputs(time)
     )
