@@ -184,3 +184,22 @@ def test_an_occurrence_that_replaces_no_run_cancels_none(monkeypatch, changes):
         assert list(node.state.active.get(JOB, ())) == names
 
     play()
+
+
+@virtual
+async def test_triggers_that_supersede_many_retries_take_several_entries(monkeypatch):
+    monkeypatch.setattr(splitting, "PART_RUNS", 20)
+    node = Node()
+    node.state.schema = c.SCHEMA
+    await node.create(overlap=Overlap.ALLOW, retry=RetryPolicy(initial_backoff_ms=3_600_000))
+
+    def trigger(key):
+        return c.TriggerJob(node.request(), JOB, None, key=key)
+
+    for key in "abcde" * 10:
+        held = await node.propose(c.Grant((await node.propose(trigger(key))).name, "w", "i"))
+        await node.propose(c.Complete(held.name, held.last_token, AttemptOutcome.FAILED))
+    await node.update(JOB, overlap=Overlap.PER_KEY)
+    await node.replica.execute_many([trigger(key) for key in "abcde"])
+    assert [len(commands) for _, commands, _ in node.engine.log[-3:]] == [2, 2, 1]
+    assert len(node.state.waiting) == 5

@@ -1,8 +1,8 @@
 """Splits a batch of commands over several log entries if it would create or cancel many runs.
 
-The size of a log entry normally bounds the work of applying it. There are two exceptions: the end
-of a run creates the runs of its dependants and subscriptions, and an occurrence under
-`cancel_running` cancels all active runs of its job.
+The size of a log entry normally bounds the work of applying it. There are three exceptions: the end
+of a run creates the runs of its dependants and subscriptions, an occurrence under `cancel_running`
+cancels all active runs of its job, and a trigger under `per_key` cancels the runs of its key.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from tocsin_node.core.command import (
     ResumeJob,
     SettleJob,
     SweepRuns,
+    TriggerJob,
     UpdateJob,
 )
 from tocsin_node.core.model import CHILD_MARK, AttemptOutcome, Overlap, Run
@@ -116,6 +117,10 @@ def _singles(batch: Batch) -> Iterator[Command | Group]:
 
 def work(state: State, one: Command | Group) -> int:
     """Estimates how many runs a command or group creates or cancels as a side effect."""
+    if isinstance(one, TriggerJob):
+        earlier = state.keyed.unfinished.get((one.name, one.key), ())
+        cancels = earlier and state.jobs[one.name].template.overlap is Overlap.PER_KEY
+        return len(earlier) if cancels else 0
     has_followers = state.dependants or state.subscriptions or state.families.lanes
     created = _created(state, one) if has_followers else 0
     return created + (_by_cancel_running(state, one) if isinstance(one, _MAY_DECIDE) else 0)
