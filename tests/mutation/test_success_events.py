@@ -17,7 +17,7 @@ MUTATIONS = [
         "every subscription gets the output",
         successes.run_ended,
         "output=shown",
-        "output=output",
+        "output=_output(state, run)",
         seeds(play, 8),
     ),
     Mutation(

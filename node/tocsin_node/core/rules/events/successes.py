@@ -28,13 +28,16 @@ def run_ended(state: State, run: Run) -> None:
     names = state.successes.subscriptions.intersection(notifications.watchers(state, run.job))
     if not names or notifications.watched_job(state, run.job) is None:
         return
-    event, output = notifications.run_event(state, EventKind.SUCCEEDED, run), _output(state, run)
+    event, output = notifications.run_event(state, EventKind.SUCCEEDED, run), None
     for job in map(state.subscription, sorted(names)):
         notify = job.template.notify
         if notify is None or job.paused or not notifications.is_here(state, job.name):
             continue
+        is_shown = notify.include_output and run.job in notify.jobs
+        if output is None and (is_shown or notify.only_with_output):
+            output = _output(state, run)
         if output or not notify.only_with_output:
-            shown = output if notify.include_output and run.job in notify.jobs else ""
+            shown = output if output and is_shown else ""
             notifications.send(state, job, replace(event, output=shown))
 
 
