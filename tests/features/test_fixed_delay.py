@@ -7,6 +7,7 @@ import pytest
 from tests.features.test_later import HOUR, NOW
 from tocsin import ApiError, Cron, FailedPrecondition, InvalidArgument, Job, Worker
 from tocsin.testing import Cluster
+from tocsin_node.core.rules.resources import capacity
 
 JOB, MINUTE = "default/poll", timedelta(minutes=1)
 
@@ -113,6 +114,21 @@ async def test_max_runs_finishes_the_job_and_each_run_starts_its_dependants(c):
     job = await c.client.get_job(JOB)
     assert (c.starts, job.finished, job.alert) == ([0, 7], True, None)
     assert (await c.client.get_job("next")).active_run_count == 2
+
+
+@pytest.mark.parametrize("fields", [{}, {"parts": 1}])
+async def test_a_backlog_of_its_dependants_holds_the_job_back(c, monkeypatch, fields):
+    monkeypatch.setattr(capacity, "is_near_ceiling", lambda state: len(state.waiting) > 3)
+    monkeypatch.setattr(capacity, "must_coalesce", lambda state, _: len(state.waiting) > 3)
+    await define(c, **fields)
+    await c.client.apply_job("next", handler="x", after=[JOB], overlap="allow")
+    await c.advance(30 * MINUTE)
+    assert c.starts == [0, 7, 14]
+    held = await c.client.get_run((await next_run(c)).name)
+    assert "too many pending runs" in held.state_reason
+    await c.client.cancel_runs([run.name async for run in c.client.list_runs("default/next")])
+    await c.advance(MINUTE)
+    assert c.starts == [0, 7, 14, 30]
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from tocsin_node.core.result import Applied
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.fan_out import parents
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.resources.capacity import fixed_delay_refusal
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.ready import sequence_number
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -202,6 +203,10 @@ class Parents(LeaderLoop):
                 if (at_ms := run.ready_time_ms) > now_ms:
                     self._due[job] = min(at_ms, self._due.get(job, at_ms))
                     break
+                if fixed_delay_refusal(state, run):
+                    at_ms = now_ms + SLEEP_MS_MAX
+                    self._due[job] = min(at_ms, self._due.get(job, at_ms))
+                    continue
                 if parents.cannot_start(state, run, now_ms) is not None:
                     if parents.is_crowded(state, job):
                         self._crowded[job] = None

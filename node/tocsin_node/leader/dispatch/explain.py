@@ -12,6 +12,7 @@ from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.fan_out import parents
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import limits
+from tocsin_node.core.rules.resources.capacity import fixed_delay_refusal
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX, Features
@@ -50,6 +51,8 @@ def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
         return behind(state, state.runs[other], now_ms, cause=run.cause)
     if rules.past_deadline(state, run, now_ms=now_ms):
         return "its start deadline has passed"
+    if refusal := fixed_delay_refusal(state, run):
+        return refusal.message
     if run.is_parent:
         return parents.limit_reason(state, run)
     return limits.explain(state, run, now_ms=now_ms)

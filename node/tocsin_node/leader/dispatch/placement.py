@@ -15,7 +15,6 @@ from tocsin_node.core.job_traits import has_gates
 from tocsin_node.core.model import (
     CHILD_MARK,
     CONCURRENT,
-    Cause,
     Job,
     JobSpec,
     Overlap,
@@ -24,9 +23,8 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.rules import lease as rules
-from tocsin_node.core.rules.resources.capacity import is_near_ceiling, upstream_refusal
+from tocsin_node.core.rules.resources.capacity import fixed_delay_refusal
 from tocsin_node.core.store.pruned_heap import PrunedHeap
-from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import features, prefetch
 from tocsin_node.leader.dispatch.capacity import (
     JOB,
@@ -190,7 +188,7 @@ class Placement:
                 # The run has missed its start deadline and will be cancelled, unless a later
                 # occurrence is merged into it first.
                 self._delay(ticket, now_ms + SLEEP_MS_MAX)
-            elif spec.fixed_delay_ms and _feeds_backlog(state, run):
+            elif spec.fixed_delay_ms and fixed_delay_refusal(state, run):
                 self._delay(ticket, now_ms + SLEEP_MS_MAX)
             elif (scope := blocker(ticket)) is not None:
                 self._block(ticket, scope)
@@ -588,12 +586,6 @@ class Placement:
             del self._tickets[ticket.run]
             if ticket.run not in state.leases and ticket.run in state.waiting:
                 self.place((state.runs[ticket.run],))
-
-
-def _feeds_backlog(state: State, run: Run) -> bool:
-    """Whether a fixed delay must wait for the jobs that run after it, as a schedule would."""
-    is_limited = run.cause is Cause.FIXED_DELAY and is_near_ceiling(state)
-    return is_limited and upstream_refusal(state, run.job) is not None
 
 
 def _is_blocked(item: tuple[int, Ticket]) -> bool:

@@ -53,7 +53,7 @@ def renew(state: State, name: str) -> None:
         if old.template.fixed_delay_ms == delay_ms:
             due_ms = max(state.time_ms, old.due_time_ms)  # It may have been rescheduled.
     elif chain.run and not offboarding.is_withheld(state, state.runs[chain.run]):
-        return  # An earlier team's run may never end, so the next team does not wait for that.
+        return  # Its end renews the chain. A withheld run may never end, so nothing waits for it.
     if not delay_ms:
         del state.chains[name]
     elif job.paused or job.deleted or job.used_up:

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from tocsin_node.core import schemas, shares
-from tocsin_node.core.model import Job, WideKind, namespace_of
+from tocsin_node.core.model import Cause, Job, Run, WideKind, namespace_of
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.fan_out import hosts
 from tocsin_node.core.shares import Resource
@@ -336,6 +336,12 @@ def upstream_refusal(state: State, job: str) -> Rejected | None:
     else:
         return None
     return _rejected(state, shares.PENDING_RUNS, message, shares.PENDING_RUNS.setting)
+
+
+def fixed_delay_refusal(state: State, run: Run) -> Rejected | None:
+    """Why a fixed delay's run must wait for the jobs that run after it, as a schedule would."""
+    is_limited = run.cause is Cause.FIXED_DELAY and is_near_ceiling(state)
+    return upstream_refusal(state, run.job) if is_limited else None
 
 
 def _feeds_backlog(state: State, job: str) -> bool:
