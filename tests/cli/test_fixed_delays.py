@@ -56,3 +56,9 @@ async def test_an_edit_names_the_runs_that_it_cannot_correct(team):
     await team.client.trigger("a", key="k", delay="1d")
     with pytest.raises(RunFailed, match="superseded"):
         await old.wait(check=True)
+
+
+@pytest.mark.parametrize(("overlap", "warns"), [("skip", True), ("per_key", False)])
+async def test_a_concurrency_limit_is_called_useless_only_without_overlap(team, overlap, warns):
+    created = team.tocsin(f"job create a --command true --overlap {overlap} --max-concurrent 3")
+    assert ("has no effect" in created.stderr) == warns

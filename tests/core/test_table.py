@@ -64,6 +64,7 @@ A run starts as `PENDING` and ends as `SUCCEEDED`, `FAILED` or `CANCELLED`.
 - Cancelling a `PENDING` or `RETRY_WAIT` run makes it `CANCELLED` at once. A `LEASED` run is
   cancelled when its attempt ends, unless that attempt succeeds.
 - A `PENDING` run that misses its start deadline becomes `CANCELLED`.
+- A [snooze](../guide/workers.md#snooze) makes a `LEASED` run `RETRY_WAIT`, and uses no attempt.
 - A manual retry returns a `FAILED` or `CANCELLED` run to `PENDING`.
 - A [parent](../guide/fan-out.md) is `LEASED` without a lease until its last child ends.
 

@@ -535,7 +535,7 @@ ATTRIBUTE_FIELDS = (
     Field(
         "max_concurrent",
         Number(1, 1_000_000),
-        "Maximum concurrent runs of this job; use with --overlap allow.",
+        "Maximum concurrent runs of this job; use with --overlap allow or per_key.",
         attribute="max_concurrent_runs",
         default="no limit",
     ),

@@ -112,7 +112,8 @@ def audit(
     if len(audits) == 1 and settings.output in ("table", "wide"):
         _print_unsuccessful(audits[0])
         if not audits[0].occurrence_count:
-            _output.note(f"no scheduled times; for other runs: tocsin run list {audits[0].name}")
+            command = f"tocsin run list {audits[0].name}"
+            _output.note(f"no scheduled times in this range; for other runs: {command}")
     faults = sum(item.fault_count for item in audits)
     if not faults:
         return

@@ -73,10 +73,11 @@ def create(
     if definition.notify is not None:
         definition = with_owner(definition, USER)
     dry_run: bool = options["dry_run"]
-    if definition.max_concurrent_runs > 1 and definition.overlap_policy is not OverlapPolicy.ALLOW:
+    overlaps = definition.overlap_policy in (OverlapPolicy.ALLOW, OverlapPolicy.PER_KEY)
+    if definition.max_concurrent_runs > 1 and not overlaps:
         _output.note(
             f"warning: --max-concurrent {definition.max_concurrent_runs} has no effect "
-            "without --overlap allow: the job runs one run at a time"
+            "without --overlap allow or per_key: the job runs one run at a time"
         )
     with settings.client() as client:
         definition = Upstreams(client, _warn).of_job(definition)
