@@ -127,7 +127,7 @@ async def test_a_backlog_of_its_dependants_holds_the_job_back(c, monkeypatch, fi
     held = await c.client.get_run((await next_run(c)).name)
     assert "too many pending runs" in held.state_reason
     await c.client.cancel_runs([run.name async for run in c.client.list_runs("default/next")])
-    await c.advance(MINUTE)
+    await c.advance(2)
     assert c.starts == [0, 7, 14, 30]
 
 
