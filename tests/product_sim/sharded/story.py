@@ -6,6 +6,7 @@ A step gets the simulation and its own random numbers. Nothing that it does may 
 import asyncio
 import json
 import re
+from dataclasses import replace
 from datetime import timedelta
 
 from tocsin.access import AccessPolicy, NamespacePolicy, Principal
@@ -112,8 +113,14 @@ async def repeat_request(sim, rng):
     wide = [each for each in sim.requests if each[0] == "admin"]
     requests = rng.choice((wide, wide, sim.requests))
     for user, method, args, kwargs in rng.sample(requests, min(2, len(requests))):
-        await sim.call(user, method, *args, **kwargs)
+        # Only the leader that cancelled the runs knows how many were timers.
+        shown = {"shown": _without_timer_count} if method == "cancel_matching" else {}
+        await sim.call(user, method, *args, **kwargs, **shown)
         await sim.settle()
+
+
+def _without_timer_count(result):
+    return replace(result, timer_count=None)
 
 
 # Ties
