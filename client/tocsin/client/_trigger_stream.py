@@ -97,7 +97,7 @@ class Triggers:
     def _batcher_for(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Batcher:
         batcher = self._batchers.get(pool)
         if batcher is None or batcher.over or batcher.loop is not loop:
-            batcher = self._batchers[pool] = _Batcher(pool, loop, self._on_old_node)
+            batcher = self._batchers[pool] = _Batcher(self._router, pool, loop, self._on_old_node)
         return batcher
 
     def _on_old_node(self) -> None:
@@ -108,10 +108,15 @@ class _Batcher:
     """The trigger stream to one shard's leader. It reconnects as needed, and ends when idle."""
 
     def __init__(
-        self, pool: Pool, loop: asyncio.AbstractEventLoop, on_old_node: Callable[[], None]
+        self,
+        router: Router,
+        pool: Pool,
+        loop: asyncio.AbstractEventLoop,
+        on_old_node: Callable[[], None],
     ) -> None:
         self.loop = loop
         self.over = False
+        self._router = router
         self._pool = pool
         self._on_old_node = on_old_node
         self._queue: deque[_Pending] = deque()
@@ -159,12 +164,22 @@ class _Batcher:
                 if again is None:
                     return  # single calls will get the same error and raise it
                 avoid = self._pool.take_hint(failure, again)
-                await asyncio.sleep(again.pause)
+                await self._pause(again.pause)
                 if all(answer.done() for _, answer in self._queue):
-                    return  # every caller has given up
+                    return  # every caller has given up, or has gone to another shard
         finally:
             self.over = True
             for _, answer in self._queue:
+                _settle(answer, None)
+
+    async def _pause(self, seconds: float) -> None:
+        """Waits for the next try. Triggers whose namespace has moved continue as single calls."""
+        waiting = list(self._queue) if self._router.is_sharded else []
+        for request, _ in waiting:
+            self._router.doubt(request)
+        await asyncio.sleep(seconds)
+        for request, answer in waiting:
+            if self._router.for_request(request) is not self._pool:
                 _settle(answer, None)
 
     async def _serve(self, node: str) -> Failure | None:

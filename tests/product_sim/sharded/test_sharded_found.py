@@ -7,6 +7,7 @@ import pytest
 
 from tests.product_sim.sharded.busy import play
 from tests.scheduler_sim.network import Connection
+from tocsin.errors import NotFound
 from tocsin.types import Job
 
 
@@ -43,6 +44,29 @@ def test_a_lost_response_does_not_add_a_second_shard(was_removed, monkeypatch):
     done = []
     play(0, script=lambda sim: sim.do(add), limits={"pending_runs": 1_000})
     assert done, "a call was refused"
+
+
+def test_concurrent_timers_follow_a_namespace_whose_shard_was_removed():
+    async def write(sim, _):
+        admin, team = sim.users["admin"].client, sim.users["alpha"].client
+
+        async def trigger_thrice():
+            calls = (team.trigger("alpha/none", delay=60) for _ in range(3))
+            return [type(each) for each in await asyncio.gather(*calls, return_exceptions=True)]
+
+        shard = await admin.add_shard(port_offset=100)
+        await admin.wait_for_move(await admin.move_namespaces(["alpha"], to=shard.id))
+        for _ in range(2):
+            await trigger_thrice()
+            await asyncio.sleep(2)
+        await admin.wait_for_move(await admin.move_namespaces(["alpha"], to=0))
+        await admin.remove_shard(shard.id)
+        await asyncio.sleep(3)
+        answers.extend(await trigger_thrice())
+
+    answers = []
+    play(0, script=lambda sim: sim.do(write), limits={"pending_runs": 1_000})
+    assert answers == [NotFound] * 3
 
 
 def test_a_write_with_a_newer_field_follows_a_namespace_whose_shard_was_removed():
