@@ -14,6 +14,7 @@ from tocsin_node.core.model import (
     ByteLimits,
     Event,
     EventKind,
+    FanOut,
     Notify,
     Overlap,
     RunState,
@@ -248,3 +249,24 @@ def test_an_evicted_success_still_settles_a_withheld_overdue_event():
     assert late_events._current(m.state, event, "") == event
     ran(m, fails=False), ran(m, "default/other", fails=False)
     assert (names(m), late_events._current(m.state, event, "")) == ([], None)
+
+
+@pytest.mark.parametrize(("schema", "had_parts"), [(8, True), (9, True), (9, False)])
+def test_a_restarted_node_remembers_a_success_that_a_partial_run_evicts(schema, had_parts):
+    m = machine(NAME, schema=schema, finished_runs=1)
+    if had_parts:
+        edit(m, fan_out=FanOut(2))
+        m.done(c.AdvanceParent(success := m.trigger().name))
+        for part in "01":
+            end(m, f"{success}@{part}", fails=False)
+    else:
+        success = ran(m, fails=False)
+        edit(m, fan_out=FanOut(2))
+    m.apply()
+    assert list(m.state.runs) == [success]
+    m.state = restore(snapshot(m.state))
+    partial = m.done(c.TriggerJob(m.request(), NAME, None, only=("0",)))
+    m.done(c.CancelRuns(m.request(), (partial.name,), ""))
+    m.apply()
+    assert success not in m.state.runs
+    assert last_finished(m.state, NAME).name == success

@@ -200,3 +200,5 @@ SNOOZES = 9
 MERGES_TIMERS = 9
 # There was no overlap policy `per_key`.
 TURNS_BY_KEY = 9
+# A success from before its job had parts or hosts was forgotten if a partial run evicted it.
+RESULT_BEFORE_PARTS = 9

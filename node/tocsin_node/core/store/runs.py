@@ -99,10 +99,22 @@ def retire_run(state: State, name: str, *, is_replaced: bool = False) -> None:
     job, is_success = run.job, run.stage.state is _SUCCEEDED
     # Most evictions are of a success that has a later one, and leave nothing to record.
     own = state.run_indexes[job]
-    if not (is_success and own.done) or own.children is not None or job in state.last_runs:
+    if not (is_success and own.done) or job in state.last_runs or _may_be_last(state, own, run):
         note_eviction(state, run)
         if not (is_success or is_replaced) and is_undone(run):
             count_dropped(state, job)
+
+
+def _may_be_last(state: State, own: RunIndex, run: Run) -> bool:
+    """Whether the runs that ended after this one may all be partial.
+
+    An empty `own.children` must count as none, because a snapshot does not restore it.
+    """
+    family = run.stage.family
+    if (family is not None and family.created) or (own.children is not None and own.children.runs):
+        return True
+    newest = state.runs[next(reversed(own.done))]
+    return bool(newest.origin.only) and state.schema >= schemas.RESULT_BEFORE_PARTS
 
 
 def count_dropped(state: State, job: str) -> None:
