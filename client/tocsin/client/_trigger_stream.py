@@ -174,13 +174,16 @@ class _Batcher:
 
     async def _pause(self, seconds: float) -> None:
         """Waits for the next try. Triggers whose namespace has moved continue as single calls."""
-        waiting = list(self._queue) if self._router.is_sharded else []
-        for request, _ in waiting:
-            self._router.doubt(request)
+        by_namespace: dict[str, list[_Pending]] = {}
+        for pending in self._queue if self._router.is_sharded else ():
+            by_namespace.setdefault(pending[0].name.rpartition("/")[0], []).append(pending)
+        for waiting in by_namespace.values():
+            self._router.doubt(waiting[0][0])
         await asyncio.sleep(seconds)
-        for request, answer in waiting:
-            if self._router.for_request(request) is not self._pool:
-                _settle(answer, None)
+        for waiting in by_namespace.values():
+            if self._router.for_request(waiting[0][0]) is not self._pool:
+                for _, answer in waiting:
+                    _settle(answer, None)
 
     async def _serve(self, node: str) -> Failure | None:
         """Uses a stream to one node until it ends. Returns its failure, or None if it was idle."""
