@@ -208,7 +208,7 @@ class Server:
         """Adds this node's services to a server that uses `interceptor`."""
         steps = ShardSteps(
             members=self.shards.lifecycle.members,
-            record_backup=self.shards.activity.backup,
+            around_backup=self.shards.backup.unsharded,
             sharing=self.shards.queues,
             claim_queues=self.shards.queues.claim,
             prepare_grant=self.shards.fences.prepare_grant,

@@ -9,6 +9,7 @@ from tests.support.released import V0_1, V0_3, newest_release_in_ci, python
 from tests.support.upgrades import (
     assert_release_refuses,
     assert_same_state,
+    back_up_release,
     make_leader,
     until_schema,
 )
@@ -66,7 +67,7 @@ async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, release, 
         for node_id in nodes:
             mixed.start_node(node_id, released=True)
         await client.create_job(Job(name="before", handler="h"))
-        await client.backup(tmp_path / "before")
+        await back_up_release(mixed, client, tmp_path / "before")
 
         # n3 runs the new release, but is down when the cluster switches format.
         for node_id in ("n1", "n3"):

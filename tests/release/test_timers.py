@@ -8,7 +8,7 @@ import pytest
 from tests.release.test_held_upgrade import lost_and_restored, refusal
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_4, until_shards_use
-from tests.support.upgrades import make_leader
+from tests.support.upgrades import back_up_release, make_leader
 from tocsin import AsyncClient, FailedPrecondition, Job, Trigger
 from tocsin_node.core.command import SCHEMA
 
@@ -39,7 +39,7 @@ async def test_timers_are_refused_until_the_upgrade_and_then_batched(mixed, rele
                 assert caught.value.reason == "SCHEMA_TOO_OLD"
             await concurrently(5)
         assert len([run async for run in client.list_runs()]) == 10
-        await client.backup(backup := mixed.scratch.folder / "before")
+        await back_up_release(mixed, client, backup := mixed.scratch.folder / "before")
 
         mixed.start_node("n1", released=False)
         await until_shards_use(mixed, client, SCHEMA, [0])

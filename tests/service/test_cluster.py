@@ -59,6 +59,67 @@ async def test_a_backup_comes_from_any_node_whole_and_leaves_nothing_there(
     assert not (tmp_path / "b.part").exists()
 
 
+async def lagging_follower(three, monkeypatch):
+    """A follower that has stopped applying entries, and so lacks an acknowledged job."""
+    leader = await three.leader()
+    follower = three.servers[(await three.followers())[0]]
+    await create(three.stubs[leader], "first")
+    await until(lambda: "default/first" in follower.group.replica.state.jobs)
+    held, copying = follower.group.engine._snapshots, type(follower.group.engine._snapshots).copying
+    monkeypatch.setattr(type(held), "copying", property(lambda s: s is held or copying.fget(s)))
+    await create(three.stubs[leader], "kept")
+    assert "default/kept" not in follower.group.replica.state.jobs
+    return follower, three.servers[leader]
+
+
+async def test_a_follower_catches_up_before_its_backup(three, tmp_path, monkeypatch):
+    follower, leader = await lagging_follower(three, monkeypatch)
+    acknowledged, barrier = leader.group.engine.applied_index, leader.group.engine.read_barrier
+
+    async def resume_when_asked(**options):
+        asyncio.get_running_loop().call_later(0.1, monkeypatch.undo)
+        return await barrier(**options)
+
+    monkeypatch.setattr(leader.group.engine, "read_barrier", resume_when_asked)
+    async with client(three) as caller:
+        made = await caller.backup(tmp_path / "b", node_id=follower.node.api_address)
+    assert made.index >= acknowledged
+
+
+async def test_the_backup_of_a_stuck_follower_is_as_old_as_its_state(three, tmp_path, monkeypatch):
+    follower, leader = await lagging_follower(three, monkeypatch)
+    monkeypatch.setattr("tocsin_node.shards.backup.online.CATCH_UP_S", 0.1)
+    time_ms = follower.group.replica.state.time_ms
+    async with client(three) as caller:
+        await caller.backup(tmp_path / "b", node_id=follower.node.api_address)
+    await until(lambda: leader.group.replica.state.backup_time_ms)
+    assert leader.group.replica.state.backup_time_ms == time_ms
+
+
+async def test_a_new_client_backs_up_the_leader_or_else_the_newest_node(
+    three, tmp_path, monkeypatch
+):
+    follower, leader = await lagging_follower(three, monkeypatch)
+    acknowledged = leader.group.engine.applied_index
+    (other,) = (each for each in three.servers.values() if each not in (follower, leader))
+
+    async def sources():
+        found = set()
+        for turn in range(3):
+            async with client(three) as caller:
+                caller._pool.endpoints._turn = turn
+                found.add((await caller.backup(tmp_path / "b")).node_id)
+        return found
+
+    assert await sources() == {leader.node.api_address}
+    await until(lambda: other.group.engine.applied_index >= acknowledged)
+    follower.group.engine._transport.receive = lambda *_: None
+    monkeypatch.setattr("tocsin_node.shards.backup.online.CATCH_UP_S", 0.1)
+    await three.stop_node(leader.node.id)
+    await until(lambda: other.group.engine.leader_id is None)
+    assert await sources() == {other.node.api_address}
+
+
 async def test_a_backup_that_is_cut_short_or_changed_leaves_no_file(
     three: ServerCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

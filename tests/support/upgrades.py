@@ -9,7 +9,7 @@ from tests.support.cluster import PATIENCE_S
 from tests.support.folders import fingerprint
 from tests.support.released import V0_1
 from tocsin import ApiError, Job
-from tocsin_node.verify.replicas import final_states, read_digest
+from tocsin_node.verify.replicas import final_states, read_digest, read_index
 
 
 async def make_leader(cluster, client, node_id):
@@ -28,6 +28,13 @@ async def assert_same_state(cluster, client):
     leader = await cluster.leader(client)
     found = await final_states(read, leader, cluster.scratch.node_ids, timeout_s=PATIENCE_S)
     assert len({(each.index, each.digest) for each in found.states}) == 1, found
+
+
+async def back_up_release(cluster, client, file):
+    """Waits for all nodes first, because a released follower does not catch up for a backup."""
+    read, leader = partial(read_index, client), await cluster.leader(client)
+    await final_states(read, leader, cluster.scratch.node_ids, timeout_s=PATIENCE_S)
+    await client.backup(file)
 
 
 async def write_until_compacted(cluster, client, node_ids):

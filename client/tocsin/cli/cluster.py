@@ -106,8 +106,8 @@ def status(ctx: click.Context, settings: Settings) -> None:
 def backup(settings: Settings, /, *, file: Path, node: str | None, force: bool) -> None:
     """Save the state of the cluster to FILE while the cluster keeps running.
 
-    FILE is written atomically. It contains everything that one node had applied when the backup
-    began: all acknowledged writes, unless that node was behind. Restore it with tocsin restore.
+    FILE is written atomically. It contains all writes acknowledged before the backup began, unless
+    the node cannot catch up with a leader in 5 seconds. Restore it with tocsin restore.
 
     \b
     Examples:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -13,8 +14,11 @@ from tocsin.client import _backup
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
 from tocsin.client._later import needing_release
 from tocsin.diagnostics import NodeDiagnostics
+from tocsin.errors import ApiError
 from tocsin.types import Backup, ClusterStatus, Member, TzdataApplied, TzdataPlan, TzdataStatus
 from tocsin.v1 import cluster_pb2
+
+SURVEY_WITHIN = 2.0  # seconds for a node to say how current it is
 
 
 class ClusterCalls(ServiceCalls):
@@ -128,7 +132,7 @@ class ClusterCalls(ServiceCalls):
 
         Args:
             path: An existing file is replaced only once the backup is complete.
-            node_id: The node to back up. Default: the leader, or any node if there is none.
+            node_id: The node to back up. Default: the leader, or else the most current node.
             progress: Called with the bytes received and the total. `Client` calls it on its
                 background thread.
 
@@ -137,11 +141,27 @@ class ClusterCalls(ServiceCalls):
             OSError: The file could not be written.
             ValueError: `node_id` is not in `nodes`.
         """
-        node = node_id or await self._pool.endpoints.choose()
+        node = node_id or await self._most_current_node()
         self._require_known(node)
         request = cluster_pb2.StreamSnapshotRequest()
         parts = self._pool.download(lambda s: s.cluster.StreamSnapshot, request, node=node)
         return await _backup.save(parts, Path(path), node_id=node, progress=progress)
+
+    async def _most_current_node(self) -> str:
+        """The leader if it answers, or else the node that has applied the most."""
+        request = cluster_pb2.GetStatusRequest(own_shard_only=True)
+        ranks: dict[str, tuple[int, int]] = {}
+
+        async def ask(node: str) -> None:
+            with contextlib.suppress(ApiError):
+                status = await self._pool.call(
+                    lambda s: s.cluster.GetStatus, request, within=SURVEY_WITHIN, node=node
+                )
+                leads = status.has_quorum and status.leader_id == status.node_id
+                ranks[node] = status.term if leads else 0, status.applied_index
+
+        await asyncio.gather(*map(ask, self._pool.endpoints.members()))
+        return max(ranks, key=ranks.__getitem__) if ranks else await self._pool.endpoints.choose()
 
     async def finalize_upgrade(self) -> int:
         """Switches a cluster that holds its schema to the newest one. This cannot be undone.

@@ -74,8 +74,8 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         self._folder = folder
         self._worker_count = worker_count
         self._backing_up = False
-        # Set by `Services`; see `Activity.backup`.
-        self.record_backup: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+        # Set by `Services`; see `OnlineBackup.unsharded`.
+        self.around_backup: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
         self._began_ms = replica.clock.elapsed_ms()
         self._version = importlib.metadata.version("tocsin")
 
@@ -242,18 +242,19 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             raise DiskFull("not enough disk space for a backup on this node; try another node")
         self._backing_up = True
         file = self._folder / "snapshots" / f"backup-{secrets.token_hex(8)}.tmp"
-        writing = spawn(
-            self._replica.engine.backup(file), "writing a backup", expected=(RaftError,)
-        )
+        writing = None
         try:
             is_part = len(self._replica.state.sharding.active()) > 1
-            async with nullcontext() if is_part else self.record_backup():
+            async with nullcontext() if is_part else self.around_backup():
+                writing = spawn(
+                    self._replica.engine.backup(file), "writing a backup", expected=(RaftError,)
+                )
                 # Finish the write even if the call is cancelled, and remove the file afterwards.
                 snapshot = await asyncio.shield(writing)
                 async for part in _parts(file, snapshot.at):
                     yield part
         finally:
-            if writing.done():
+            if writing is None or writing.done():
                 self._forget(file)
             else:
                 writing.add_done_callback(lambda _: self._forget(file))

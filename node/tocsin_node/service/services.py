@@ -35,7 +35,7 @@ class ShardSteps:
     """The steps of calls that involve other shards. `shards/` implements them, a layer above."""
 
     members: ShardHooks
-    record_backup: Callable[[], AbstractAsyncContextManager[None]]
+    around_backup: Callable[[], AbstractAsyncContextManager[None]]
     sharing: Sharing
     claim_queues: ClaimQueues
     prepare_grant: Callable[[Iterable[NamespacePolicy], float, bool], Awaitable[None]]
@@ -97,7 +97,7 @@ class Services:
             worker_count=dispatcher.sessions.count,
         )
         self.cluster.shards = shards.members
-        self.cluster.record_backup = shards.record_backup
+        self.cluster.around_backup = shards.around_backup
         self.queues.sharing = shards.sharing
         self.jobs.writes.claim_queues = shards.claim_queues
         self.access.prepare_grant = shards.prepare_grant

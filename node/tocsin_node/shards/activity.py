@@ -41,15 +41,14 @@ class Activity:
             await self._send()
 
     @contextlib.asynccontextmanager
-    async def backup(self) -> AsyncIterator[None]:
+    async def backup(self, *, is_current: bool) -> AsyncIterator[None]:
         """Records a backup of the whole cluster, if the block that sends it succeeds."""
         replica = self._replica
-        # A node without a leader may be cut off, so its backup is only as new as its last entry.
-        has_leader = replica.engine.leader_id is not None
-        time_ms = replica.clock.now_ms() if has_leader else replica.state.time_ms
+        # The backup of a node that may be behind is only as new as its last entry.
+        time_ms = replica.clock.now_ms() if is_current else replica.state.time_ms
         yield
         self._backup_time_ms = max(self._backup_time_ms, time_ms)
-        if has_leader:
+        if replica.engine.leader_id is not None:
             await self._send()
 
     async def _note(self, used: list[str]) -> None:

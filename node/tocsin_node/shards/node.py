@@ -46,10 +46,10 @@ class ShardNode:
         self.old_workers = OldWorkers(group, peers, procedures)
         self.copies = Copies(group, peers, procedures)
         self.activity = Activity(self.replica, peers)
-        backup = OnlineBackup(
+        self.backup = OnlineBackup(
             self.replica, peers, procedures, self.routing.ask_stream, self.activity
         )
-        self.routing.spanning["ClusterService/StreamSnapshot"] = backup.stream
+        self.routing.spanning["ClusterService/StreamSnapshot"] = self.backup.stream
         self.queues = SharedQueues(group, peers, procedures, self.copies)
         add_totals(self.routing)
         ShardAlarms(self.replica, peers, procedures)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import logging
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import replace
@@ -23,6 +24,7 @@ from tocsin_node.core.command import BeginExclusive, EndExclusive
 from tocsin_node.core.movement import ExclusiveKind
 from tocsin_node.core.result import Applied, Rejected
 from tocsin_node.core.sharding import HOME
+from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 from tocsin_node.service.context import CallContext
@@ -31,10 +33,13 @@ from tocsin_node.shards.activity import Activity
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.procedures import CALL_TIMEOUT_S, Peers, Procedure, Procedures
 
+log = logging.getLogger(__name__)
+
 HOLD_MS = 15_000  # after which moves and placements continue if this process has died
 RENEW_S = 4.0
 WRITE_TIMEOUT_S = 540.0  # clients give up after 600 s of silence
 WAIT_S = 30.0  # for a move or another backup to end
+CATCH_UP_S = 5.0  # after which a node without shards sends the state that it has
 RETRY_S = 0.5
 APPLY_POLL_S = 0.02
 
@@ -73,12 +78,30 @@ class OnlineBackup:
         procedures.add(POSITION, self._position)
         procedures.add(AWAIT_APPLIED, self._await_applied)
 
+    @contextlib.asynccontextmanager
+    async def unsharded(self) -> AsyncIterator[None]:
+        """Surrounds the backup of a cluster without shards, which also works without a leader."""
+        is_current = await self._catch_up()
+        if not is_current:
+            log.warning("the backup may lack recent writes: could not catch up with a leader")
+        async with self._activity.backup(is_current=is_current):
+            yield
+
+    async def _catch_up(self) -> bool:
+        """Waits until all writes acknowledged so far are applied here. Returns whether they are."""
+        try:
+            async with asyncio.timeout(CATCH_UP_S):
+                position = await self._peers.call(HOME, POSITION, True)
+                return await self._await_applied(position.applied_index)
+        except (RequestError, RaftError, TimeoutError):
+            return False
+
     async def stream(
         self, method: Method, request: Message, context: CallContext
     ) -> AsyncGenerator[Message, None]:
         # Each part comes from this member's process if that answers, and otherwise from another.
         method = replace(method, scope=Scope.SHARD)
-        async with self._activity.backup(), contextlib.AsyncExitStack() as stack:
+        async with self._activity.backup(is_current=True), contextlib.AsyncExitStack() as stack:
             streams: dict[int, AsyncIterator[bytes]] = {}
 
             async def write_part(shard: int) -> StreamSnapshotResponse:
@@ -161,7 +184,7 @@ class OnlineBackup:
         return Position(engine.applied_index, active)
 
     async def _await_applied(self, index: int) -> bool:
-        """Waits for an index, so that a follower's part does not predate the last move."""
+        """Waits for an index, so that a follower's part does not predate a move or a write."""
         while self._replica.engine.applied_index < index:  # noqa: ASYNC110 - rare and short
             await asyncio.sleep(APPLY_POLL_S)
         return True
