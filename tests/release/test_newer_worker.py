@@ -7,6 +7,7 @@ import pytest
 from tests.api.test_failover import complete_runs, working
 from tests.support.released import V0_5, each_release
 from tocsin import AsyncClient, Job, RetryPolicy, Worker
+from tocsin.worker._heartbeats import Heartbeats
 
 
 @each_release
@@ -22,15 +23,24 @@ async def test_a_current_worker_serves_a_released_cluster(mixed, release):
 
 
 @pytest.mark.parametrize("release", [V0_5], ids=str)
-async def test_an_older_leader_gets_no_prefetching_and_a_clean_drain(mixed, release):
+async def test_an_older_leader_gets_no_prefetching_and_a_clean_drain(mixed, release, monkeypatch):
     for node_id in mixed.scratch.node_ids:  # `uncounted_drains` needs all of them
         mixed.start_node(node_id, released=True)
     endpoints, started, stop = str(mixed.scratch.config), asyncio.Event(), asyncio.Event()
     worker = Worker(endpoints, slots=2, prefetch=True, drain_timeout="1s")
+    # The leader's records would not do: a slot's next grant can precede the report that frees it.
+    assigned, finished, held, note = [], [], [], Heartbeats.assigned
+
+    def count(heartbeats, leases):
+        assigned.extend(leases)
+        held.append(len(assigned) - len(finished))
+        note(heartbeats, leases)
+
+    monkeypatch.setattr(Heartbeats, "assigned", count)
 
     @worker.handler
     async def short(context):
-        pass
+        finished.append(context)
 
     @worker.handler
     async def endless(context):
@@ -52,9 +62,8 @@ async def test_an_older_leader_gets_no_prefetching_and_a_clean_drain(mixed, rele
             stop.set()
         done = [run async for run in client.list_runs("default/short")]
         assert {(run.attempt_count, len(run.attempts)) for run in done} == {(1, 1)}
-        # The leader's own records show that it never leased more runs than there are slots.
-        spans = [(run.attempts[0].start_time, run.attempts[0].end_time) for run in done]
-        assert max(sum(start <= time < end for start, end in spans) for time, _ in spans) <= 2
+        assert max(held) <= 2
+        assert len(assigned) == 101
         run = await client.get_run(name)
         assert run.state.name == "RETRY_WAIT"
         assert [each.error.kind for each in run.attempts] == ["draining"]
