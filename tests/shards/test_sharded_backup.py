@@ -135,6 +135,39 @@ async def test_a_backup_holds_back_placements_and_never_omits_a_shard(tmp_path, 
         await cluster.place("new", 0)
 
 
+@pytest.mark.parametrize("step", ["catch up", "write"])
+async def test_home_alone_is_no_backup_if_the_first_shard_is_added_meanwhile(
+    tmp_path, monkeypatch, step
+):
+    file = tmp_path / "backup"
+    async with sharded(tmp_path, 1) as cluster, cluster.client() as client:
+        server, reached, proceed = await cluster.leader(), asyncio.Event(), asyncio.Event()
+        owner, name = (
+            (server.group.engine, "backup")
+            if step == "write"
+            else (server.shards.backup, "_catch_up")
+        )
+        original = getattr(owner, name)
+
+        async def delayed(*arguments):
+            reached.set()
+            await proceed.wait()
+            return await original(*arguments)
+
+        monkeypatch.setattr(owner, name, delayed)
+        backup = asyncio.create_task(client.backup(file))
+        await until(reached.is_set)
+        await cluster.place("new", await cluster.add_shard())
+        proceed.set()
+        with pytest.raises(ApiError, match="a shard was added; take it again"):
+            await backup
+        assert not file.exists()
+        assert (await cluster.state()).backup_time_ms == 0
+
+        await client.backup(file)
+        assert [each["id"] for each in tocsin("backup", "check", file)[0]["shards"]] == [0, 1]
+
+
 async def test_survivors_are_merged_and_a_lost_shard_is_given_up(tmp_path):
     old, part, merged = tmp_path / "old", tmp_path / "part", tmp_path / "merged"
     async with sharded(tmp_path, 3, secured=True) as cluster:

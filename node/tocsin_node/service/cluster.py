@@ -19,6 +19,7 @@ from tocsin.v1 import cluster_pb2
 from tocsin_node.admission import RequestError, shown
 from tocsin_node.clock.cluster_time import MajorityDisagrees, NotMeasured
 from tocsin_node.core.command import SCHEMA, ClockBase, UseSchema
+from tocsin_node.core.sharding import HOME
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import limit_warnings
 from tocsin_node.raft.errors import (
@@ -244,13 +245,17 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         file = self._folder / "snapshots" / f"backup-{secrets.token_hex(8)}.tmp"
         writing = None
         try:
-            is_part = len(self._replica.state.sharding.active()) > 1
+            is_part = self._has_shards()
             async with nullcontext() if is_part else self.around_backup():
                 writing = spawn(
                     self._replica.engine.backup(file), "writing a backup", expected=(RaftError,)
                 )
                 # Finish the write even if the call is cancelled, and remove the file afterwards.
                 snapshot = await asyncio.shield(writing)
+                if not is_part and self._has_shards():
+                    raise RequestError(
+                        "SHARD_UNAVAILABLE", "the backup failed: a shard was added; take it again"
+                    )
                 async for part in _parts(file, snapshot.at):
                     yield part
         finally:
@@ -258,6 +263,10 @@ class ClusterService(MemberMethods, DiagnosticMethods):
                 self._forget(file)
             else:
                 writing.add_done_callback(lambda _: self._forget(file))
+
+    def _has_shards(self) -> bool:
+        replica = self._replica
+        return replica.config.shard_id != HOME or len(replica.state.sharding.active()) > 1
 
     def _forget(self, file: Path) -> None:
         self._backing_up = False
