@@ -28,6 +28,7 @@ def main() -> None:
     add("--jobs", type=int, default=300_000)
     add("--teams", type=int, default=2_000)
     add("--workers", type=int, default=2_000, help="each has 8 slots")
+    add("--kill", type=float, metavar="S", help="kill the leader S seconds into the herd")
     add("--aged", action="store_true", help="then time doctor, and a restart of all nodes")
     add("--rest", type=float, default=25, help="seconds between the herd and those")
     add("--store-rate", type=int, default=2_500, help="jobs per second to store and archive")
@@ -57,11 +58,16 @@ async def herd(company: Company, options: argparse.Namespace) -> None:
     due_s = int(time.time() + LEAD_S + options.jobs / options.store_rate)
     await store(company, options.jobs, queue, due_s)
     await company.cluster.until_archived(company.client, PATIENCE_S)
-    term, before = (await company.status()).term, fleet.counts()
+    status, before = await company.status(), fleet.counts()
     if (spare_s := due_s - time.time()) < 0:
         raise SystemExit("the jobs came due while they were being stored; lower --store-rate")
     await asyncio.sleep(spare_s)
     nodes_s, workers_s = company.cpu_s(), fleet.cpu_s()
+    if options.kill is not None:
+        await asyncio.sleep(options.kill)
+        nodes_s -= company.cpu_s([status.leader_id])
+        company.scratch.kill(status.leader_id)
+        company.scratch.start_node(status.leader_id)
     await until("the herd ends", lambda: fleet.counts()["completed"] >= options.jobs, PATIENCE_S)
     took_s, nodes_s, ended_s = time.time() - due_s, company.cpu_s() - nodes_s, time.time()
     await until("the next tick", lambda: company.ticks(ended_s))
@@ -74,7 +80,7 @@ async def herd(company: Company, options: argparse.Namespace) -> None:
         worker_cpu_s=fleet.cpu_s() - workers_s,
         tick_wait_s=wait_s,
         tick_wait_percent=100 * wait_s / took_s,
-        elections=(await company.status()).term - term,
+        elections=(await company.status()).term - status.term,
         **{name: counts[name] for name in ("started", "completed", "lost", "dropped")},
         stored_early_s=spare_s,
     )
