@@ -214,3 +214,14 @@ def test_what_left_the_order_is_dropped_in_steps() -> None:
         assert line.next(skips=4) is None
         assert line.order.skips_left <= 0
     assert line.all() == ["a/9", "a/less urgent"]
+
+
+def test_a_new_worker_costs_no_step_for_other_queues():
+    line = Line()
+    for team in range(500):
+        line.push(f"t{team}/1", queue=f"t{team}")
+    offer = Offer(frozenset({"t7"}), frozenset({"h"}))
+    for change in (line.order.add_offer, line.order.remove_offer):
+        change(offer)
+        assert len(list(line.order.regroup())) == 2  # its queue, and that queue's run
+    assert line.next(queues=("t7",)) == "t7/1"

@@ -239,7 +239,8 @@ class Placement:
         if changes.gates:
             self._recheck(changes.gates)
             self.read_caps(name for kind, name in changes.gates if kind is NAMESPACE)
-            self.ready.outdated |= any(kind is QUEUE for kind, _ in changes.gates)
+            if any(kind is QUEUE for kind, _ in changes.gates):
+                self.ready.limits_changed()
             self.recheck_all()  # a namespace may have been allowed to use a queue
         if self._blocked:
             self._recheck(map(turn_scope, changes.runs))

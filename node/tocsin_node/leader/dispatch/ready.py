@@ -22,7 +22,7 @@ import enum
 import itertools
 import sys
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush, heapreplace
 
@@ -193,7 +193,7 @@ class ReadyOrder:
     Args:
         room: returns how many more runs a queue or namespace may start now. One that has no room is
             skipped until `reopen` is called for it.
-        has_limits: returns whether a queue has limits. Set `outdated` when that changes.
+        has_limits: returns whether a queue has limits. Call `limits_changed` when that changes.
 
     Attributes:
         candidates: offers whose workers may have new runs to take. The caller removes an offer once
@@ -218,6 +218,7 @@ class ReadyOrder:
         self._pools: dict[_Signature, Pool] = {}
         self._pool_by_key: dict[Key, Pool] = {}
         self._keys_by_queue: dict[str, set[Key]] = {}  # the keys of `_pool_by_key`
+        self._changed_queues: set[str] = set()  # whose pools `regroup` must check
         self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
         # For each queue that is paused or at a limit, the groups of runs that are skipped for it.
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}
@@ -263,13 +264,20 @@ class ReadyOrder:
     def add_offer(self, offer: Offer) -> None:
         for index, name in self._index_entries(offer):
             index.setdefault(name, set()).add(offer)
-        self.outdated = True
+        self._outdate(offer.queues)
 
     def remove_offer(self, offer: Offer) -> None:
         for index, name in self._index_entries(offer):
             index[name].remove(offer)
             if not index[name]:
                 del index[name]
+        self._outdate(offer.queues)
+
+    def limits_changed(self) -> None:
+        self._outdate(self._keys_by_queue)
+
+    def _outdate(self, queues: Iterable[str]) -> None:
+        self._changed_queues.update(queues)
         self.outdated = True
 
     def _index_entries(self, offer: Offer) -> Iterator[tuple[dict[str, set[Offer]], str]]:
@@ -308,7 +316,8 @@ class ReadyOrder:
         self.outdated = False
         compact = self._garbage > self._count + GARBAGE_MIN
         dissolved: list[Pool] = []
-        for key in list(self._pool_by_key):
+        changed, self._changed_queues = self._changed_queues, set()
+        for key in [key for key in self._pool_by_key if compact or key[0] in changed]:
             pool = self._pool_by_key.get(key)
             if pool is not None and (compact or pool.signature != self._signature(key)):
                 dissolved.append(self._pools.pop(pool.signature))
