@@ -69,6 +69,10 @@ async def herd(company: Company, options: argparse.Namespace) -> None:
         company.scratch.kill(status.leader_id)
         company.scratch.start_node(status.leader_id)
     await until("the herd ends", lambda: fleet.counts()["completed"] >= options.jobs, PATIENCE_S)
+    # After a kill, that count includes repeated attempts. The tick can have two runs.
+    async with asyncio.timeout(PATIENCE_S):
+        while options.kill is not None and (await company.status()).active_run_count > 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.5)
     took_s, nodes_s, ended_s = time.time() - due_s, company.cpu_s() - nodes_s, time.time()
     await until("the next tick", lambda: company.ticks(ended_s))
     # A late run covers the times that it missed, so its own due time can understate the wait.
