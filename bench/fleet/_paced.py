@@ -17,7 +17,7 @@ CROWDED_S = 10.0
 class Paced(Scripted):
     ping_s = 120.0
     _pace: worker_pb2.Pace | None = None
-    _failed_dials = 0
+    _failed_dials = _slow_redials = 0
     _slow_dials: int | None = 0
 
     async def run(self) -> None:
@@ -33,7 +33,8 @@ class Paced(Scripted):
     def _is_in_crowd(self) -> bool:
         if self._slow_dials is not None:
             return self._slow_dials >= SLOW_DIALS_MAX
-        return self._pace is not None and seconds(self._pace.return_after) > 0
+        is_slow = self._slow_redials >= SLOW_DIALS_MAX
+        return self._pace is not None and (is_slow or seconds(self._pace.return_after) > 0)
 
     def _expect_first_frame(self) -> None:
         self._dialled_s = self._loop.time()
@@ -48,6 +49,7 @@ class Paced(Scripted):
 
     def _pause_s(self, failure: Failure, pause_s: float) -> float:
         is_slow = self._loop.time() - self._dialled_s >= SUSPECT_S
+        self._slow_redials += is_slow and not (self._is_welcomed or failure.reason)
         if self._slow_dials is not None and is_slow and not (failure.reason or failure.superseded):
             self._slow_dials += 1
             if self._is_in_crowd():
@@ -81,7 +83,7 @@ class Paced(Scripted):
     def _follow(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
         if self._pace is not None and not answer.HasField("pace"):
             self._after(LOOK_UP_S, self._look_up)
-        self._slow_dials = None
+        self._slow_dials, self._slow_redials = None, 0
         self._pace = answer.pace if answer.HasField("pace") else None
         self._hello.fleet_return.CopyFrom(answer.pace.fleet_return)
         if self._pace is not None:

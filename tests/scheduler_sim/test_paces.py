@@ -329,3 +329,25 @@ def test_a_worker_with_a_short_lease_searches_for_a_leader_even_in_a_crowd(lease
 
     with mock.patch.object(paces, "_return_ms", return_value=5_000):
         run(script)
+
+
+def test_a_worker_with_the_first_turn_gets_through_to_a_slow_leader():
+    greet = SessionStream._greet
+
+    async def greet_slowly(stream, frame):
+        await asyncio.sleep(5)
+        return await greet(stream, frame)
+
+    def script(sim):
+        (worker,) = fleet(sim, 1)
+        connection = worker.session.home._connection
+        assert connection.pace.return_after == 0
+        count = len(sessions(sim))
+        with mock.patch.object(SessionStream, "_greet", greet_slowly):
+            fail_over(sim, silent=False)
+            assert sim.run_until(lambda: connection._welcomed, 25)
+            assert sim.run_until(lambda: len(sessions(sim)) == count, 5)
+        assert not connection._is_in_crowd()
+
+    with mock.patch.object(paces, "_return_ms", return_value=0):
+        run(script)

@@ -80,6 +80,7 @@ class Connection:
         self._dials_left = 0  # before the next wait for this worker's turn
         self._dial_time = clock()
         self._slow_dials: int | None = 0  # None from the first session on
+        self._slow_redials = 0  # since the last session
         self._pool = self._first_pool = pool
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
@@ -141,8 +142,10 @@ class Connection:
         """
         if self._slow_dials is not None:
             return self._slow_dials >= SLOW_DIALS_MAX
-        has_turn = self.pace is not None and self.pace.return_after > 0
-        return has_turn and all(each >= PATIENT_LEASE_MIN for each in self.lease_durations())
+        # A worker with the first turn is impatient only until the crowd has caught up with it.
+        is_slow = self._slow_redials >= SLOW_DIALS_MAX
+        is_crowded = self.pace is not None and (is_slow or self.pace.return_after > 0)
+        return is_crowded and all(each >= PATIENT_LEASE_MIN for each in self.lease_durations())
 
     async def close_until_turn(self) -> None:
         """Closes the channels of a worker that now waits for its turn, or gRPC would redial."""
@@ -185,7 +188,7 @@ class Connection:
         if first.welcome.shard != self._shard:
             stream.cancel()
             return stream.failure("UNAVAILABLE", f"the node is in shard {first.welcome.shard}")
-        self._welcomed, self._slow_dials = True, None
+        self._welcomed, self._slow_dials, self._slow_redials = True, None, 0
         self._relayed_to = first.welcome.node_id if first.welcome.relayed else ""
         self._log_welcome(first.welcome)
         if first.welcome.host_refusal:
@@ -237,6 +240,7 @@ class Connection:
             again = Again(1.0, elsewhere=True)
         self._avoid = self._pool.take_hint(failure, again)
         is_slow = self._clock() - self._dial_time >= SUSPECT_AFTER
+        self._slow_redials += is_slow and not (self._welcomed or failure.reason)
         if self._slow_dials is not None and is_slow and not (failure.reason or failure.superseded):
             self._slow_dials += 1
             if self._is_in_crowd():
