@@ -28,11 +28,16 @@ class ShardedCluster(ProcessCluster):
         return free_offset(address for node in nodes for address in node.advertised.values())
 
     async def until_whole(self, client: AsyncClient) -> None:
-        """Waits until every member is up, and votes in every shard."""
+        """Waits until every member is up, and is connected and votes in every shard."""
 
         async def is_whole() -> bool:
             with contextlib.suppress(ApiError):
-                members = await client.list_members()
+                members = list(await client.list_members())
+                # Home reports only its own links, and a shard's process may connect later.
+                for shard in await client.list_shards():
+                    if shard.id and shard.state is ShardState.ACTIVE:
+                        with client._pinned(shard.id):
+                            members += await client.list_members()
                 return all(each.reachable and not each.join_progress for each in members)
             return False
 
