@@ -36,7 +36,7 @@ class Port:
         self.now_ms = self.sinks = self.passing = 0
         self.handshakes = Handshakes("n1", lambda: self.now_ms)
 
-    def offer(self, per_s, seconds, *, busy=0.0, step_ms=100):
+    def offer(self, per_s, seconds, *, busy=0.0, step_ms=100, loop_cpu_s=0.0):
         """Returns how many connections per second get through."""
         accepted = 0
         for _ in range(seconds * 1_000 // step_ms):
@@ -45,7 +45,7 @@ class Port:
             for _ in range(int(count)):
                 self.handshakes.count()
             accepted += count
-            self.sinks = self.handshakes.sinks_wanted(busy)
+            self.sinks = self.handshakes.sinks_wanted(busy, loop_cpu_s)
         return accepted / seconds
 
 
@@ -54,6 +54,19 @@ def test_a_bearable_rate_is_not_limited(per_s, seconds, busy):
     port = Port()
     assert port.offer(per_s, seconds, busy=busy) == per_s
     assert (port.sinks, port.handshakes.alarms()) == (0, [])
+
+
+def test_a_burst_ends_early_if_it_starves_the_loop():
+    port = Port()
+    assert port.offer(100, 1, step_ms=250) < 50
+    assert port.offer(100, 10, step_ms=250) == pytest.approx(10, abs=1)
+
+
+@pytest.mark.parametrize(("per_s", "loop_cpu_s"), [(100, 0.2), (28, 0)])
+def test_a_late_loop_accepts_a_burst_that_is_not_the_cause(per_s, loop_cpu_s):
+    port = Port()
+    assert port.offer(per_s, 1, step_ms=250, loop_cpu_s=loop_cpu_s) == per_s
+    assert port.sinks == 0
 
 
 def test_handshakes_that_lead_to_sessions_are_not_limited():

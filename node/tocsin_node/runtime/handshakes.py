@@ -17,6 +17,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 
+from tocsin._platform import cpu
 from tocsin_node.runtime import open_files
 
 BURST = 100  # handshakes that may be ahead of the rate
@@ -29,6 +30,10 @@ HALVINGS_MAX = 7
 REOPENING = 1  # the most that the excess falls in a step, because a crowd may be waiting
 STEP_S = 0.1
 LATE_S = 0.02  # a step that is this late shows a fully busy loop
+# Handshakes run on many threads, which can keep the loop from sending Raft's heartbeats. The loop
+# is starved if a step is this late beyond the loop's own work. A burst then ends early.
+STARVED_S = 0.05
+STARVED_BURST = 20
 ALARM_AFTER_MS = 10_000
 CALM_AFTER_MS = 5_000
 
@@ -65,8 +70,9 @@ class Handshakes:
         most = open_files.sinks_max()
         try:
             while True:
+                before_s = cpu.thread_used_s()
                 await asyncio.sleep(STEP_S)
-                wanted = self.sinks_wanted(busy())
+                wanted = self.sinks_wanted(busy(), cpu.thread_used_s() - before_s)
                 for sinks in ports:
                     sinks.resize(min(wanted, most // len(ports)))
                 if wanted:
@@ -75,14 +81,21 @@ class Handshakes:
             for sinks in ports:
                 sinks.resize(0)
 
-    def sinks_wanted(self, busy: float) -> int:
-        """How many connections to turn away for each one that gets through."""
+    def sinks_wanted(self, busy: float, loop_cpu_s: float) -> int:
+        """How many connections to turn away for each one that gets through.
+
+        Args:
+            loop_cpu_s: the CPU time that the event loop used in this step.
+        """
         now_ms, begun = self._elapsed_ms(), self._begun
         step_s = (now_ms - self._step_ms) / 1_000
         busy = max(busy, (step_s - STEP_S) / LATE_S)  # `busy` is slow, and omits waits for the GIL
         if self._ahead > BURST + 2 * HALVING:
             busy /= CROWDED_BUSY_MAX
         change = begun - self._seen - max(BUSY_PER_S, IDLE_PER_S * (1 - busy)) * step_s
+        is_starved = step_s - STEP_S - loop_cpu_s > STARVED_S
+        if is_starved and change > 0 and self._ahead + change > STARVED_BURST:
+            self._ahead = max(self._ahead, BURST)
         ahead = self._ahead + (max(change, -REOPENING) if self._ahead > BURST else change)
         self._ahead = min(max(0, ahead), BURST + HALVING * HALVINGS_MAX)
         self._step_ms, self._seen = now_ms, begun
