@@ -176,6 +176,26 @@ async def test_a_leader_that_keeps_lagging_sends_away_only_idle_unpaced_workers(
     assert await red.report(seq=1, items=[{"lease": lease, "result": b""}]) == APPLIED
 
 
+async def test_a_leader_too_slow_for_the_usual_number_of_older_workers_keeps_fewer(
+    busy, monkeypatch
+):
+    monkeypatch.setattr(admission, "IDLE_AFTER_MS", -1)
+    monkeypatch.setattr(admission, "UNPACED_MIN_BEHIND", 1)
+    _held = await idle_workers(busy.root, 2)
+    sessions = busy.server.group.dispatcher.sessions
+    falls_behind(monkeypatch)
+
+    for _ in range(2):
+        busy.server.admission.shed()
+        assert len(sessions) == 1
+
+    falls_behind(monkeypatch, 0)
+    await refused_ms(busy.root, "idle", "late")  # it would fall behind again
+    monkeypatch.setattr(admission, "RECOVERY_MS", 0)
+    _late = await busy.root.work("idle", instance_id="late")
+    assert len(sessions) == 2
+
+
 async def full_workers(cluster, count, *, spare_runs):
     """Identical workers of queue red, whose slots are all in use, and some more runs."""
     user, state = cluster.root, cluster.server.group.replica.state

@@ -15,6 +15,7 @@ from tocsin_node.clock import HostClock
 from tocsin_node.runtime import gc_tuning, slicing
 from tocsin_node.runtime.loop_monitor import LoopMonitor, StallCause, Usage
 from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
+from tocsin_node.service.workers.admission import UNPACED_MIN_BEHIND
 
 
 async def longest_turn_ms(work):
@@ -51,7 +52,7 @@ async def test_tasks_that_share_a_slice_take_turns_in_order():
 
 @virtual
 async def test_young_garbage_is_collected_often_only_with_many_streams(monkeypatch):
-    generations, streams = [], iter([10] * 4 + [200] * 4)
+    generations, streams = [], iter([10] * 4 + [UNPACED_MIN_BEHIND] * 4)
     monkeypatch.setattr(gc_tuning, "gc", SimpleNamespace(collect=generations.append))
     task = asyncio.create_task(gc_tuning.collect_young(lambda: next(streams)))
     await asyncio.sleep(8.5)

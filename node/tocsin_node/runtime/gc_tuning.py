@@ -21,7 +21,7 @@ from typing import Any
 YOUNG_ALLOCATIONS = 25_000
 # Every second collection includes the middle generation: 50,000 objects, in up to 40 ms.
 YOUNG_COLLECTIONS = 0
-MANY_STREAMS = 150  # fewer than an overloaded leader keeps
+MANY_STREAMS = 75  # fewer than an overloaded leader keeps
 YOUNG_EVERY_S = 1.0  # while there are that many
 MIDDLE_EVERY = 4  # of those collections; a call that survives one may leave old garbage
 NEVER = 1_000_000_000

@@ -12,6 +12,7 @@ is falling behind. Idle workers then give up their places too.
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 from collections.abc import Callable, Iterator
 
@@ -31,7 +32,9 @@ from tocsin_node.service.status import RETRY_AFTER_MS
 # and keeps heartbeats prompt: a worker that waits for an answer starts to search for a leader.
 # Ending a session costs time too, so a leader with less in reserve cannot shed its way out.
 BUSY_MAX = 0.5
-UNPACED_MIN = 200  # so many are admitted at any load, since they cannot be its cause
+UNPACED_MIN = 200  # so many are admitted at any load, while the leader keeps up
+UNPACED_MIN_BEHIND = 100  # the same once it has fallen behind; a slow core cannot serve 200
+RECOVERY_MS = 60_000  # for which the lower number stays in force
 OPENING_MAX = 200  # sessions between Hello and Welcome; more would time out together
 PER_PRINCIPAL_MAX = 2_500
 RETRIES_PER_S = 10  # of all refused workers, until the delay reaches its maximum
@@ -72,6 +75,7 @@ class Admission:
         self._frames = frames
         self._waiting: dict[str, int] = {}  # until when each refused instance is expected
         self._refusing_since_ms = self._next_sweep_ms = 0
+        self._last_behind_ms = -math.inf
         replica.alarms.add("workers_refused", self._alarms, leader_only=True)
 
     @contextlib.contextmanager
@@ -110,7 +114,7 @@ class Admission:
         return None
 
     def _make_room(self, session: Session) -> bool:
-        if len(self._unpaced) < UNPACED_MIN or self.busy() < BUSY_MAX:
+        if len(self._unpaced) < self._unpaced_min() or self.busy() < BUSY_MAX:
             return True
         adds_capacity = not self._is_behind() and self._dispatcher.sessions.adds_capacity(session)
         if not (adds_capacity or self._is_needed(session)):
@@ -123,11 +127,17 @@ class Admission:
 
     def shed(self) -> None:
         """Ends a few idle sessions if frames keep queueing. Called many times a second."""
-        excess = len(self._unpaced) - UNPACED_MIN
-        if excess > 0 and self._is_behind():
+        if not self._is_behind():
+            return
+        self._last_behind_ms = self._clock.elapsed_ms()
+        if (excess := len(self._unpaced) - self._unpaced_min()) > 0:
             spare = [each for each in self._some_idle() if not self._is_needed(each)]
             for session in spare[: min(excess, SHED_AT_ONCE)]:
                 self._send_away(session)
+
+    def _unpaced_min(self) -> int:
+        was_behind = self._clock.elapsed_ms() - self._last_behind_ms < RECOVERY_MS
+        return min(UNPACED_MIN, UNPACED_MIN_BEHIND) if was_behind else UNPACED_MIN
 
     def _is_behind(self) -> bool:
         return self._frames.full_for_ms() > BEHIND_MS_MAX
