@@ -121,8 +121,13 @@ async def overload(options: Namespace) -> Found:
         while carried == offered():
             step = await offer(carried + STEP, STEP_PER_S, options.seconds / 3)
             carried = max(carried, step["connected"])
-        found = {"carried": carried}
-        found["twice"] = await offer(2 * carried, options.rate, options.seconds)
+        # Connecting costs more than staying, so the leader may yet admit them all.
+        while True:
+            twice = await offer(2 * carried, options.rate, options.seconds)
+            if twice["connected"] < offered():
+                break
+            carried = offered()
+        found = {"carried": carried, "twice": twice}
         teams = range(busy.size, min(options.teams, offered()), 20)
         jobs, triggered = await store_jobs(company, "work", teams), time.time()
         await company.client.trigger_many(jobs)
