@@ -19,6 +19,7 @@ class Paced(Scripted):
     _pace: worker_pb2.Pace | None = None
     _failed_dials = _slow_redials = 0
     _slow_dials: int | None = 0
+    _timed_out: frozenset[str] = frozenset()
 
     async def run(self) -> None:
         self._hello.reads_pace = True
@@ -35,6 +36,14 @@ class Paced(Scripted):
             return self._slow_dials >= SLOW_DIALS_MAX
         is_slow = self._slow_redials >= SLOW_DIALS_MAX
         return self._pace is not None and (is_slow or seconds(self._pace.return_after) > 0)
+
+    def _keeps_link(self, failure: Failure) -> bool:
+        if failure.code == "DEADLINE_EXCEEDED" and not self._is_welcomed:
+            may_work = failure.address not in self._timed_out
+            self._timed_out |= {failure.address}
+        else:
+            may_work = failure.reason == "NOT_LEADER"
+        return may_work and self._pace is not None
 
     def _expect_first_frame(self) -> None:
         self._dialled_s = self._loop.time()
@@ -83,7 +92,7 @@ class Paced(Scripted):
     def _follow(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
         if self._pace is not None and not answer.HasField("pace"):
             self._after(LOOK_UP_S, self._look_up)
-        self._slow_dials, self._slow_redials = None, 0
+        self._slow_dials, self._slow_redials, self._timed_out = None, 0, frozenset()
         self._pace = answer.pace if answer.HasField("pace") else None
         self._hello.fleet_return.CopyFrom(answer.pace.fleet_return)
         if self._pace is not None:

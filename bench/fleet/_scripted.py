@@ -119,9 +119,13 @@ class Scripted:
         self._hurry_look_up()
         link.failing_since_s = link.failing_since_s or now
         since_s = link.opened_s if failure.code == "DEADLINE_EXCEEDED" else link.failing_since_s
-        if now - since_s > 2:
+        is_kept = self._keeps_link(failure) and len(self._endpoints) > 1 and link.is_ready
+        if now - since_s > 2 and not is_kept:
             self._retire(failure.address)
         return failure.address
+
+    def _keeps_link(self, failure: Failure) -> bool:
+        return False
 
     def _hurry_look_up(self) -> None:
         if self._loop.time() - self._hurried_s >= LOOK_UP_S:

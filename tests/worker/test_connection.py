@@ -1,13 +1,19 @@
 from types import SimpleNamespace
 
+import grpc
+import pytest
+
+from tocsin._transport import link
+from tocsin._transport.channel import Pool
 from tocsin._transport.retry import Failure
 from tocsin.worker._connection import Connection
+from tocsin.worker._pace import Pace
 
 
 def test_a_worker_redials_quickly_while_its_newest_leases_can_still_be_confirmed():
     now = 0.0
     connection = Connection(
-        SimpleNamespace(take_hint=lambda *_: None), lambda: now, 0, lambda: True
+        SimpleNamespace(take_hint=lambda *_, **__: None), lambda: now, 0, lambda: True
     )
     failure = Failure(node="n1", address="a:1", code="UNAVAILABLE", reason="NO_LEADER", message="")
     connection._welcomed = True
@@ -16,3 +22,42 @@ def test_a_worker_redials_quickly_while_its_newest_leases_can_still_be_confirmed
     assert max(connection.failed(failure) for _ in range(10)) == 0.2
     now = 2.1
     assert connection.failed(failure) > 0.2
+
+
+SLOW = {"code": "DEADLINE_EXCEEDED"}
+REDIRECT = {"code": "UNAVAILABLE", "reason": "NOT_LEADER"}
+
+
+@pytest.mark.parametrize(
+    ("failures", "special", "is_kept"),
+    [
+        ([REDIRECT, SLOW, REDIRECT], "", True),
+        ([SLOW, SLOW], "", False),
+        ([{"code": "UNAVAILABLE", "reason": "NO_LEADER"}], "", False),
+        ([SLOW], "silent session", False),
+        ([SLOW], "short lease", False),
+        ([SLOW], "small fleet", False),
+        ([SLOW], "load balancer", False),
+    ],
+)
+async def test_a_worker_of_a_large_fleet_keeps_a_connection_that_may_work(
+    failures, special, is_kept, monkeypatch
+):
+    monkeypatch.setattr(link, "RECONNECT_AFTER", -1)
+    server = grpc.aio.server()
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    await server.start()
+    pool = Pool(dict.fromkeys(["n1"] if special == "load balancer" else ["n1", "n2"], address))
+    connection = Connection(pool, lambda: 0.0, 0, lambda: False)
+    connection.pace = None if special == "small fleet" else Pace(2.5, 0, 60, 1)
+    connection.lease_durations = lambda: [5 if special == "short lease" else 30]
+    connection._welcomed = special == "silent session"
+    try:
+        first = pool._link("n1")
+        await first.stubs.channel.channel_ready()
+        for failure in failures:
+            connection.failed(Failure(node="n1", address=address, **failure))
+        assert (pool._link("n1") is first) == is_kept
+    finally:
+        await pool.close()
+        await server.stop(None)

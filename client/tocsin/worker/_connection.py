@@ -81,6 +81,7 @@ class Connection:
         self._dial_time = clock()
         self._slow_dials: int | None = 0  # None from the first session on
         self._slow_redials = 0  # since the last session
+        self._timed_out: set[str] = set()  # nodes, since the last session
         self._pool = self._first_pool = pool
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
@@ -145,7 +146,22 @@ class Connection:
         # A worker with the first turn is impatient only until the crowd has caught up with it.
         is_slow = self._slow_redials >= SLOW_DIALS_MAX
         is_crowded = self.pace is not None and (is_slow or self.pace.return_after > 0)
-        return is_crowded and all(each >= PATIENT_LEASE_MIN for each in self.lease_durations())
+        return is_crowded and self._can_wait()
+
+    def _can_wait(self) -> bool:
+        return all(each >= PATIENT_LEASE_MIN for each in self.lease_durations())
+
+    def _keeps_channel(self, failure: Failure) -> bool:
+        """Whether to dial on the same connection again, because a crowd competes for new ones.
+
+        A silent session, or a second dial that times out, suggests that the connection is dead.
+        """
+        if failure.code == "DEADLINE_EXCEEDED" and not self._welcomed:
+            may_work = failure.node not in self._timed_out and self._can_wait()
+            self._timed_out.add(failure.node)
+        else:
+            may_work = failure.reason == "NOT_LEADER"
+        return may_work and self.pace is not None
 
     async def close_until_turn(self) -> None:
         """Closes the channels of a worker that now waits for its turn, or gRPC would redial."""
@@ -189,6 +205,7 @@ class Connection:
             stream.cancel()
             return stream.failure("UNAVAILABLE", f"the node is in shard {first.welcome.shard}")
         self._welcomed, self._slow_dials, self._slow_redials = True, None, 0
+        self._timed_out.clear()
         self._relayed_to = first.welcome.node_id if first.welcome.relayed else ""
         self._log_welcome(first.welcome)
         if first.welcome.host_refusal:
@@ -238,7 +255,7 @@ class Connection:
                 self._warned = True
                 log.warning("shard %d rejects this worker: %s", self._shard, failure.summary())
             again = Again(1.0, elsewhere=True)
-        self._avoid = self._pool.take_hint(failure, again)
+        self._avoid = self._pool.take_hint(failure, again, keep=self._keeps_channel(failure))
         is_slow = self._clock() - self._dial_time >= SUSPECT_AFTER
         self._slow_redials += is_slow and not (self._welcomed or failure.reason)
         if self._slow_dials is not None and is_slow and not (failure.reason or failure.superseded):

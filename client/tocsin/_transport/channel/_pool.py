@@ -646,8 +646,13 @@ class Pool:
             return metadata
         return (*(each for each in metadata if each[0] != SHARD), (SHARD_AWARE, "1"))
 
-    def take_hint(self, failure: Failure, again: Again) -> str | None:
-        """Applies a failure's leader hint, and returns the node to avoid on the next try."""
+    def take_hint(self, failure: Failure, again: Again, *, keep: bool = False) -> str | None:
+        """Applies a failure's leader hint, and returns the node to avoid on the next try.
+
+        Args:
+            keep: whether to keep the node's channel if it is connected. Ignored with a single
+                endpoint, which may be a load balancer that has a better node.
+        """
         if not again.elsewhere:
             return None
         self.forget(failure.node)
@@ -655,7 +660,9 @@ class Pool:
             self._discovery.hurry()
         link = self._links.get(failure.node)
         if link is not None and link.failed(timed_out=failure.code == "DEADLINE_EXCEEDED"):
-            self._retire(failure.node)
+            is_kept = keep and len(self.nodes.keys() - self._learned) > 1 and link.is_connected()
+            if not is_kept:
+                self._retire(failure.node)
         if failure.reason == "NO_LEADER":
             self.leader = None
         elif failure.reason == "NOT_LEADER":
