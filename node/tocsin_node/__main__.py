@@ -257,9 +257,11 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     monitor = LoopMonitor(HostClock().elapsed_ms, observe)
     server.admission.busy = lambda: monitor.busy
     server.admission.on_connected = server.handshakes.refund
+    replica = server.group.replica
+    replica.engine.subscribe(lambda _: server.handshakes.expect(len(replica.state.leases)))
     files = open_files.OpenFiles(server.node.id)
-    server.group.replica.alarms.add("open_files", files.alarms)
-    server.group.replica.alarms.add("connections", server.handshakes.alarms)
+    replica.alarms.add("open_files", files.alarms)
+    replica.alarms.add("connections", server.handshakes.alarms)
     _, port = split_address(server.node.listen_address("api"))
     sessions = server.group.dispatcher.sessions
     limit = partial(

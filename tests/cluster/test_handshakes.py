@@ -69,6 +69,26 @@ def test_a_late_loop_accepts_a_burst_that_is_not_the_cause(per_s, loop_cpu_s):
     assert port.sinks == 0
 
 
+def test_the_holders_of_leases_get_through_after_a_change_of_leader():
+    port = Port()
+    assert port.offer(300, 1, step_ms=250) < 100  # they dial before the election
+    port.handshakes.expect(300)
+    port.offer(0, 1, step_ms=250)
+    assert port.offer(300, 1, step_ms=250) == 300
+    port.handshakes.expect(300)  # an election has several events
+    assert port.offer(300, 1, step_ms=250) < 100
+
+
+@pytest.mark.parametrize(("flood_s", "quiet_s"), [(5, 1), (0, 10)])
+def test_a_change_of_leader_exempts_no_earlier_or_later_flood(flood_s, quiet_s):
+    port = Port()
+    if flood_s:
+        port.offer(300, flood_s, step_ms=250)
+    port.handshakes.expect(300)
+    port.offer(0, quiet_s, step_ms=250)
+    assert port.offer(300, 1, step_ms=250) < 100
+
+
 def test_handshakes_that_lead_to_sessions_are_not_limited():
     port = Port()
     for _ in range(20):

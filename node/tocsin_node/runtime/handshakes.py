@@ -34,6 +34,9 @@ LATE_S = 0.02  # a step that is this late shows a fully busy loop
 # is starved if a step is this late beyond the loop's own work. A burst then ends early.
 STARVED_S = 0.05
 STARVED_BURST = 20
+EXPECTED_MAX = 400  # handshakes that are exempt after a change of leader
+EXPECTED_FOR_MS = 10_000
+ELECTION_MS = 3_000  # a flood that is older was not caused by the loss of the leader
 ALARM_AFTER_MS = 10_000
 CALM_AFTER_MS = 5_000
 
@@ -48,6 +51,7 @@ class Handshakes:
         self._begun = self._seen = 0
         self._ahead = 0.0
         self._step_ms = self._since_ms = self._until_ms = elapsed_ms()
+        self._expected, self._expected_until_ms = 0.0, self._step_ms
 
     def count(self) -> None:
         """Records a handshake. gRPC's threads call this one at a time."""
@@ -56,6 +60,18 @@ class Handshakes:
     def refund(self) -> None:
         """Exempts a handshake that led to a session, since its caller will not dial again."""
         self._seen += 1
+
+    def expect(self, leases: int) -> None:
+        """Opens the port to the holders of leases, who return first when the leader changes.
+
+        One that is turned away must then compete with the idle workers, and can lose its leases.
+        """
+        now_ms = self._elapsed_ms()
+        was_flooded = self._since_ms + ELECTION_MS < now_ms < self._until_ms
+        if leases and not was_flooded and now_ms >= self._expected_until_ms:
+            self._expected = min(leases, EXPECTED_MAX)
+            self._expected_until_ms = now_ms + EXPECTED_FOR_MS
+            self._ahead = max(0, self._ahead - self._expected)
 
     async def limit(
         self, port: int, busy: Callable[[], float], on_flood: Callable[[int], None]
@@ -93,6 +109,9 @@ class Handshakes:
         if self._ahead > BURST + 2 * HALVING:
             busy /= CROWDED_BUSY_MAX
         change = begun - self._seen - max(BUSY_PER_S, IDLE_PER_S * (1 - busy)) * step_s
+        if change > 0 and now_ms < self._expected_until_ms:
+            exempt = min(change, self._expected)
+            change, self._expected = change - exempt, self._expected - exempt
         is_starved = step_s - STEP_S - loop_cpu_s > STARVED_S
         if is_starved and change > 0 and self._ahead + change > STARVED_BURST:
             self._ahead = max(self._ahead, BURST)
