@@ -147,7 +147,8 @@ def lose_every_volume(operator, install):
     operator.follow([f"{install.replace('--wait', '')} --set workers.default.replicas=0"])
     refuse()
     operator.run("kubectl -n tocsin delete configmap tocsin-founding")
-    operator.run("kubectl -n tocsin delete pod -l app.kubernetes.io/component=node")
+    for node in NODES:  # kubectl can hang if it deletes several pods that are then replaced
+        operator.run(f"kubectl -n tocsin delete pod {node}")
     refuse()
 
 
