@@ -20,16 +20,16 @@ import re
 import shutil
 import sys
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import msgspec
 from msgspec import Meta
 
 from tocsin._runlog import CHUNK_BYTES, HEAD_BYTES, TAIL_BYTES
-from tocsin.errors import InvalidArgument, NotAllowed, Unavailable
+from tocsin.errors import ApiError, InvalidArgument, NotAllowed, Unavailable
 from tocsin_node.clock.clocks import HostClock
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.shares import Holdings
@@ -86,6 +86,18 @@ class Copy(msgspec.Struct):
     offset: Offset = 0
     data: Annotated[bytes, Meta(max_length=CHUNK_BYTES)] = b""
     last: bool = False
+
+
+class Append(NamedTuple):
+    """An uploaded chunk of a log of `job`."""
+
+    key: str
+    principal: str
+    offset: int
+    data: bytes
+    last: bool
+    job: str
+    failed: bool = False
 
 
 class Store:
@@ -166,6 +178,16 @@ class Store:
                 self._write(key, held, start, data[start - offset :])
                 if last:
                     self._add_to(key, f"end-{max(start, offset + len(data))}")
+
+    def append_many(self, chunks: Sequence[Append]) -> list[ApiError | None]:
+        """Stores chunks, and returns for each the error that `append` would raise."""
+        errors: list[ApiError | None] = [None] * len(chunks)
+        for place, chunk in enumerate(chunks):
+            try:
+                self.append(**chunk._asdict())
+            except ApiError as error:
+                errors[place] = error
+        return errors
 
     def fill(self, copy: Copy) -> None:
         """Stores what is missing here of another member's copy, and keeps the log's age."""
