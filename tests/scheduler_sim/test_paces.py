@@ -220,6 +220,32 @@ def test_workers_with_work_return_first_and_the_others_are_not_absent(silent):
     run(script, interval_s=1)
 
 
+def test_an_absent_host_that_joins_again_has_time_to_open_its_session(monkeypatch):
+    def script(sim):
+        def host():
+            return sim.history.state.roster.hosts["green", "green"]
+
+        create(sim, "tick", "red", schedules=[Cron("*/3 * * * * *")])
+        (worker,) = fleet(sim, 1)
+        worker.kill(silent=False)
+        assert sim.run_until(lambda: host().absent_since_ms, 120)
+        leases = sim.cluster.leader.group.leases
+        confirm = leases.confirm
+
+        async def confirm_slowly():
+            sessions(sim).on_hosts()  # as if another host had connected
+            await asyncio.sleep(0.5)
+            await confirm()
+
+        with mock.patch.object(leases, "confirm", confirm_slowly):
+            WorkerProcess(sim, ("green",), slots=4, host="green")
+            assert sim.run_until(lambda: not host().absent_since_ms)
+            assert not sim.run_until(lambda: host().absent_since_ms, 10)
+
+    monkeypatch.setattr(WorkerProcess, "_replace", lambda _: None)
+    run(script, interval_s=1)
+
+
 def test_a_worker_with_an_imminent_run_returns_before_other_idle_ones():
     def script(sim):
         create(sim, schedules=[Cron("* * * * *")])

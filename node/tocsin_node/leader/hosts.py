@@ -64,7 +64,8 @@ class Hosts(LeaderLoop):
         super().__init__("hosts")
         self._replica, self._sessions = replica, sessions
         # For each (queue, host) without a connected worker, when this leader first noticed that.
-        self._unseen: dict[tuple[str, str], int] = {}
+        # The key includes the record's revision, because a worker joins before it has a session.
+        self._unseen: dict[tuple[tuple[str, str], int], int] = {}
         self._begun_ms = 0  # time of this term's first pass
         self._is_idle = False  # whether the last pass found no hosts
         self.next_ms: int | None = None
@@ -144,8 +145,9 @@ class Hosts(LeaderLoop):
             for key, host in part:
                 if key in self._sessions.by_host:
                     continue
-                unseen[key] = self._unseen.get(key, now_ms)
-                due_ms = unseen[key] + GRACE_MS
+                record = key, host.revision
+                unseen[record] = self._unseen.get(record, now_ms)
+                due_ms = unseen[record] + GRACE_MS
                 if host.absent_since_ms:
                     absence_ms = self._replica.config.scheduler.host_absence_ms
                     due_ms = max(due_ms, host.absent_since_ms + absence_ms)
