@@ -9,19 +9,14 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import functools
 import os
 import sys
-import time
 
 from bench import _cluster
 from bench.fleet._steps import Found, progress
 from bench.fleet.company import Company, has_standbys, running
-from bench.fleet.trial import FAULTS, Trial
-
-# How every release since 0.5.0 paces its workers.
-UNPACED_MAX = 100
-HEARTBEATS_PER_S = 50
-INTERVAL_S_MAX = 30
+from bench.fleet.trial import FAULTS, Trial, alternate
 
 
 def main() -> int:
@@ -61,24 +56,15 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
 
 
 async def compare(options: argparse.Namespace) -> Found:
-    """Every other pair reverses the order, to cancel drift. Ratios are taken within a pair."""
-    this, other = [], []
-    for pair in range(options.pairs):
-        for runs, version in [(this, ""), (other, options.against)][:: -1 if pair % 2 else 1]:
-            runs.append(await measure(options, version, seed=pair))
     figures = [(fault, "worst_s") for fault in options.faults]
-    ratios = {
-        f"{part}_{name}": _cluster.spread(
-            [a[part][name] / b[part][name] for a, b in zip(this, other, strict=True)]
-        )
-        for part, name in [*figures, ("idle", "leader_mb"), ("idle", "nodes_percent")]
-    }
-    return {"this": this, "other": other, "ratios": ratios}
+    figures += [("idle", "leader_mb"), ("idle", "nodes_percent")]
+    once = functools.partial(measure, options)
+    return await alternate(once, options.against, options.pairs, figures)
 
 
 async def measure(options: argparse.Namespace, version: str = "", seed: int = 0) -> Found:
     library = options.workers_of or version
-    stands_by = options.teams > UNPACED_MAX and has_standbys(version) and has_standbys(library)
+    stands_by = has_standbys(version) and has_standbys(library)
     async with running(options.teams, version=version) as company:
         trial = Trial(company, sample=options.sample, busy=options.busy, seed=seed)
         sampled = trial.idle[: options.sample * len(options.faults)]
@@ -86,7 +72,7 @@ async def measure(options: argparse.Namespace, version: str = "", seed: int = 0)
         groups = filter(None, [apart, sorted(set(range(options.teams)) - set(apart))])
         how = {"version": library, "per_s": options.rate}
         start = await trial.start(*({"teams": teams, **how} for teams in groups))
-        await _settle(trial, stands_by=stands_by)
+        await trial.settle(stands_by=stands_by)
         found = {"start": start, "idle": await _idle_cost(company, options.idle)}
         start["elections"] = (await company.status()).term - start.pop("first_term")
         await trial.start_long_attempts()
@@ -94,17 +80,9 @@ async def measure(options: argparse.Namespace, version: str = "", seed: int = 0)
             found[fault] = await trial.fail(fault, delay_s=options.delay)
             if number < len(options.faults):
                 found[fault] |= await trial.recover()
-                await _settle(trial, stands_by=stands_by)
+                await trial.settle(stands_by=stands_by)
         found["lost"] = len(await trial.finish())
     return progress(version or "this checkout", found)
-
-
-async def _settle(trial: Trial, *, stands_by: bool) -> None:
-    """Waits for the standbys, and until each worker has had a heartbeat to update its pace."""
-    paced_s = time.time() + min(trial.company.teams / HEARTBEATS_PER_S, INTERVAL_S_MAX)
-    if stands_by:
-        await trial.until_covered()
-    await asyncio.sleep(paced_s - time.time())
 
 
 async def _idle_cost(company: Company, seconds: float) -> Found:

@@ -17,8 +17,10 @@ import logging
 import signal
 import socket
 import sys
+import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -28,12 +30,28 @@ from bench.fleet._counts import publish
 from tocsin import Context, Worker
 from tocsin._transport.channel import Router, resolve
 from tocsin._transport.poller import serve_poller_eagerly
+from tocsin.client._logs import log_urls
 from tocsin.v1.worker_pb2 import Welcome
+from tocsin.worker import _logging
 from tocsin.worker._connection import Connection
+from tocsin.worker._logs import Uploader
 from tocsin.worker._shards import ShardSessions
 
 CONNECTING_MAX = 3  # unless the plan gives a rate
 COUNT_EVERY_S = 0.5
+UPLOAD_THREADS = 32
+
+
+class PackedUploader(Uploader):
+    """Runs on the shared event loop, where a lone worker would start a thread with its own."""
+
+    _task: asyncio.Task[None] | None = None
+
+    def _begin(self, lease: Any) -> Any:
+        if self._task is None:
+            self._thread = threading.current_thread()
+            self._task = asyncio.create_task(self._serve())
+        return super()._begin(lease)
 
 
 class Workers:
@@ -41,11 +59,14 @@ class Workers:
         self.counts: Counter[str] = Counter()
         self._plan, self._starts = plan, starts
         self._sessions: list[ShardSessions] = []
+        self._uploaders: list[Uploader] = []
+        self._logged = 0
         self._finish = asyncio.Event()
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
         serve_poller_eagerly(loop)
+        loop.set_default_executor(ThreadPoolExecutor(UPLOAD_THREADS))
         loop.add_signal_handler(signal.SIGUSR1, self._finish.set)
         began, per_s, connecting = loop.time(), self._plan["per_s"], []
         async with asyncio.TaskGroup() as tasks:
@@ -63,14 +84,24 @@ class Workers:
 
     def _open(self, name: str, queue: str, credentials: str) -> ShardSessions:
         host = name if self._plan["hosts"] else None
-        worker = Worker(queues=[queue], worker_id=name, host=host, capture_logging=False)
+        captures = self._plan["logs"]
+        worker = Worker(queues=[queue], worker_id=name, host=host, capture_logging=captures)
         worker.add_handler("work", self._work)
         worker.add_handler("long", self._long)
         nodes = resolve(self._plan["endpoints"] or None, credentials)
-        return worker._open(lambda: Router(nodes, pings_rarely=True))
+        new_pool = functools.partial(Router, nodes, pings_rarely=True)
+        if not captures:
+            return worker._open(new_pool)
+        self._uploaders.append(logs := PackedUploader(new_pool, log_urls))
+        sessions = worker._open(new_pool, logs=logs)
+        logs.pace = sessions.home.pace
+        return sessions
 
     async def _work(self, context: Context) -> None:
         self._starts.write(f"{context.run} {context.due_time.timestamp()} {time.time()}\n")
+        if self._uploaders:
+            logging.getLogger("reports").info("wrote the report of %s", context.run)
+            self._logged += 1
 
     async def _long(self, context: Context) -> None:
         self.counts["started"] += 1
@@ -84,6 +115,7 @@ class Workers:
         while True:
             await asyncio.sleep(COUNT_EVERY_S)
             self.counts["connected"] = sum(map(is_connected, self._sessions))
+            self.counts["logged"] = self._logged - sum(len(each._logs) for each in self._uploaders)
 
 
 def is_connected(sessions: ShardSessions) -> bool:
@@ -120,6 +152,7 @@ def reach_only(endpoints: list[str]) -> None:
 
 def main(path: Path) -> None:
     logging.basicConfig(format="%(asctime)s %(message)s")
+    logging.getLogger("reports").setLevel(logging.INFO)
     gc.set_threshold(50_000, 1, 10**9)  # a full collection would stall every worker at once
     sys.setswitchinterval(0.0005)  # so that gRPC's poller thread keeps up
     importlib.metadata.version = functools.cache(importlib.metadata.version)  # each worker asks
@@ -130,7 +163,8 @@ def main(path: Path) -> None:
         workers = Workers(plan, starts)
         count_by_leader(workers.counts)
         publish(workers.counts, path.with_suffix(".counts"))
-        asyncio.run(workers.run())
+        with _logging.serving(capture=plan["logs"]):
+            asyncio.run(workers.run())
 
 
 if __name__ == "__main__":

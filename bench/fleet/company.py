@@ -197,6 +197,7 @@ class Company:
         *,
         version: str | None = None,
         hosts: bool = False,
+        logs: bool = False,
         per_s: float = 0.0,
         endpoints: Sequence[str] = (),
         variables: dict[str, str] | None = None,
@@ -206,6 +207,7 @@ class Company:
         Args:
             version: of the library. Default: that of the nodes.
             hosts: they join the roster.
+            logs: each run of `work` logs a line.
             per_s: how fast they arrive. Default: as fast as the leader answers.
             endpoints: the only addresses that they can reach.
             variables: for their environment.
@@ -218,6 +220,7 @@ class Company:
             workers.append((f"w{next(self._numbers)}", f"t{team}", str(file)))
         processes = max(2, -(-len(workers) // REAL_PER_PROCESS))
         plan = {"endpoints": list(endpoints), "hosts": hosts, "per_s": per_s / processes}
+        plan["logs"] = logs
         environment = source_of(self.version if version is None else version) | (variables or {})
         fleet = Fleet(self, len(workers), [name for name, *_ in workers[:processes]])
         for number, name in enumerate(fleet.names):

@@ -8,15 +8,44 @@ import random
 import signal
 import time
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from statistics import median
 from typing import Any
 
+from bench._cluster import spread
 from bench._cluster import until as until_true
 from bench.fleet._steps import Found, progress, store_jobs
 from bench.fleet.company import Company, Fleet, until
 from tocsin import AsyncTriggeredRun
 
 FAULTS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "stop": signal.SIGTERM}
+# How every release since 0.5.0 paces its workers.
+UNPACED_MAX = 100
+HEARTBEATS_PER_S = 50
+INTERVAL_S_MAX = 30
+
+
+async def alternate(
+    measure: Callable[[str, int], Awaitable[Found]],
+    against: str,
+    pairs: int,
+    figures: list[tuple[str, str]],
+) -> Found:
+    """Calls `measure` with a version and a seed, and takes the ratios of figures within each pair.
+
+    Every other pair reverses the order, to cancel drift.
+    """
+    this, other = [], []
+    for pair in range(pairs):
+        for runs, version in [(this, ""), (other, against)][:: -1 if pair % 2 else 1]:
+            runs.append(await measure(version, pair))
+    ratios = {
+        f"{part}_{name}": spread(
+            [a[part][name] / b[part][name] for a, b in zip(this, other, strict=True)]
+        )
+        for part, name in figures
+    }
+    return {"this": this, "other": other, "ratios": ratios}
 
 
 class Trial:
@@ -46,6 +75,14 @@ class Trial:
         await self.until_connected()
         found = {"connected_s": round(time.time() - began_s, 1), "first_term": term}
         return progress("start", found)
+
+    async def settle(self, *, stands_by: bool) -> None:
+        """Waits for the standbys, and until each worker has had a heartbeat to update its pace."""
+        teams = self.company.teams
+        paced_s = time.time() + min(teams / HEARTBEATS_PER_S, INTERVAL_S_MAX)
+        if stands_by and teams > UNPACED_MAX:
+            await self.until_covered()
+        await asyncio.sleep(paced_s - time.time())
 
     async def start_long_attempts(self) -> None:
         self.long_runs = await self._trigger([f"t{n}/long" for n in self.busy])
