@@ -19,8 +19,9 @@ def importing() -> Iterator[None]:
 
     Frozen objects are not finalized at exit, so the application's files would not be flushed.
     """
-    others = {name.partition(".")[0] for name in sys.modules.keys() - _own_modules}
-    if not gc.isenabled() or others - sys.stdlib_module_names - {"tocsin"}:
+    others = (name.partition(".")[0] for name in list(sys.modules) if name not in _own_modules)
+    has_application = any(n != "tocsin" and n not in sys.stdlib_module_names for n in others)
+    if has_application or not gc.isenabled():
         yield
         return
     gc.disable()
