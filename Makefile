@@ -46,11 +46,12 @@ dist: $(RUNTIME) ## build the wheel, the source archive and the Helm chart into 
 test: .venv/.installed ## run the quick tests of every package; ARGS='-k lease' passes options to pytest
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
-test-slow: .venv/.installed .tools/grpcio-tools/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more seeds
+test-slow: .venv/.installed .tools/grpcio-tools/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more cases and seeds
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=slow $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
-test-newest: .tools/newest/.installed ## run the quick tests of the client and workers on the newest Python; needs micromamba
+test-newest: .tools/newest/.installed ## run the quick and broad tests of the client and workers on the newest Python; needs micromamba
 	PATH="$(CURDIR)/.tools/newest/bin:$$PATH" python -m pytest $(CLIENT_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
+	PATH="$(CURDIR)/.tools/newest/bin:$$PATH" python -m pytest $(CLIENT_SUITE) --tier=slow --part=broad $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
 test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/packages
 	rm -rf build/hosts .tools/hosts

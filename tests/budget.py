@@ -1,13 +1,14 @@
 """Divides the tests outside `make test` into those of `.ci/run` and those left to `.ci/run --all`.
 
-`.ci/run` has 30 minutes on two cores. Beside `make check` and `make test`, it runs the "essential"
-part, which is listed here. Every other test is in the "rest", so none is left out of both.
+`.ci/run` has 30 minutes on two cores. Beside `make check` and `make test`, it runs the "broad"
+part (see tests/tiers.py) and the "essential" part, which is listed here. Every other test is in the
+"rest", so none is left out of both.
 """
 
 from pathlib import Path
 
 TESTS = Path(__file__).parent
-PARTS = ("essential", "rest")
+PARTS = ("broad", "essential", "rest")
 
 # Each entry is a folder, a file, or a test function with all its cases.
 FAULTS_ON_REAL_PROCESSES = (
@@ -61,7 +62,8 @@ def divide(items):
     for item in items:
         name = f"{_relative(item.path)}::{item.name.partition('[')[0]}::"
         is_essential = any(name.startswith(_prefix(entry)) for entry in ESSENTIAL)
-        parts["essential" if is_essential else "rest"].append(item)
+        part = "essential" if is_essential else "rest"
+        parts["broad" if item.get_closest_marker("broad") else part].append(item)
     return parts
 
 

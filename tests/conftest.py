@@ -31,6 +31,8 @@ LONG_FIRST = (
     "docs/test_operations",
     "docs/test_commands",
     "release/",
+    "workers/test_http_servers",
+    "interop/",
     "verify/test_drill",
     "verify/test_live",
     "cluster/",
@@ -45,6 +47,9 @@ LONG_FIRST = (
     "worker/",
     "workers/",
     "client/",
+    "test_architecture",
+    "cli/",
+    "features/",
 )
 
 
@@ -63,6 +68,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Leftovers())
     config.addinivalue_line("markers", "slow: takes over a second, or needs more than Python")
     config.addinivalue_line("markers", "quick: runs in `make test` although its file is slow")
+    config.addinivalue_line("markers", "broad: slow only because its file is in BROAD_FILES")
     config.addinivalue_line("markers", "repeats: left to `make chaos`, as CI runs a similar case")
     config.addinivalue_line("markers", "fresh_nodes: starts its nodes without forking")
     # A shell's background jobs ignore Ctrl-C, which the processes of tests would inherit.
@@ -103,6 +109,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return None
     if config.getoption("part") == "essential" and not budget.has_essential(collection_path):
         return True
+    if config.getoption("part") == "broad" and not tiers.is_broad(collection_path):
+        return True
     is_quick = config.getoption("tier") == "quick"
     return True if is_quick and tiers.is_wholly_slow(collection_path) else None
 
@@ -110,8 +118,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 @pytest.hookimpl(tryfirst=True)  # before -k, which must not change the tier of a seed
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for option, divide in ("tier", tiers.divide), ("part", budget.divide):
+        divided = divide(items)  # The parts need the marks that the tiers add.
         if chosen := config.getoption(option):
-            divided = divide(items)
             items[:] = divided.pop(chosen)
             config.hook.pytest_deselected(items=[one for rest in divided.values() for one in rest])
 

@@ -20,13 +20,17 @@ def test_each_test_is_in_exactly_one_part(monkeypatch):
     monkeypatch.setattr(budget, "ESSENTIAL", ("a/", "b/test_x.py", "b/test_y.py::test_one"))
     essential = ["a/test_x.py::test_any", "b/test_x.py::test_any", "b/test_y.py::test_one[2]"]
     rest = ["ab/test_x.py::test_any", "b/test_y.py::test_one_more", "b/test_z.py::test_one"]
+    broad = ["a/test_x.py::test_broad", "b/test_z.py::test_broad"]
     items = [
         SimpleNamespace(id=each, path=budget.TESTS / each.split("::")[0], name=each.split("::")[1])
-        for each in (*essential, *rest)
+        for each in (*essential, *rest, *broad)
     ]
+    for item in items:
+        item.get_closest_marker = {"broad": item.id in broad}.get
     parts = budget.divide(items)
     assert {part: [item.id for item in parts[part]] for part in parts} == {
+        "broad": broad,
         "essential": essential,
         "rest": rest,
     }
-    assert [budget.has_essential(item.path) for item in items] == [1, 1, 1, 0, 1, 0]
+    assert [budget.has_essential(item.path) for item in items] == [1, 1, 1, 0, 1, 0, 1, 0]

@@ -72,8 +72,28 @@ def test_only_counted_seeds_are_left_to_the_long_runs(tmp_path):
     assert collect(tmp_path, "--tier=seeds") == {"few[8]", *(f"many[{n}]" for n in range(10, 50))}
 
 
+@pytest.mark.slow
+def test_ci_keeps_exactly_the_tests_that_a_broad_file_takes_from_the_quick_tier(tmp_path):
+    (tmp_path / "test_plain.py").write_text(FILES["test_plain.py"])
+    quick, slow = collect(tmp_path, "--tier=quick"), collect(tmp_path, "--tier=slow")
+    (tmp_path / "test_other.py").write_text("def test_other(): ...")
+    (tmp_path / "conftest.py").write_text(
+        "from tests import tiers\n"
+        "tiers.TESTS, tiers.BROAD_FILES = tiers.Path(__file__).parent, ['test_plain.py']"
+    )
+    assert collect(tmp_path, "--tier=quick") == {"other"}
+    assert collect(tmp_path, "--tier=slow", "--part=broad") == quick
+    assert collect(tmp_path, "--tier=slow", "--part=rest") == slow
+
+
+def test_every_folder_with_a_broad_file_keeps_quick_ones():
+    for folder in {path.partition("/")[0] for path in tiers.BROAD_FILES}:
+        assert not all(map(tiers.is_wholly_slow, (tiers.TESTS / folder).rglob("test_*.py"))), folder
+
+
 def test_the_lists_name_files_that_exist():
-    assert [path for path in tiers.SLOW_PATHS if not (tiers.TESTS / path).exists()] == []
+    paths = *tiers.SLOW_PATHS, *tiers.BROAD_FILES
+    assert [path for path in paths if not (tiers.TESTS / path).exists()] == []
     for module in tiers.SLOW_HARNESSES:
         path = module.replace("tocsin_node", "node.tocsin_node").replace(".", "/")
         assert (tiers.TESTS.parent / f"{path}.py").exists(), module

@@ -2,7 +2,7 @@
 
 A test is slow if it has the `slow` mark or a `skipif` mark, or if its `seed` parameter is not among
 its first two. Otherwise it is slow if its file is, unless it has the `quick` mark. A file is slow
-if it is listed in `SLOW_PATHS` or imports one of `SLOW_HARNESSES`.
+if it is listed in `SLOW_PATHS` or `BROAD_FILES`, or imports one of `SLOW_HARNESSES`.
 
 Of a `seed` parameter that counts from 0, those two tiers keep the first fifth, and at least
 `KEPT_SEEDS`. `make chaos` runs the rest. Any other list of seeds is kept whole, so that is the
@@ -108,6 +108,103 @@ SLOW_PATHS = (
     "workers/test_notify_delivery.py",
 )
 
+# Each test is quick, but the file takes over two seconds of CPU: tables of cases, combinations of
+# features and long seeds. A test that is slow for no other reason gets the `broad` mark, which
+# keeps it in `.ci/run` and `make test-newest`.
+BROAD_FILES = (
+    "api/test_paces.py",
+    "api/test_probes.py",
+    "api/test_worker_admission.py",
+    "apps/test_deploys.py",
+    "apps/test_flask.py",
+    "apps/test_job_sync.py",
+    "apps/test_prune_owners.py",
+    "apps/test_waiting_runs.py",
+    "archive/test_archive_backlog.py",
+    "archive/test_archive_damage.py",
+    "cli/test_command_mistakes.py",
+    "cli/test_credentials_refresh.py",
+    "cli/test_help_and_errors.py",
+    "cli/test_http_options.py",
+    "cli/test_job_files.py",
+    "cli/test_login.py",
+    "cli/test_pause_causes.py",
+    "cli/test_paused_edits.py",
+    "cli/test_pauses.py",
+    "cli/test_recovered_waits.py",
+    "cli/test_repair.py",
+    "cli/test_restore_jobs.py",
+    "cli/test_scripts.py",
+    "cli/test_skip_until.py",
+    "cli/test_undone_work.py",
+    "cli/test_warnings.py",
+    "client/test_leaderless.py",
+    "client/test_overload.py",
+    "clock/test_histories.py",
+    "clock/test_simulated.py",
+    "core/test_bounds.py",
+    "core/test_children_combined.py",
+    "core/test_shares.py",
+    "docs/test_mentions.py",
+    "docs/test_output.py",
+    "docs/test_python_reference.py",
+    "features/test_archived_runs.py",
+    "features/test_blocked_events.py",
+    "features/test_fan_out_combined.py",
+    "features/test_fixed_delay.py",
+    "features/test_forgetting.py",
+    "features/test_later.py",
+    "features/test_losses.py",
+    "features/test_needs.py",
+    "features/test_per_key.py",
+    "features/test_repair.py",
+    "imports/test_kubernetes.py",
+    "imports/test_kubernetes_places.py",
+    "inputs/test_commands.py",
+    "inputs/test_edits.py",
+    "inputs/test_variables.py",
+    "leader/test_attempts.py",
+    "leader/test_histories.py",
+    "product_sim/sharded/test_sharded_found.py",
+    "product_sim/swarm/test_swarm_seeds.py",
+    "product_sim/test_found.py",
+    "product_sim/test_turns_and_delays.py",
+    "properties/test_storage.py",
+    "raft/storage/test_reserve.py",
+    "raft/storage/test_slow_disk.py",
+    "raft/test_clock.py",
+    "raft/test_transport.py",
+    "scheduler_sim/test_drains.py",
+    "scheduler_sim/test_paces.py",
+    "scheduler_sim/test_prefetch.py",
+    "service/access/test_advice_on_waiting_runs.py",
+    "service/access/test_earlier_runs.py",
+    "service/access/test_guard.py",
+    "service/access/test_providers.py",
+    "service/access/test_returning_grants.py",
+    "service/test_clock.py",
+    "service/test_large_answers.py",
+    "shards/test_slot_sharing.py",
+    "shards/test_transfer_histories.py",
+    "verify/test_checker.py",
+    "web/test_bad_bodies.py",
+    "web/test_failed_work.py",
+    "web/test_forms.py",
+    "web/test_job_json.py",
+    "web/test_log_settings.py",
+    "worker/test_guest.py",
+    "worker/test_handlers.py",
+    "worker/test_untold.py",
+    "workers/test_http_oauth2.py",
+    "workers/test_http_outcome.py",
+    "workers/test_http_protocol.py",
+    "workers/test_http_resources.py",
+    "workers/test_http_services.py",
+    "workers/test_http_urls.py",
+    "workers/test_params.py",
+    "workers/test_tls.py",
+)
+
 
 def divide(items):
     """Returns the tests by tier, in their given order."""
@@ -117,13 +214,22 @@ def divide(items):
         slow = _is_late_seed(item, seeds[item.parent, item.name.partition("[")[0]]) or _is_slow(
             item
         )
+        if not slow and is_broad(item.path) and not item.get_closest_marker("quick"):
+            item.add_marker("broad")
+            slow = True
         tier = "seeds" if _is_surplus_seed(item) else "slow" if slow else "quick"
         tiers["repeats" if item.get_closest_marker("repeats") else tier].append(item)
     return tiers
 
 
 def is_wholly_slow(path):
-    return _is_slow_file(path) and "mark.quick" not in path.read_text(encoding="utf-8")
+    is_slow = is_broad(path) or _is_slow_file(path)
+    return is_slow and "mark.quick" not in path.read_text(encoding="utf-8")
+
+
+@functools.cache
+def is_broad(path):
+    return path.is_relative_to(TESTS) and path.relative_to(TESTS).as_posix() in BROAD_FILES
 
 
 def _is_surplus_seed(item):
