@@ -1,6 +1,6 @@
 """Three nodes on small volumes run ten times what they retain, and what they hold levels off.
 
-The volumes' inodes limit the run logs. `TOCSIN_RETENTION_ROUNDS` makes the test longer.
+`TOCSIN_RETENTION_ROUNDS` makes the test longer.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ from collections import defaultdict
 import pytest
 
 from tests.chaos.levels import assert_level, held_by
+from tests.support.stored_logs import keys_in
 from tests.support.volumes import EXT4, nodes_on_volumes
 from tests.support.web_cluster import working
 from tocsin import Every, Job, RetryPolicy, RunState, Trigger, Worker
@@ -25,6 +26,7 @@ SETTINGS = """
 raft: {profile: wan, segment: 4MiB, snapshot_every: 2MiB, disk_reserve: 1MiB, disk_min_free: 8MiB}
 limits: {runs_per_job: 100, finished_runs: 400}
 archive: {enabled: true, size: 4MiB}
+run_logs: {count: 400}
 """
 # Twenty rounds lie between the medians, so one leaked file or thread in each round is too much.
 GROWTH_MAX = {
@@ -107,8 +109,9 @@ async def test_what_nodes_hold_levels_off(tmp_path):
                                 samples[node].append(measure(scratch.processes[node].pid, volume))
             runs = await retained(client, "a/fails", "b/works", "b/tick")
             reports = await asyncio.gather(*map(client.node_diagnostics, scratch.node_ids))
-        logs = {path.name for volume in volumes for path in volume.glob("*/logs/*")}
+        logs = {key for each in volumes for path in each.glob("*/logs") for key in keys_in(path)}
     print(f"\n{3 * ROUNDS * RUNS} runs, of which {len(runs)} and {len(logs)} logs are retained")
+    assert len(logs) >= 400
     assert_level(samples, GROWTH_MAX)
     assert 10 * max(len(runs), len(logs)) <= 3 * ROUNDS * RUNS
     assert not {"disk", "archive", "web"} & {k for r in reports for k in r.alarm_kinds.values()}

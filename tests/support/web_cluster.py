@@ -12,9 +12,11 @@ from pathlib import Path
 import httpcore
 
 from tests.support import access, api
+from tests.support.stored_logs import keys_in
 from tocsin import AsyncClient
 from tocsin._transport import credentials
 from tocsin_node.config import parse
+from tocsin_node.runlogs.membership import Membership
 from tocsin_node.security.provision import secure_in_place
 from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings
@@ -36,12 +38,15 @@ class WebCluster:
     async def start_web(self, node):
         server = serving(Settings.of_node(self.config, node))
         self.apps[node] = await self.servers[node].enter_async_context(server)
+        self.apps[node].state.node_link.update(Membership(log_slots=True))
 
     async def stop_web(self, node):
         await self.servers[node].aclose()
 
     def logs_on(self, node):
-        return list(self.config.node_data_dir(node).glob("logs/*"))
+        """A path for each log, which exists only if the log has a folder."""
+        folder = self.config.node_data_dir(node) / "logs"
+        return [folder / key for key in keys_in(folder)]
 
     @contextlib.asynccontextmanager
     async def open(self, path, body=None, *, node="n1", token=None, headers=()):

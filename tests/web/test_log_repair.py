@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from tests.support.api import DEADLINE_S, until
+from tests.support.stored_logs import small_logs
 from tests.web.test_logs import RUN, append, site  # noqa: F401
 from tocsin_node.runlogs import repair
 from tocsin_node.runlogs.membership import Membership
@@ -23,11 +24,13 @@ async def inform(site, *members, removed=()):
     """Does what the nodes do for their web processes."""
     stores = {node: url for node, url in site.config.web_urls().items() if node not in removed}
     for node in members or site.servers:
-        site.apps[node].state.node_link.update(Membership(stores, removed=node in removed))
+        site.apps[node].state.node_link.update(Membership(stores, node in removed, log_slots=True))
 
 
 def is_whole(site, node, size):
-    return any((log / f"end-{size}").exists() for log in site.logs_on(node))
+    small = small_logs(site.config.node_data_dir(node) / "logs").values()
+    in_slot = any(log.is_complete and len(log.data) == size for log in small)
+    return in_slot or any((log / f"end-{size}").exists() for log in site.logs_on(node))
 
 
 def roles(site):
@@ -40,7 +43,7 @@ async def test_a_member_that_lost_its_disk_leaves_two_copies_again(site):
     lost, kept, spare = roles(site)
     await inform(site)
     await site.stop_web(lost)
-    shutil.rmtree(site.logs_on(lost)[0])
+    shutil.rmtree(site.logs_on(lost)[0].parent)
     await site.start_web(lost)
     await inform(site, lost)
     await until(lambda: is_whole(site, lost, 5) or is_whole(site, spare, 5))
@@ -65,7 +68,7 @@ async def test_parts_on_different_members_are_completed_and_then_left_alone(site
     await site.stop_web(first)
     await append(site, 4, b"two", last=True, node=second)
     await site.start_web(first)
-    shutil.rmtree(site.logs_on(second)[0])
+    shutil.rmtree(site.logs_on(second)[0].parent)
     await inform(site)
     await until(lambda: is_whole(site, first, 7))
     await until((site.logs_on(third)[0] / "0").exists)
@@ -105,7 +108,7 @@ async def test_copies_are_sent_at_the_bounded_rate(site, monkeypatch):
     await append(site, 0, b"one ")
     await append(site, 10, b"two", last=True)
     lost, kept, spare = roles(site)
-    shutil.rmtree(site.logs_on(lost)[0])
+    shutil.rmtree(site.logs_on(lost)[0].parent)
     monkeypatch.setattr(repair, "BYTES_PER_S", 0.001)
     await inform(site)
     await until(lambda: site.logs_on(lost) or site.logs_on(spare))
@@ -124,7 +127,7 @@ async def test_only_members_may_list_or_copy_logs(site):
         for name, body in (("copy", copy), ("inventory", {"keys": []})):
             response = await site.http(f"/v1/logs/member/{name}", body, token=token)
             assert response.status == (403 if token else 401)
-    member = site.apps["n2"].state.log_repair._token
+    member = site.apps["n2"].state.log_repair.token
     for change in ({"key": "../x"}, {"owner": "../x"}, {"namespace": "a/b"}, {"job": "c\n"}):
         assert (await site.http("/v1/logs/member/copy", copy | change, token=member)).status == 400
     assert not site.logs_on("n1")

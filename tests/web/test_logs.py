@@ -62,7 +62,7 @@ async def test_readers_merge_the_members_and_mark_what_none_has(site):
     await site.start_web(first)
     await site.stop_web(second)
     assert await site.read(RUN) == b"one two"
-    shutil.rmtree(site.logs_on(first)[0])
+    shutil.rmtree(site.logs_on(first)[0].parent)
     assert await site.read(RUN) == b"\n[... 4 bytes missing ...]\ntwo"
 
 

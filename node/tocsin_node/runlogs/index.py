@@ -27,7 +27,8 @@ class LogIndex:
         self.counts = shares.Holdings()
         self.entries: OrderedDict[str, Entry] = OrderedDict()  # least recently written first
         self._newest: dict[str, str] = {}  # by job
-        self._queues: dict[tuple[str, bool], OrderedDict[str, None]] = {}  # True: they go last
+        # By namespace, whether the logs go last, and whether only those with inodes are listed.
+        self._queues: dict[tuple[str, bool, bool], OrderedDict[str, None]] = {}
         for key, entry in sorted(entries, key=lambda item: (item[1].written_s, item[0])):
             self.put(key, entry)
 
@@ -36,8 +37,9 @@ class LogIndex:
 
     def victim(self, held: Mapping[str, int]) -> str:
         """The log to delete from the namespace that holds the most of a resource."""
-        namespace = shares.largest(held)
-        return next(iter(self._queues.get((namespace, False)) or self._queues[namespace, True]))
+        namespace, for_inodes = shares.largest(held), held is self.inodes
+        first = self._queues.get((namespace, False, for_inodes))
+        return next(iter(first or self._queues[namespace, True, for_inodes]))
 
     def put(self, key: str, entry: Entry) -> None:
         """Records a log that was just written."""
@@ -65,12 +67,16 @@ class LogIndex:
             del self._newest[entry.job]
 
     def _enqueue(self, key: str, *, goes_last: bool) -> None:
-        place = self.entries[key].namespace, goes_last
-        self._queues.setdefault(place, OrderedDict())[key] = None
+        entry = self.entries[key]
+        for for_inodes in {False, entry.inodes > 0}:
+            place = entry.namespace, goes_last, for_inodes
+            self._queues.setdefault(place, OrderedDict())[key] = None
 
     def _dequeue(self, key: str) -> None:
-        namespace = self.entries[key].namespace
-        place = namespace, key in self._queues.get((namespace, True), ())
-        del self._queues[place][key]
-        if not self._queues[place]:
-            del self._queues[place]
+        entry = self.entries[key]
+        goes_last = key in self._queues.get((entry.namespace, True, False), ())
+        for for_inodes in {False, entry.inodes > 0}:
+            place = entry.namespace, goes_last, for_inodes
+            del self._queues[place][key]
+            if not self._queues[place]:
+                del self._queues[place]

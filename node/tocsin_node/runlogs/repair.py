@@ -75,7 +75,7 @@ class Repair:
         self._peers = Peers(ca, TIMEOUT_S)
         self._calls = Calls()
         self._identities: Shared[str] = Shared(self._calls)
-        self._token = f"{node_id}/{new_token()}"
+        self.token = f"{node_id}/{new_token()}"
         self._clock = HostClock()
         self._membership = Membership()
         self._changed = asyncio.Event()
@@ -92,6 +92,7 @@ class Repair:
             if member not in membership.stores:
                 self._former[member] = url, self._now() + HANDOVER_MAX_S
         self._membership = membership
+        self._store.uses_slots = membership.log_slots
         self._changed.set()
 
     async def run(self) -> None:
@@ -138,7 +139,7 @@ class Repair:
 
     def identity(self) -> str:
         """The hash of this process's token, which is public."""
-        return token_hash(self._token).hex()
+        return token_hash(self.token).hex()
 
     async def inventory(self, survey: InventoryRequest) -> Inventory:
         self._require_member()
@@ -261,7 +262,7 @@ class Repair:
     async def _call(self, member: str, name: str, request: InventoryRequest | Copy) -> object:
         if (url := self._others().get(member)) is None:
             raise Unavailable(f"node {member} has been removed")
-        return await self._peers.call(url, name, request, self._token if self._is_secured else "")
+        return await self._peers.call(url, name, request, self.token if self._is_secured else "")
 
     async def _pace(self, cost_s: float) -> None:
         """Waits until earlier steps have used up their time, and books the time of the next."""

@@ -9,6 +9,8 @@
 Uploads only add to a log's end, so a repeated or late chunk changes nothing. Copies from other
 members also fill gaps. Names, sizes and times are the only metadata, so a crash leaves a shorter
 log and nothing inconsistent.
+
+With `uses_slots`, a new log gets a folder only once it has a gap or outgrows the `slots`.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.disk_space import RAFT_INODES
 from tocsin_node.raft.storage.disk import DISK
 from tocsin_node.runlogs.index import Entry, LogIndex
+from tocsin_node.runlogs.slots import SLOT_BYTES, Slots, SmallLog
 
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
 SEGMENTS_MAX = 1024  # per log; every gap begins a new one
@@ -104,6 +107,8 @@ class Store:
     """Keeps logs within their limits by deleting from the namespace that holds the most."""
 
     def __init__(self, folder: Path, raft_margin_bytes: int, limits: Limits | None = None) -> None:
+        self.uses_slots = False  # Releases before 0.7.0 cannot read them.
+        self._slots = Slots(folder)
         self._folder = folder
         self._disk = folder.parent  # exists before the first log does
         self._clock = HostClock()  # file times are the host's, not the cluster's
@@ -115,45 +120,42 @@ class Store:
         self._is_sorted = True  # copies arrive in any order of age
 
     def count(self) -> int:
-        with self._lock:
-            self._load()
+        with self._locked():
             return self._index.counts.total
 
     def size_bytes(self) -> int:
-        with self._lock:
-            self._load()
+        with self._locked():
             return self._index.sizes.total
 
     def inodes(self) -> int:
-        with self._lock:
-            self._load()
+        with self._locked():
             return self._index.inodes.total
 
     def fit(self, total_bytes: int, raft_margin_bytes: int, inodes: int = sys.maxsize) -> None:
         """Changes the limits on bytes and inodes, and the free space that must be left."""
-        with self._lock:
-            self._load()
+        with self._locked():
             self._limits = replace(self._limits, total_bytes=total_bytes, inodes=inodes)
             self._free_min = raft_margin_bytes
             self._evict()
+            for key in self._slots.shrink():
+                self._index.remove(key)
 
     def forget(self, deleted: Iterable[tuple[str, int]]) -> None:
         """Deletes the logs that jobs had at their deletion, given as names and Unix ms."""
-        with self._lock:
-            self._load()
+        with self._locked():
             entries = self._index.entries.copy()
         ends_ms = {entry.job: 0 for entry in entries.values()}
         for job, time_ms in deleted:
             if (digest := _digest(job)) in ends_ms:
                 ends_ms[digest] = max(ends_ms[digest], time_ms)
         for key, entry in entries.items():
-            with self._lock:
-                if entry.written_s * 1000 <= ends_ms[entry.job] and key in self._index.entries:
-                    self._delete(key)
+            if entry.written_s * 1000 <= ends_ms[entry.job]:
+                with self._locked():
+                    if key in self._index.entries:
+                        self._delete(key)
 
     def newest_first(self) -> list[str]:
-        with self._lock:
-            self._load()
+        with self._locked():
             return list(reversed(self._index.entries))
 
     def append(
@@ -168,43 +170,31 @@ class Store:
         failed: bool = False,
     ) -> None:
         """Stores a chunk of a log of `job`. Raises Unavailable if the disk cannot take it."""
-        owner = "by-" + hashlib.sha256(principal.encode()).hexdigest()[:32]
-        with self._writing(key, len(data)):
-            held = self._open(key, owner, _digest(job), namespace_of(job))
-            if held.final_size is None:
-                if failed:
-                    self._add_to(key, "failed")
-                start = max(offset, held.end)
-                self._write(key, held, start, data[start - offset :])
-                if last:
-                    self._add_to(key, f"end-{max(start, offset + len(data))}")
+        if error := self.append_many([Append(key, principal, offset, data, last, job, failed)])[0]:
+            raise error
 
     def append_many(self, chunks: Sequence[Append]) -> list[ApiError | None]:
         """Stores chunks, and returns for each the error that `append` would raise."""
-        errors: list[ApiError | None] = [None] * len(chunks)
-        for place, chunk in enumerate(chunks):
-            try:
-                self.append(**chunk._asdict())
-            except ApiError as error:
-                errors[place] = error
+        errors: list[ApiError | None] = []
+        try:
+            with self._writing(sum(len(chunk.data) for chunk in chunks)):
+                for key, principal, offset, data, last, job, failed in chunks:
+                    owner = "by-" + hashlib.sha256(principal.encode()).hexdigest()[:32]
+                    names = owner, namespace_of(job), _digest(job)
+                    try:
+                        self._add(Copy(key, *names, failed, 0, offset, data, last), is_upload=True)
+                        errors.append(None)
+                    except ApiError as error:
+                        errors.append(error)
+        except Unavailable as error:
+            errors += [error] * (len(chunks) - len(errors))
         return errors
 
     def fill(self, copy: Copy) -> None:
         """Stores what is missing here of another member's copy, and keeps the log's age."""
-        path, end = self._path(copy.key), copy.offset + len(copy.data)
-        with self._writing(copy.key, len(copy.data)):
-            held = self._open(copy.key, copy.owner, copy.job, copy.namespace)
-            for low, high in _outside(copy.offset, end, held.segments):
-                self._write(copy.key, held, low, copy.data[low - copy.offset : high - copy.offset])
-            if copy.failed:
-                self._add_to(copy.key, "failed")
-            if copy.last and held.final_size is None and end >= held.end:
-                self._add_to(copy.key, f"end-{end}")
-            idle_s = copy.idle_s if held.idle_s is None else min(copy.idle_s, held.idle_s)
-            written_s = self._clock.wall_ms() / 1000 - max(0.0, idle_s)
-            for file in Path(path).iterdir():
-                os.utime(file, (written_s, written_s))
+        with self._writing(len(copy.data)):
             self._is_sorted = False
+            self._add(copy, is_upload=False)
 
     def gaps(self, own: Holding, other: Holding) -> list[tuple[int, int]]:
         """The ranges that another member lacks and would keep. An empty one stands for the end."""
@@ -222,8 +212,7 @@ class Store:
 
     def idle_s_max(self) -> float:
         """The age up to which copies are welcome. They displace only logs that are older."""
-        with self._lock:
-            self._load()
+        with self._locked():
             if not self._has_room(CHUNK_BYTES):
                 return -1e9
             index, limits = self._index, self._limits
@@ -238,6 +227,13 @@ class Store:
         return {key: held for key in keys if (held := self.holding(key)).owner}
 
     def holding(self, key: str) -> Holding:
+        if not (small := self._small(key)):
+            return self._in_folder(key)
+        size, idle_s = len(small.data), self._clock.wall_ms() / 1000 - small.written_s
+        extent = [(0, size)] if size else [], size if small.is_complete else None
+        return Holding(*extent, idle_s, small.owner, small.namespace, small.job, small.failed)
+
+    def _in_folder(self, key: str) -> Holding:
         found, times = Holding(), []
         with contextlib.suppress(OSError), os.scandir(self._path(key)) as entries:
             for entry in entries:
@@ -260,7 +256,9 @@ class Store:
 
     def read(self, key: str, offset: int) -> bytes:
         """Up to one chunk from an offset; empty if this member does not have it."""
-        for start, end in self.holding(key).segments:
+        if small := self._small(key):
+            return small.data[offset:]
+        for start, end in self._in_folder(key).segments:
             if start <= offset < end:
                 with (
                     contextlib.suppress(OSError),
@@ -271,8 +269,7 @@ class Store:
         return b""
 
     def expire(self) -> None:
-        with self._lock:
-            self._load()
+        with self._locked():
             self._sort()
             while key := self._index.oldest():
                 idle_s = self.holding(key).idle_s
@@ -298,24 +295,112 @@ class Store:
         has_bytes = shutil.disk_usage(self._disk).free - size >= self._free_min
         return has_bytes and not DISK.lacks_inodes(self._disk, RAFT_INODES)
 
+    def _require_room(self, size: int) -> None:
+        if not self._has_room(size):
+            raise Unavailable("the journal needs the remaining space or inodes")
+
     @contextlib.contextmanager
-    def _writing(self, key: str, size: int) -> Iterator[None]:
-        try:
-            with self._lock:
+    def _locked(self) -> Iterator[None]:
+        with self._lock:
+            try:
                 self._load()
-                if not self._has_room(size):
-                    raise Unavailable("the journal needs the remaining space or inodes")
-                try:
-                    yield
-                finally:
-                    self._index.put(key, self._entry(self._cut_middle(key)))
-                self._evict()
+                yield
+            finally:
+                self._slots.flush()
+
+    @contextlib.contextmanager
+    def _writing(self, size: int) -> Iterator[None]:
+        try:
+            with self._locked():
+                self._require_room(size)
+                yield
         except OSError as error:
             raise Unavailable(f"cannot write the log: {error.strerror}") from error
 
+    def _small(self, key: str) -> SmallLog | None:
+        with contextlib.suppress(OSError):
+            if not self._is_loaded and not os.path.isdir(self._path(key)):
+                self.count()  # Only a folder can be found without the index.
+            return self._slots.get(key)
+        return None
+
+    def _add(self, part: Copy, *, is_upload: bool) -> None:
+        key, small = part.key, self._slots.get(part.key)
+        if small:
+            self._index.put(key, self._index.entries[key])
+            _require_owner(small.owner, part.owner)
+            if small.is_complete and is_upload:
+                return
+        elif key in self._slots:  # damaged
+            self._delete(key)
+        is_small = small or (self.uses_slots and key not in self._index.entries)
+        if not (is_small and self._add_to_slot(small, part, is_upload=is_upload)):
+            self._require_room(len(part.data))  # One batch can take many inodes.
+            if small:
+                self._move_to_folder(small)
+            try:
+                (self._append_to_folder if is_upload else self._fill_folder)(part)
+            finally:
+                self._index.put(key, self._entry(self._cut_middle(key)))
+        self._evict()
+
+    def _add_to_slot(self, old: SmallLog | None, part: Copy, *, is_upload: bool) -> bool:
+        """Returns False if the log needs a folder."""
+        small = old or SmallLog(part.key, part.owner, part.namespace, part.job)
+        size, end = len(small.data), part.offset + len(part.data)
+        end_max = size if small.is_complete else min(SLOT_BYTES[-1], self._limits.segment_bytes)
+        if part.offset > size or end > end_max or not part.job:
+            return False
+        small = msgspec.structs.replace(
+            small,
+            failed=small.failed or part.failed,
+            is_complete=small.is_complete or (part.last and (is_upload or end >= size)),
+            written_s=max(small.written_s, self._clock.wall_ms() / 1000 - max(0.0, part.idle_s)),
+            data=small.data + part.data[size - part.offset :],
+        )
+        if old and is_upload and old.progress == small.progress:
+            small = old  # A repeated chunk does not make the log younger.
+        if slot_bytes := self._slots.put(small):
+            self._index.put(small.key, _slot_entry(small, slot_bytes))
+        return bool(slot_bytes)
+
+    def _move_to_folder(self, small: SmallLog) -> None:
+        names = small.key, small.owner, small.namespace, small.job
+        idle_s = self._clock.wall_ms() / 1000 - small.written_s
+        try:
+            self._fill_folder(Copy(*names, small.failed, idle_s, 0, small.data, small.is_complete))
+        except OSError:
+            shutil.rmtree(self._path(small.key), ignore_errors=True)
+            raise
+        self._slots.remove(small.key)
+
+    def _append_to_folder(self, part: Copy) -> None:
+        held = self._open(part.key, part.owner, part.job, part.namespace)
+        if held.final_size is None:
+            if part.failed:
+                self._add_to(part.key, "failed")
+            start = max(part.offset, held.end)
+            self._write(part.key, held, start, part.data[start - part.offset :])
+            if part.last:
+                self._add_to(part.key, f"end-{max(start, part.offset + len(part.data))}")
+
+    def _fill_folder(self, copy: Copy) -> None:
+        path, end = self._path(copy.key), copy.offset + len(copy.data)
+        held = self._open(copy.key, copy.owner, copy.job, copy.namespace)
+        for low, high in _outside(copy.offset, end, held.segments):
+            self._write(copy.key, held, low, copy.data[low - copy.offset : high - copy.offset])
+        if copy.failed:
+            self._add_to(copy.key, "failed")
+        if copy.last and held.final_size is None and end >= held.end:
+            self._add_to(copy.key, f"end-{end}")
+        idle_s = copy.idle_s if held.idle_s is None else min(copy.idle_s, held.idle_s)
+        written_s = self._clock.wall_ms() / 1000 - max(0.0, idle_s)
+        for file in Path(path).iterdir():
+            os.utime(file, (written_s, written_s))
+
     def _open(self, key: str, owner: str, job: str, namespace: str) -> Holding:
         """Creates a log, or checks that it is the owner's."""
-        path, held = self._path(key), self.holding(key)
+        path, held = self._path(key), self._in_folder(key)
         if not held.owner:
             try:
                 os.mkdir(path)
@@ -323,8 +408,7 @@ class Store:
                 self._folder.mkdir(mode=0o700, exist_ok=True)
                 Path(path).mkdir(exist_ok=True)
             self._add_to(key, owner)
-        elif held.owner != owner:
-            raise NotAllowed("the log belongs to another principal", reason="PERMISSION_DENIED")
+        _require_owner(held.owner or owner, owner)
         if job and not held.job:
             self._add_to(key, f"of-{job}-{namespace}")
         return held
@@ -342,7 +426,7 @@ class Store:
             position += len(part)
 
     def _cut_middle(self, key: str) -> Holding:
-        held = self.holding(key)
+        held = self._in_folder(key)
         for segment in held.segments[:-1]:
             if self._limits.head_bytes <= segment[0] < held.end - self._limits.tail_bytes:
                 Path(self._path(key), str(segment[0])).unlink(missing_ok=True)
@@ -361,18 +445,26 @@ class Store:
 
     def _delete(self, key: str) -> None:
         self._index.remove(key)
-        shutil.rmtree(self._path(key), ignore_errors=True)
+        if key in self._slots:
+            self._slots.remove(key)
+        else:
+            shutil.rmtree(self._path(key), ignore_errors=True)
 
     def _load(self) -> None:
         if self._is_loaded:
             return
-        found = []
+        slots = Slots(self._folder)
+        found = {small.key: _slot_entry(small, size) for small, size in slots.load()}
         for key in filter(
             _KEY.fullmatch, os.listdir(self._folder) if self._folder.exists() else ()
         ):
-            held = self.holding(key)
-            found.append((key, self._entry(held)))
-        self._index = LogIndex(found)
+            held = self._in_folder(key)
+            if (small := slots.get(key)) and held.end <= len(small.data):  # an interrupted move
+                shutil.rmtree(self._path(key), ignore_errors=True)
+            else:
+                slots.remove(key)
+                found[key] = self._entry(held)
+        self._slots, self._index = slots, LogIndex(found.items())
         self._is_loaded = True
 
     def _sort(self) -> None:
@@ -386,6 +478,16 @@ class Store:
         marks = bool(held.owner) + bool(held.job) + held.failed + (held.final_size is not None)
         inodes = 1 + len(held.segments) + marks
         return Entry(BLOCK_BYTES * blocks, inodes, *names, held.failed, written_s)
+
+
+def _slot_entry(small: SmallLog, size: int) -> Entry:
+    names = sys.intern(small.namespace), sys.intern(small.job)
+    return Entry(size, 0, *names, small.failed, small.written_s)
+
+
+def _require_owner(owner: str, writer: str) -> None:
+    if owner != writer:
+        raise NotAllowed("the log belongs to another principal", reason="PERMISSION_DENIED")
 
 
 def _digest(job: str) -> str:
