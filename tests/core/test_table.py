@@ -665,18 +665,19 @@ def further_outcome(m: Machine) -> str:
 
 def page() -> str:
     head, *rows = ROWS
-    varying = [row for row in rows if len(set(row[1:])) > 1]
-    uniform: dict[str, list[str]] = {}
-    for row in rows:
-        if row not in varying:
-            uniform.setdefault(row[1], []).append(row[0])
+    commands: dict[tuple[str, ...], list[str]] = {}
+    for command, *cells in rows:
+        commands.setdefault(tuple(cells), []).append(command)
+    merged = [["; ".join(names), *cells] for cells, names in commands.items()]
+    varying = [row for row in merged if len(set(row[1:])) > 1]
+    uniform = [[row[1], row[0]] for row in merged if row not in varying]
     parts = [
         INTRO,
         "## Commands that depend on the run's state",
         LEGEND,
         markdown(head, varying),
         "## Commands with one result in every state",
-        markdown(["Result", "Commands"], [[key, "; ".join(uniform[key])] for key in uniform]),
+        markdown(["Result", "Commands"], uniform),
     ]
     return "\n\n".join(parts) + "\n"
 
