@@ -35,7 +35,7 @@ _NO_BETTER_PLAN = (
 )
 
 _force_option = click.option(
-    "--force", is_flag=True, help="End the attempts that would otherwise hold up a move."
+    "--force", is_flag=True, help="End the attempts that would otherwise delay a move."
 )
 _older_workers_option = click.option(
     "--allow-older-workers",

@@ -108,7 +108,7 @@ def http_(settings: Settings, /, **options: Any) -> None:
 
     Create such jobs with `tocsin job create --url`. Each request has the headers
     Tocsin-Fencing-Token, Idempotency-Key, Tocsin-Run and Tocsin-Attempt. Private addresses are
-    blocked by default, because anyone who can create a job chooses the URL.
+    refused by default, because anyone who can create a job chooses the URL.
 
     \b
     Examples:

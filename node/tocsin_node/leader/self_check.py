@@ -54,7 +54,7 @@ class SelfCheck(LeaderLoop):
         fired_count = self._ticker.fired_count
         await asyncio.sleep(PAUSE_S)
         state = self._replica.state
-        await self._check("has not ended the overdue lease of run", state.leases, self._overdue)
+        await self._check("has not ended the expired lease of run", state.leases, self._overdue)
         await self._check("is not dispatching run", state.waiting, self._unplaced)
         is_catching_up = self._ticker.backlog() and self._ticker.fired_count > fired_count
         is_excused = is_catching_up or self._ticker.suspended
@@ -109,7 +109,7 @@ class SelfCheck(LeaderLoop):
 
     def _alarms(self) -> list[str]:
         return [
-            f"the leader {problem} {name}; unless writes are stalled this is a bug, which a new "
+            f"the leader {problem} {name}; unless writes are delayed this is a bug, which a new "
             "leader corrects (tocsin cluster leader transfer, or restart a single node)"
             for problem, passes in self._passes.items()
             for (name, _), count in islice(passes.items(), 1)

@@ -30,7 +30,7 @@ _COMMANDS = {
     "graph": ("tocsin.cli.job.graph", "Show a job's upstream and downstream jobs."),
     "history": ("tocsin.cli.job.history", "Show who changed a job, when and how."),
     "backfill": ("tocsin.cli.job.backfill", "Run missed or skipped occurrences."),
-    "repair": ("tocsin.cli.job.repair", "Run a pipeline's failed and missed times again."),
+    "repair": ("tocsin.cli.job.repair", "Run a job's failed and missed times again."),
     "move-runs": (
         "tocsin.cli.job.move_runs:move_runs",
         "Move waiting runs to a job's current definition.",

@@ -46,7 +46,7 @@ ASK_ABOVE = 100  # occurrences
 @click.option(
     "--downstream",
     is_flag=True,
-    help="Also rerun the occurrences of other jobs that need these, in order.",
+    help="Also backfill the occurrences of other jobs that need these, in order.",
 )
 @click.option("--dry-run", is_flag=True, help="Only count the occurrences.")
 @click.option(
@@ -191,7 +191,7 @@ def _why_nothing(client: Client, counted: Backfill, from_time: datetime, *, agai
     _note_left_out(counted)
     where = " in the rest of the range" if counted.notes else ""
     if not again:
-        return f"nothing to run: no missed occurrences{where}; --again reruns the range"
+        return f"nothing to run: no missed occurrences{where}; --again runs the whole range"
     job = client.get_job(counted.job)
     words = f"nothing to run: the schedule has no occurrences{where or ' in this range'}"
     counts_from_creation = any(isinstance(s, Every) and not s.start_time for s in job.schedules)
@@ -243,7 +243,7 @@ def _note_downstream(counted: Backfill) -> None:
     for name in counted.left_out:
         _output.note(f"warning: {name} is left out, because you are not its operator")
     if not counted.downstream and not counted.left_out:
-        _output.note("no other job has to be rerun for these occurrences")
+        _output.note("no other job has to run again for these occurrences")
 
 
 def _show(settings: Settings, found: Backfill, words: str) -> None:
