@@ -24,6 +24,7 @@ from bench._cluster import PATIENCE_S
 from bench.fleet._packed import serve_poller_eagerly
 from bench.fleet._steps import Found
 from bench.fleet.company import NODE_CORES, WORKER_CORES
+from tocsin._transport.stubs import FIXED_WINDOW
 from tocsin.v1 import worker_pb2_grpc
 from tocsin.v1.worker_pb2 import SessionRequest, SessionResponse
 from tocsin_node.security import certs
@@ -94,7 +95,7 @@ async def _serve(workers: int, pipe: Connection) -> Found:
             done.release()
             await context.read()
 
-    server = grpc.aio.server()
+    server = grpc.aio.server(options=FIXED_WINDOW)
     worker_pb2_grpc.add_WorkerServiceServicer_to_server(Service(), server)
     with tempfile.TemporaryDirectory() as folder:
         certs.ensure(Path(folder), "floor", ["n1"])
@@ -115,7 +116,7 @@ async def _serve(workers: int, pipe: Connection) -> Found:
 
 async def _work(workers: int, pipe: Connection) -> Found:
     (port, ca), streams = pipe.recv(), {}
-    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0), *FIXED_WINDOW]
     for _ in range(workers):
         trust = grpc.ssl_channel_credentials(ca)
         channel = grpc.aio.secure_channel(f"127.0.0.1:{port}", trust, options)

@@ -17,6 +17,7 @@ from typing import Any
 import grpc
 
 from tocsin._transport.addresses import is_loopback, split_address
+from tocsin._transport.stubs import FIXED_WINDOW
 from tocsin_node.api.forwarder import Forwarder
 from tocsin_node.api.health import Health
 from tocsin_node.api.interceptor import RoutingInterceptor
@@ -70,6 +71,7 @@ SERVER_OPTIONS = (
     # reach the call queue, which refuses only the largest users.
     ("grpc.server.max_pending_requests", UNREAD_CALLS_MAX),
     ("grpc.server.max_pending_requests_hard_limit", UNREAD_CALLS_MAX),
+    *FIXED_WINDOW,
 )
 
 

@@ -31,6 +31,13 @@ MESSAGE_BYTES_MAX = 4 * 1024 * 1024
 RARE_PING_MS = 120_000
 PROXY_PING_MS = 29_000  # replaces it through a proxy, whose idle timeout would end a standby
 
+# By default gRPC sizes its flow control window with a ping after data arrives, which adds over half
+# to the cost of a session's sparse frames. Before 1.74, a fixed window falls back to 64 KiB.
+FIXED_WINDOW: Sequence[tuple[str, int]] = (
+    (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", MESSAGE_BYTES_MAX))
+    if [int(part) for part in grpc.__version__.split(".")[:2]] >= [1, 74]
+    else ()
+)
 CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 3_000),
@@ -111,6 +118,7 @@ def open_channel(
     target = f"dns:///{address}"  # A bare host named "unix" or "dns" would be read as a scheme.
     options: dict[str, int | str] = dict(CHANNEL_OPTIONS)
     if ping_ms is not None:
+        options.update(FIXED_WINDOW)
         options["grpc.keepalive_time_ms"] = ping_ms
         options["grpc.http2.max_pings_without_data"] = 0  # no limit
         # A closed channel's socket stays open until its calls are collected. Let a proxy end it.
