@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY
+from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
 from typing import Literal
-
-from tocsin._dataclasses import dataclass
 
 CHOICES = {
     "match": ("time", "day"),

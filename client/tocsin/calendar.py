@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import date, datetime
-
-from tocsin._dataclasses import dataclass
 
 __all__ = [
     "Calendar",

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-
-from tocsin._dataclasses import dataclass
 
 
 @dataclass(frozen=True, kw_only=True)

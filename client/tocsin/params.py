@@ -7,11 +7,9 @@ import json
 import math
 import re
 from collections.abc import Sequence
-from dataclasses import KW_ONLY
+from dataclasses import KW_ONLY, dataclass
 from datetime import date, datetime
 from typing import Any
-
-from tocsin._dataclasses import dataclass
 
 __all__ = ["Param", "ParamType"]
 

@@ -7,9 +7,9 @@ check a schedule first.
 from __future__ import annotations
 
 import enum
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from tocsin._dataclasses import dataclass
 from tocsin._input.durations import milliseconds
 
 __all__ = ["At", "Cron", "DstFold", "DstGap", "Every", "Schedule", "duration", "instant"]

@@ -6,9 +6,8 @@ import contextlib
 import enum
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
+from dataclasses import dataclass
 from datetime import datetime
-
-from tocsin._dataclasses import dataclass
 
 # Collects the shards that calls leave out. None while results must be complete.
 _missing: ContextVar[set[int] | None] = ContextVar("missing", default=None)

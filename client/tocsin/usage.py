@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import timedelta
-
-from tocsin._dataclasses import dataclass
 
 
 class UsageStatus(enum.StrEnum):

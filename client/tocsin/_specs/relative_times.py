@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
 
-from tocsin._dataclasses import dataclass
 from tocsin._specs.errors import SpecError
 from tocsin._specs.times import (
     in_zone,

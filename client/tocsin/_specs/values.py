@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
-from tocsin._dataclasses import dataclass
 from tocsin._input.files import parse_payload
 from tocsin._needs import CHOICES
 from tocsin._specs.errors import SpecError

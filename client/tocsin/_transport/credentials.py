@@ -17,11 +17,10 @@ import secrets
 import ssl
 import time
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tocsin._dataclasses import dataclass
 from tocsin._durable import write_private
 from tocsin._transport.addresses import is_address
 from tocsin.errors import ConfigError

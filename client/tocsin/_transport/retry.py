@@ -9,9 +9,8 @@ from __future__ import annotations
 import random
 import secrets
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from tocsin._dataclasses import dataclass
 from tocsin.errors import (
     ApiError,
     DeadlineExceeded,

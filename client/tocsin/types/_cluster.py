@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from tocsin._dataclasses import dataclass
 from tocsin.types._enums import (
     NodeRole,
 )

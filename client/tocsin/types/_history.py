@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import datetime
 
-from tocsin._dataclasses import dataclass
 from tocsin.types._jobs import Job
 
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
 from tocsin import _values
-from tocsin._dataclasses import dataclass
 from tocsin._items import items
 from tocsin._needs import Need
 from tocsin.calendar import OnExcluded

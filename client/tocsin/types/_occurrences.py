@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import datetime
 
-from tocsin._dataclasses import dataclass
 from tocsin._needs import JobTimes
 from tocsin.types._enums import (
     AuditFaultKind,

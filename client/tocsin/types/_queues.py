@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from tocsin._dataclasses import dataclass
 from tocsin.types._enums import (
     PauseCause,
     QueueKind,

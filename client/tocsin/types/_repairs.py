@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import datetime
-
-from tocsin._dataclasses import dataclass
 
 
 @dataclass(frozen=True, kw_only=True)
