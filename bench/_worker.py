@@ -26,8 +26,8 @@ from bench import _scripted
 from bench._workload import NOTE, PROBE_HANDLER, TICK_HANDLER, fails_first
 from tocsin import Context, Worker
 from tocsin._transport.channel import Pool, open_session, resolve
-from tocsin._transport.poller import serve_poller_eagerly
 from tocsin.v1 import worker_pb2
+from tocsin_node.runtime.poller import serve_poller_eagerly
 
 Note = Callable[..., None]  # takes the run, token and due time
 

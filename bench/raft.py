@@ -31,6 +31,7 @@ from tocsin_node.raft.engine import Engine
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.raft.options import RaftOptions
 from tocsin_node.runtime.ports import free_ports
+from tocsin_node.runtime.threads import shorten_switch_interval
 from tocsin_node.security import certs
 
 NODES = ("n1", "n2", "n3")
@@ -236,7 +237,7 @@ class _Node:
         return [index] * len(commands)
 
     async def run(self) -> None:
-        sys.setswitchinterval(0.0005)
+        shorten_switch_interval()
         await self._engine.start()
         loop = asyncio.get_running_loop()
         orders = asyncio.StreamReader()

@@ -29,13 +29,17 @@ import grpc
 from bench.fleet._counts import publish
 from tocsin import Context, Worker
 from tocsin._transport.channel import Router, resolve
-from tocsin._transport.poller import serve_poller_eagerly
 from tocsin.client._logs import log_urls
 from tocsin.v1.worker_pb2 import Welcome
 from tocsin.worker import _logging
 from tocsin.worker._connection import Connection
 from tocsin.worker._logs import Uploader
 from tocsin.worker._shards import ShardSessions
+
+try:
+    from tocsin_node.runtime.poller import serve_poller_eagerly
+except ImportError:  # The benchmark also runs this file with the source of 0.6.0.
+    serve_poller_eagerly = importlib.import_module("tocsin._transport.poller").serve_poller_eagerly
 
 CONNECTING_MAX = 3  # unless the plan gives a rate
 COUNT_EVERY_S = 0.5

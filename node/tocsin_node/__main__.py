@@ -33,7 +33,6 @@ from typing import NoReturn
 
 from tocsin._transport import discovery
 from tocsin._transport.addresses import split_address
-from tocsin._transport.poller import serve_poller_eagerly
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config, ConfigError, UnknownNode, ignored_variables, load
 from tocsin_node.core import schemas
@@ -55,6 +54,7 @@ from tocsin_node.runtime import gc_tuning, open_files
 from tocsin_node.runtime.exit_codes import EXIT_FATAL, EXIT_NOT_STARTED, EXIT_OK, EXIT_USAGE
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.loop_monitor import LoopMonitor, StallCause
+from tocsin_node.runtime.poller import serve_poller_eagerly
 from tocsin_node.runtime.tasks import keep_running
 from tocsin_node.server import Server
 from tocsin_node.service.run_logs import log_stores

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -38,6 +37,7 @@ from tocsin_node.runtime import open_files
 from tocsin_node.runtime.handshakes import Handshakes
 from tocsin_node.runtime.listening import ALL_INTERFACES
 from tocsin_node.runtime.tasks import keep_running
+from tocsin_node.runtime.threads import shorten_switch_interval
 from tocsin_node.schedule import ZoneDatabase, use_packaged_zones
 from tocsin_node.security.certs import CertificateError
 from tocsin_node.security.reloading import NodeCertificates, Reloaded, RootAdmins
@@ -52,8 +52,6 @@ from tocsin_node.shards.procedures import Procedures
 from tocsin_node.shards.routing.triggers import ShardedTriggers
 from tocsin_node.shards.spanning.service import Spanning
 
-# The longest that another thread holds the GIL while the event loop is waiting for it.
-SWITCH_INTERVAL_S = 0.0005
 STOP_GRACE_S = 2.0  # for calls in progress
 UNREAD_CALLS_MAX = 20_000
 
@@ -155,7 +153,7 @@ class Server:
         Raises:
             StartRefused: for example AddressInUse or DataDirInUse. Nothing is left running.
         """
-        sys.setswitchinterval(SWITCH_INTERVAL_S)
+        shorten_switch_interval()
         use_packaged_zones()
         # Check the port before touching any data, but bind it only once Raft is running.
         await _refuse_port_in_use(self.node.id, self.node.listen_address("api"))

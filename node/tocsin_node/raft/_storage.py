@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -25,8 +24,8 @@ from tocsin_node.raft.storage.journal import FIRST_INDEX, Journal
 from tocsin_node.raft.storage.reserve import DiskReserve
 from tocsin_node.raft.storage.snapshot import Snapshot, SnapshotHooks, SnapshotStore
 from tocsin_node.raft.storage.syncer import Syncer
+from tocsin_node.runtime.threads import shorten_switch_interval
 
-SWITCH_INTERVAL_S = 0.0005
 # Progress is logged each time this many bytes of a snapshot have been read.
 PROGRESS_BYTES = 64 * 1024 * 1024
 
@@ -147,9 +146,7 @@ class Storage:
 
     async def _restore(self) -> list[Snapshot]:
         """Loads the newest intact snapshot. Returns it first, followed by the older ones."""
-        # Shorten Python's thread switch interval, so that the event loop does not wait long for the
-        # GIL while the snapshot thread is working.
-        sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_S))
+        shorten_switch_interval()
         self.worker = ThreadPoolExecutor(1, thread_name_prefix=f"snapshot-{self.node_id}")
         hooks = self.hooks
         if hooks is None:

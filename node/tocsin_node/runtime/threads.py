@@ -1,18 +1,26 @@
-"""Runs calls that may hang, such as those to another company's server."""
+"""Keeps other threads from delaying the event loop."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 import threading
 from collections.abc import Callable
 from typing import TypeVar
 
+SWITCH_INTERVAL_S = 0.0005
+
 _T = TypeVar("_T")
 
 
+def shorten_switch_interval() -> None:
+    """Limits how long a thread holds the GIL while another one is waiting for it."""
+    sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_INTERVAL_S))
+
+
 def in_own_thread(function: Callable[[], _T]) -> asyncio.Future[_T]:
-    """Unlike an executor's, this thread delays neither other work nor the end of the process.
+    """Runs a call that may hang, without delaying other work or the end of the process.
 
     The caller must bound how many it starts. The future may be cancelled or abandoned.
     """

@@ -7,7 +7,7 @@ import time
 
 import grpc
 
-from tocsin._transport.poller import serve_poller_eagerly
+from tocsin_node.runtime.poller import serve_poller_eagerly
 
 STREAMS, ROUNDS = 300, 5
 
