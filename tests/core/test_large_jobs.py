@@ -20,7 +20,7 @@ def test_a_grant_does_not_scan_runs_that_it_may_overlap(m):
     own = m.state.run_indexes[NAME]
     own.active = Unscanned(own.active)
     m.grant(m.trigger().name)
-    assert own.held == 3
+    assert own.leased == 3
 
 
 def test_a_name_whose_history_is_being_removed_is_refused_with_that_reason(m, monkeypatch):

@@ -363,8 +363,8 @@ MUTATIONS = (
     Mutation(
         "one more is held than a limit allows",
         limits._first_limit,
-        "counter.held >= most",
-        "counter.held > most",
+        "counter.leased >= most",
+        "counter.leased > most",
     ),
     Mutation(
         "limits are checked before the entry and not in it",
@@ -381,7 +381,7 @@ MUTATIONS = (
     Mutation(
         "a lease that ended is still counted",
         run_store.leave_leased,
-        "state.queue_leases[spec.queue].held -= 1",
+        "state.queue_leases[spec.queue].leased -= 1",
         "pass",
     ),
     Mutation(

@@ -60,7 +60,7 @@ def indexes(state: State) -> dict[str, object]:
     """What is derived from the records, ignoring the order of ordered sets."""
     sets = ("runs", "pending", "scheduled", "active", "done", "failed")
     read = ("runs_by_job", "pending", "active")
-    numbers = ("max_held", "watched", "held", "outdated")
+    numbers = ("max_held", "watched", "leased", "outdated")
     jobs = sorted(job.name for job in state.due.jobs(2**60, len(state.jobs)))
     walked = {job.name for part in state.due.walk(2**60, 3) for job in part}
     assert sorted(walked) == jobs, "both ways to read what is due find the same"
@@ -71,7 +71,7 @@ def indexes(state: State) -> dict[str, object]:
     assert len(unfinished) == len(set(unfinished)), "each is named once"
     assert {run.name for run in going} <= set(unfinished)
     dead = [run.name for run in state.runs.values() if run.state is RunState.FAILED]
-    for field, names in ("waiting", waiting), ("held", state.leases), ("failed", dead):
+    for field, names in ("waiting", waiting), ("leased", state.leases), ("failed", dead):
         counts = {name: getattr(each, field) for name, each in state.namespace_leases.items()}
         assert Counter(counts) == Counter(map(namespace_of, names)), field
     assert state.alerts.raised_by_namespace == Counter(map(namespace_of, state.alerts.raised))

@@ -78,7 +78,7 @@ BOUNDS = {
     "rules.events.failed_times.LISTED_MAX": Bound(1),
     "rules.pauses.holds.HELD_MAX": Bound(2),
     "rules.pauses.holds.STARTED_MAX": Bound(
-        3, "rules.fan_out.parents:limit_reason", "own.held >= holds.STARTED_MAX"
+        3, "rules.fan_out.parents:limit_reason", "own.leased >= holds.STARTED_MAX"
     ),
     "rules.fan_out.hosts.ROSTER_MAX": Bound(7),
     "rules.definitions.jobs.DELETED_RUNS_MAX": Bound(2),

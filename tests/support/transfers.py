@@ -226,7 +226,7 @@ def derived(state):
         "due": sorted(job.name for job in state.due.jobs(2**60, len(state.jobs))),
         "runs": {
             each.name: [sorted(getattr(each, name)) for name in ("pending", "scheduled", "active")]
-            + [each.held, each.outdated, each.max_held]
+            + [each.leased, each.outdated, each.max_held]
             for job in state.jobs
             for each in _indexes(state, job)
             if each.runs

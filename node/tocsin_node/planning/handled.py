@@ -141,7 +141,7 @@ class Handled:
         hosts = state.roster.by_queue.get(spec.queue, {}).values() if spec.is_each_host else ()
         if any(0 < host.absent_since_ms < self._restore_ms for host in hosts):
             return "one of its hosts was absent"
-        if state.access.withholds(spec.queue, job.name):
+        if state.access.lacks_grant(spec.queue, job.name):
             return missing_grant(spec.queue, job.name)
         for run in self._retries(job.name):
             is_alone = run.origin.key and not run.origin.is_superseded  # No run waits for its turn.

@@ -34,7 +34,7 @@ _FOLLOWS = {
 
 
 def lease_count(state: State, namespaces: Collection[str]) -> int:
-    return sum(each.held for each in map(state.namespace_leases.get, namespaces) if each)
+    return sum(each.leased for each in map(state.namespace_leases.get, namespaces) if each)
 
 
 def bulk_operations(state: State, namespaces: Collection[str]) -> list[BulkOperation]:

@@ -51,7 +51,9 @@ HELD = Stop(
     lambda run: hold_scope(run.job),
 )
 UNGRANTED = Stop(
-    lambda state, run: state.access.enabled and state.access.withholds(run.template.queue, run.job),
+    lambda state, run: (
+        state.access.enabled and state.access.lacks_grant(run.template.queue, run.job)
+    ),
     lambda _, run: missing_grant(run.template.queue, run.job),
     lambda run: (ScopeKind.QUEUE, f"{namespace_of(run.job)}/{run.template.queue}"),
 )

@@ -119,7 +119,7 @@ class Access(AccessLog):
             return owner_ms in (mark.time_ms, mark.undone_ms)
         return owner_ms <= self.owner_ms("")
 
-    def withholds(self, queue: str, name: str) -> bool:
+    def lacks_grant(self, queue: str, name: str) -> bool:
         """Whether access control bars a job from using a queue."""
         return (
             self.enabled

@@ -19,7 +19,7 @@ class LeaseCounter:
 
     scope: Scope
     gate: ScopeLimits | None
-    held: int = 0
+    leased: int = 0
     granted_index: int = 0  # log index of the newest grant
     # The log index of the newest grant that was made while this scope had a concurrency limit of
     # one. The scope gets no second grant in that log entry, because both would have the same
@@ -79,7 +79,7 @@ class LeaseCounters(dict[str, LeaseCounter]):
         for _ in range(min(2 * self._created, len(self))):
             name = self._rotation.popleft()
             counter = self[name]
-            if counter.held or counter.references or counter.gate:
+            if counter.leased or counter.references or counter.gate:
                 self._rotation.append(name)
             else:
                 del self[name]

@@ -52,7 +52,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     done: Names = ()  # SUCCEEDED or CANCELLED, in order of their end
     failed: Names = ()  # in order of their end, without the undone runs of extras.py
     outdated: int = 0  # how many runs and children execute a past version of the job
-    held: int = 0
+    leased: int = 0
     granted_index: int = 0
     alone_index: int = 0
     deferred: NamedInts | None = None  # the delayed triggers in `pending`, by due time

@@ -335,14 +335,14 @@ def enter_leased(state: State, own: RunIndex, run: Run) -> None:
     if spec.overlap in CONCURRENT and not run.origin.key:
         own.keyless = added(own.keyless, name)
     queue, namespace = state.queue_leases[spec.queue], own.namespace
-    queue.held += 1
-    namespace.held += 1
-    own.held += 1
+    queue.leased += 1
+    namespace.leased += 1
+    own.leased += 1
     state.leases[name] = token = run.stage.last_token
     queue.granted_index = namespace.granted_index = own.granted_index = token
     if spec.concurrency_key:
         key = state.key_leases[key_name(run.job, spec)]
-        key.held += 1
+        key.leased += 1
         key.granted_index = token
         index_stray(state, run)
 
@@ -353,11 +353,11 @@ def leave_leased(state: State, own: RunIndex, run: Run) -> None:
     if own.keyless:
         own.keyless = without(own.keyless, name)
     del state.leases[name]
-    own.held -= 1
-    own.namespace.held -= 1
-    state.queue_leases[spec.queue].held -= 1
+    own.leased -= 1
+    own.namespace.leased -= 1
+    state.queue_leases[spec.queue].leased -= 1
     if spec.concurrency_key:
-        state.key_leases[key_name(run.job, spec)].held -= 1
+        state.key_leases[key_name(run.job, spec)].leased -= 1
         unindex_stray(state, name)
 
 
@@ -381,7 +381,7 @@ def _enter_running(state: State, own: RunIndex, run: Run) -> None:
         enter_leased(state, own, run)
         return
     _enter_active(own, run)
-    own.held += 1
+    own.leased += 1
     state.families.started[run.name] = None
 
 
@@ -390,7 +390,7 @@ def _leave_running(state: State, own: RunIndex, run: Run) -> None:
         leave_leased(state, own, run)
         return
     _leave_active(own, run)
-    own.held -= 1
+    own.leased -= 1
     del state.families.started[run.name]
     state.families.ended.append(run)
 

@@ -218,7 +218,7 @@ class State(FeatureState):
         """How many live leases a scope has."""
         kind, name = scope
         counter = (self.run_indexes if kind is ScopeKind.JOB else self.counters[kind]).get(name)
-        return 0 if counter is None else counter.held
+        return 0 if counter is None else counter.leased
 
     def fence(self, resource: str) -> Fence | None:
         """The fence of a resource, unless it has expired."""

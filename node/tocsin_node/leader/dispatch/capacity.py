@@ -56,7 +56,7 @@ class Capacity:
             return UNLIMITED
         if gate.paused:
             return 0
-        room = gate.max_held - counter.held if gate.max_held else UNLIMITED
+        room = gate.max_held - counter.leased if gate.max_held else UNLIMITED
         if gate.rate_runs:
             now_ms = self._replica.clock.now_ms()
             permits = limits.level(gate, now_ms) // gate.rate_interval_ms
@@ -96,7 +96,7 @@ class Capacity:
         run = state.runs[ticket.run]
         if (stop := stops.first(state, run)) is not None:
             return stop.scope(run)
-        if ticket.priority == SUCCESS_PRIORITY and (own.held or job in self._granting):
+        if ticket.priority == SUCCESS_PRIORITY and (own.leased or job in self._granting):
             return JOB, job  # One at a time, so that successes do not fill the senders' slots.
         if spec.fan_out is not None:
             return self._child_blocker(ticket)
@@ -156,7 +156,7 @@ class Capacity:
         """How many more runs may start under the limit of the run's job or concurrency key."""
         state, own = self._replica.state, ticket.job_runs
         if own is not None and CHILD_MARK in scope[1]:
-            used = own.held + self._reserved.get((_KEY, own.name), 0)
+            used = own.leased + self._reserved.get((_KEY, own.name), 0)
             return own.max_held - used if own.max_held else UNLIMITED
         most = limits.most_held(state, state.runs[ticket.run], scope)
         return most - state.held_in(scope) - self._reserved.get(scope, 0) if most else UNLIMITED

@@ -577,7 +577,7 @@ class Placement:
 
     def _can_start_at_once(self, job: Job) -> bool:
         spec = job.template
-        if has_gates(spec) or self._replica.state.access.withholds(spec.queue, job.name):
+        if has_gates(spec) or self._replica.state.access.lacks_grant(spec.queue, job.name):
             return False
         if spec.concurrency_key:
             key = key_scope(namespace_of(job.name), spec)

@@ -154,7 +154,7 @@ class Diagnosis:
 
     def obstacle(self, job: str, route: Route, *, is_used: bool) -> Stall | None:
         queue = route[0]
-        if self._state.access.withholds(queue, job):
+        if self._state.access.lacks_grant(queue, job):
             return Stall(kinds.NOT_GRANTED, queue, missing_grant(queue, job))
         if paused := self._paused(ScopeKind.QUEUE, queue):
             return paused
@@ -206,10 +206,10 @@ class Diagnosis:
 
     def _routes(self, own: RunIndex, current: Route, *, uniform: bool) -> dict[Route, _Waiting]:
         state, routes = self._state, dict[Route, _Waiting]()
-        if not (own.pending or len(own.active) > own.held):
+        if not (own.pending or len(own.active) > own.leased):
             return routes
         most = 4 * EXAMPLES if uniform else RUNS_MAX
-        active = own.active if len(own.active) > own.held else ()
+        active = own.active if len(own.active) > own.leased else ()
         newest = islice(reversed(own.pending), len(own.pending) > most)
         for name in chain(islice(active, most), islice(own.pending, most), newest):
             run = state.runs[name]
@@ -226,7 +226,7 @@ class Diagnosis:
             waiting.count += 1
             if len(waiting.names) < EXAMPLES:
                 waiting.names.append(name)
-        count = own.queued(self._now_ms) + len(own.active) - own.held
+        count = own.queued(self._now_ms) + len(own.active) - own.leased
         count -= chains.is_resting(state, own.name, self._now_ms)
         if uniform and count and len(routes) <= 1:
             routes.setdefault(next(iter(routes), current), _Waiting()).count = count

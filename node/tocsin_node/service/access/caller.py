@@ -156,7 +156,7 @@ class Caller:
             return  # Such a subscription has no upstream jobs, and its queue needs no grant.
         self.require(Role.EDITOR, namespace_of(name))
         denials = [self.missing(*each) for each in _roles_for(spec) if not self.has(*each[:2])]
-        if access.withholds(spec.queue, name) and not (is_dev and self.has(Role.ADMIN)):
+        if access.lacks_grant(spec.queue, name) and not (is_dev and self.has(Role.ADMIN)):
             granted = access.policy(namespace_of(name)).queues
             denials.append(_ungranted(name, spec, granted, is_reserved=spec.queue in reserved))
         if denials:

@@ -23,7 +23,7 @@ async def restrict_status(
     namespaces = caller.scopes[Role.VIEWER]
     status.job_count = sum(state.jobs_by_namespace[name] for name in namespaces)
     counters = list(filter(None, map(state.namespace_leases.get, namespaces)))
-    status.active_run_count = sum(each.waiting + each.held for each in counters)
+    status.active_run_count = sum(each.waiting + each.leased for each in counters)
     status.dead_letter_count = sum(each.failed for each in counters)
     alerts = state.alerts
     status.alert_count = sum(alerts.raised_by_namespace[name] for name in namespaces)

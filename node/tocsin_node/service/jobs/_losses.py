@@ -82,7 +82,7 @@ class LossCounts(ServiceBase):
             queued = own.queued(self._replica.clock.now_ms())
             losses.timer_count += len(own.pending) - queued
             queued -= chains.unstarted(state, job) is not None
-            losses.waiting_run_count += queued + len(own.active) - own.held
+            losses.waiting_run_count += queued + len(own.active) - own.leased
             losses.failed_run_count += dead_letter_count(state, job)
 
 

@@ -135,7 +135,7 @@ def _take_room(state: State, own: RunIndex, run: Run, taken: Counter[Scope]) -> 
     """
     may_overlap = run.template.overlap in CONCURRENT or run.origin.child is not None
     most = own.max_held if may_overlap else 1
-    rooms = {own.scope: most - own.held} if most else {}
+    rooms = {own.scope: most - own.leased} if most else {}
     if run.template.overlap is Overlap.PER_KEY and not run.origin.key:
         rooms[keyless_scope(run.job)] = 1
     key = key_scope(run.job, run.template)

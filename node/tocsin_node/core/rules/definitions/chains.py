@@ -39,7 +39,7 @@ def withheld(state: State, name: str) -> Run | None:
     """The run of a chain that would continue, if an offboarding did not withhold that run."""
     job, chain = state.job(name), state.chains.get(name)
     run = state.runs.get(chain.run) if chain else None
-    if not (job and run) or job.paused or state.access.withholds(job.template.queue, name):
+    if not (job and run) or job.paused or state.access.lacks_grant(job.template.queue, name):
         return None
     return run if offboarding.is_withheld(state, run) else None
 

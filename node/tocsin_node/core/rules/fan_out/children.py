@@ -232,7 +232,7 @@ def counted(state: State, run: Run) -> Iterator[Run]:
         if run.state is RunState.FAILED and state.schema >= schemas.PARENT_DETAILS:
             names = (*family.failed_names, run.part_name)[:FAILED_NAMES_MAX]
             family = replace(family, failed_names=names)
-    if family.covered and state.run_indexes[run.job].held > COVERED_MAX and not family.unfinished:
+    if family.covered and state.run_indexes[run.job].leased > COVERED_MAX and not family.unfinished:
         family = _without_covered(family)
     yield with_family(state, parent, family)
 

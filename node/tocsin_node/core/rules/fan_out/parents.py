@@ -57,7 +57,7 @@ def limit_reason(state: State, run: Run) -> str:
     own = state.run_indexes[run.job]
     if state.schema >= schemas.PASSES_HELD_PARENTS and holds.can_pass(state, own, run):
         return ""
-    if own.held >= (most := min(own.max_held or holds.STARTED_MAX, holds.STARTED_MAX)):
+    if own.leased >= (most := min(own.max_held or holds.STARTED_MAX, holds.STARTED_MAX)):
         return f"job {run.job} is at its concurrency limit of {most}"
     if is_crowded(state, run.job):
         return (
@@ -77,7 +77,7 @@ def is_crowded(state: State, job: str) -> bool:
     if (
         state.schema < schemas.BOUNDED_PARENTS
         or own is None
-        or len(own.pending) + len(own.active) == own.held
+        or len(own.pending) + len(own.active) == own.leased
     ):
         return False
     return capacity.must_coalesce(state, namespace_of(job))

@@ -116,7 +116,7 @@ def has_waiting_work(state: State, run: Run) -> bool:
 
 def _running_children(state: State, job: str) -> int:
     children = state.run_indexes[job].children
-    return 0 if children is None else children.held
+    return 0 if children is None else children.leased
 
 
 def reason(state: State, job: str) -> str:
@@ -173,7 +173,7 @@ def skipped_by(job: Job, decisions: tuple[Decision, ...]) -> tuple[int, int] | N
 
 def most_passed(state: State, own: RunIndex) -> int:
     """How many active runs one run may pass. The leader sets further withheld retries aside."""
-    parents = min(own.held, len(state.families.started), STARTED_MAX)
+    parents = min(own.leased, len(state.families.started), STARTED_MAX)
     return HELD_MAX + (parents if state.schema >= schemas.PASSES_MANY_PARENTS else 0)
 
 
@@ -194,11 +194,11 @@ def can_pass(state: State, own: RunIndex, run: Run) -> bool:
         return False
     if len(own.active) > most_passed(state, own) or is_held_back(state, run):
         return False
-    if own.held and (
+    if own.leased and (
         state.schema < schemas.PASSES_HELD_PARENTS or _running_children(state, run.job)
     ):
         return False
-    if state.schema < schemas.IDLE_PARENTS and not run.is_parent and 0 < own.max_held <= own.held:
+    if state.schema < schemas.IDLE_PARENTS and not run.is_parent and 0 < own.max_held <= own.leased:
         return False  # the job's started parents already use up its `max_concurrent`
     others = map(state.runs.__getitem__, own.active)
     return all(other.lease is None and is_held_back(state, other) for other in others)
@@ -213,9 +213,11 @@ def idle_parents(state: State, own: RunIndex, run: Run) -> int:
     if not (own.outdated and started) or state.schema < schemas.IDLE_PARENTS:
         return 0
     if run.name not in own.active:
-        return own.held if can_pass(state, own, run) else 0
+        return own.leased if can_pass(state, own, run) else 0
     fewer, more = (started, own.active) if len(started) < len(own.active) else (own.active, started)
-    is_many = own.held > HELD_MAX  # `passed_by` is then too slow, but still limits their children.
+    is_many = (
+        own.leased > HELD_MAX
+    )  # `passed_by` is then too slow, but still limits their children.
     return sum(
         not has_running_child(state, parent)
         for parent in (state.runs[name] for name in fewer if name in more)
@@ -319,7 +321,7 @@ def cover(state: State, job: Job, new: Run) -> bool:
     pause, own = state.pauses[job.name], state.index_of(job)
     newest = state.runs.get(pause.newest)
     if (
-        len(own.pending) + len(own.active) - own.held < HELD_MAX
+        len(own.pending) + len(own.active) - own.leased < HELD_MAX
         or newest is None
         or newest.state is not RunState.PENDING
         or offboarding.is_apart(state, newest)

@@ -358,7 +358,7 @@ def has_too_many_snoozes(state: State, own: RunIndex) -> bool:
     return any(
         not (
             offboarding.is_withheld(state, run)
-            or state.access.withholds(run.template.queue, run.job)
+            or state.access.lacks_grant(run.template.queue, run.job)
         )
         for run in map(state.runs.__getitem__, own.active)
         if run.stage.snoozes

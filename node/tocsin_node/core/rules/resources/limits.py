@@ -64,7 +64,10 @@ def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
                 if exclusive:
                     found += ((counter, 0),)
             elif (
-                exclusive or gate.paused or gate.rate_runs or 0 < gate.max_held <= counter.held + 1
+                exclusive
+                or gate.paused
+                or gate.rate_runs
+                or 0 < gate.max_held <= counter.leased + 1
             ):
                 found += ((counter, gate.max_held),)
     if own.max_held or exclusive:
@@ -99,7 +102,7 @@ def _first_limit(scopes: Applicable, now_ms: int) -> tuple[Scope, str] | None:
         gate = counter.gate
         if gate is not None and (why := _shut(gate, now_ms)):
             return counter.scope, why
-        if most and counter.held >= most:
+        if most and counter.leased >= most:
             return counter.scope, f"{words(counter.scope)} is at its concurrency limit of {most}"
     return None
 

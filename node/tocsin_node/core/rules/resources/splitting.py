@@ -209,4 +209,4 @@ def _covered(state: State, child: Run) -> int:
     """
     if child.covers_count <= 1 or not hosts.is_on_schedule(child):
         return 0
-    return max(0, min(child.covers_count, state.run_indexes[child.job].held) - 1)
+    return max(0, min(child.covers_count, state.run_indexes[child.job].leased) - 1)
