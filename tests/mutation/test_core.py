@@ -58,8 +58,8 @@ MUTATIONS = (
     Mutation(
         "the time of a lease that is over is counted",
         runs.lease_used,
-        "run.lease.token != command.token",
-        "False",
+        "not checks.has_token(run.lease, command.token)",
+        "run.lease is None",
     ),
     # -- dead-man's switches
     Mutation("an alert is raised early", alerts.raise_alert, "due_ms > state.time_ms", "False"),
@@ -184,14 +184,14 @@ MUTATIONS = (
     Mutation(
         "a checkpoint is saved under a stale token",
         runs.save_checkpoint,
-        "run.lease is None or run.lease.token != command.token",
+        "not checks.has_token(run.lease, command.token)",
         "False",
     ),
     # -- fences
     Mutation(
         "a fence lets a lease pass that is over",
         fence.refusal,
-        "run.lease is None or run.lease.token != command.token",
+        "not checks.has_token(run.lease, command.token)",
         "False",
     ),
     Mutation(
@@ -210,19 +210,19 @@ MUTATIONS = (
     Mutation(
         "a stale token is accepted on complete",
         runs.complete,
-        "run.lease is None or run.lease.token != command.token",
+        "not checks.has_token(run.lease, command.token)",
         "run.lease is None",
     ),
     Mutation(
         "an expiry ignores the token",
         runs.expire,
-        "run.lease is None or run.lease.token != command.token",
+        "not checks.has_token(run.lease, command.token)",
         "run.lease is None",
     ),
     Mutation(
         "a release ignores the token",
         runs.release,
-        "run.lease is None or run.lease.token != command.token",
+        "not checks.has_token(run.lease, command.token)",
         "run.lease is None",
     ),
     Mutation(
@@ -491,7 +491,12 @@ MUTATIONS = (
         "state.versions.pop((run.job, run.version), None)",
     ),
     Mutation("time goes back", State.begin_entry, "max(self.time_ms, stamp_ms)", "stamp_ms"),
-    Mutation("a stale token succeeds", runs.succeed_all, " or before.lease.token != token", ""),
+    Mutation(
+        "a stale token succeeds",
+        runs.succeed_all,
+        "checks.has_token(before.lease, token)",
+        "before.lease",
+    ),
     Mutation("a queue's limit is ignored", limits.applicable, "state.gates or ", ""),
     Mutation(
         "an edited job limit is ignored",
@@ -530,7 +535,7 @@ MUTATIONS = (
             ),
             (
                 "a run ends as another did",
-                runs.succeed_all,
+                runs._succeeded,
                 "shared.get(id(before))",
                 "next(iter(shared.values()), None)",
             ),
@@ -543,9 +548,9 @@ MUTATIONS = (
             ),
             (
                 "a lease has its neighbour's duration",
-                runs.grant_all,
-                " or spec.lease_duration_ms != duration_ms",
-                "",
+                runs._leased,
+                "first_attempts.get(key)",
+                "next(reversed(first_attempts.values()), None)",
             ),
             (
                 "a shared ledger is changed",

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeGuard
 
 from tocsin_node.core.command import RequestKey
-from tocsin_node.core.model import FINAL_STATES, Job, Request, Run
+from tocsin_node.core.model import FINAL_STATES, Job, Lease, Request, Run
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.store.state import State
 
@@ -65,6 +65,11 @@ def etag(job: Job) -> dict[str, str]:
 
 def etag_mismatch(job: Job) -> Rejected:
     return Rejected(Reason.ETAG_MISMATCH, f"job {job.name} is at version {job.version}", etag(job))
+
+
+def has_token(lease: Lease | None, token: int) -> TypeGuard[Lease]:
+    """The fencing test: whether a command's token is that of its run's live lease."""
+    return lease is not None and lease.token == token
 
 
 def fenced(run: Run) -> Rejected:

@@ -13,6 +13,7 @@ from tocsin_node.core import shares
 from tocsin_node.core.command import AdvanceFence
 from tocsin_node.core.model import Fence
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
+from tocsin_node.core.rules import checks
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.store.state import State
@@ -53,7 +54,7 @@ def refusal(state: State, command: AdvanceFence) -> Rejected | None:
     fence = state.fence(command.resource)
     if run is None:
         return Rejected(Reason.RUN_NOT_FOUND, f"no run {command.run}", {"run": command.run})
-    if run.lease is None or run.lease.token != command.token:
+    if not checks.has_token(run.lease, command.token):
         message = f"the lease on {run.name} has ended or belongs to another worker"
         return Rejected(Reason.FENCED, message, _detail(fence, current_token=run.last_token))
     if fence is not None and (

@@ -46,7 +46,7 @@ from tocsin_node.core.store.state import State
 
 _DONE = Applied()
 # Aliases for speed: reading a global is faster than reading an enum member.
-_ALLOW, _RUN = Overlap.ALLOW, Outcome.RUN
+_ALLOW, _RUN, _SKIPPED, _COALESCED = Overlap.ALLOW, Outcome.RUN, Outcome.SKIPPED, Outcome.COALESCED
 _MISFIRE, _SCHEDULE = Cause.MISFIRE, Cause.SCHEDULE
 _BEHIND_REASONS = {Outcome.MISSED: "misfire", Outcome.SKIPPED: "pause"}
 USED_UP = "max_runs"  # the ledger's reason for times after the last allowed run
@@ -204,12 +204,13 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
         return 0
     own = state.index_of(job)
-    waiting = _overlap(state, job, own, decision) if own.active or own.pending else ""
-    if waiting is None:
+    unfinished = own.active or own.pending
+    outcome, waiting = _overlap(state, job, own, decision) if unfinished else (_RUN, "")
+    if outcome is _SKIPPED:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason="overlap")
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason="overlap")
         return 0
-    if waiting:
+    if outcome is _COALESCED:
         _record_behind(state, job, decision, Outcome.COALESCED, run=waiting)
         _record(state, job, occurrence_ms, Outcome.COALESCED, run=waiting)
         run = state.runs[waiting]
@@ -246,11 +247,11 @@ def _starts_too_late(state: State, job: Job, decision: Decision, now_ms: int) ->
     return now_ms > halts.after(state, job.name, decision.due_time_ms, deadline_ms)
 
 
-def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> str | None:
+def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> tuple[Outcome, str]:
     """What the overlap policy does with a new occurrence of a job that has unfinished runs.
 
     Returns:
-        Name of the run that covers it; "" when it gets a run of its own; None when it is skipped.
+        RUN if it gets its own run, SKIPPED, or COALESCED with the name of the run that covers it.
     """
     # Restore the creation order of the waiting runs here, so that `covering.find` need not sort
     # them for every occurrence.
@@ -272,23 +273,24 @@ def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> str |
             capacity.must_coalesce(state, own.namespace.scope[1])
             or (policy is _ALLOW and capacity.has_too_many_snoozes(state, own))
         ):
-            return covering.find(state, job, own, most=QUEUE_ALL_MAX) or ""
-        return ""
+            waiting = covering.find(state, job, own, most=QUEUE_ALL_MAX)
+            return (_COALESCED, waiting) if waiting else (_RUN, "")
+        return _RUN, ""
     if policy is Overlap.SKIP:
         if not (own.active or queued) or _is_second_half(state, job, own, decision):
-            return ""
+            return _RUN, ""
         if _has_only_withheld(state, job, own):
-            return ""
+            return _RUN, ""
         if not halts.causes_overlap(
             state, job.name, decision.due_time_ms, map(state.runs.__getitem__, own.active)
         ):
-            return None
+            return _SKIPPED, ""
     if (waiting := covering.find(state, job, own)) is not None:
-        return waiting
+        return _COALESCED, waiting
     if policy is Overlap.CANCEL_RUNNING:
         for name in sorted(own.active):
             runs.cancel(state, state.runs[name], REPLACED)
-    return ""
+    return _RUN, ""
 
 
 def _has_only_withheld(state: State, job: Job, own: RunIndex) -> bool:

@@ -59,7 +59,6 @@ def grant_all(state: State, group: Grants) -> list[Result]:
     index, now_ms, runs, changed_runs = state.index, state.time_ms, state.runs, state.changed_runs
     results: list[Result] = []
     first_attempts: dict[tuple[int, int], RunProgress] = {}
-    before, duration_ms = None, 0
     for name in group.runs:
         run = runs.get(name)
         if run is None:
@@ -89,13 +88,11 @@ def grant_all(state: State, group: Grants) -> list[Result]:
             turns.make_way(state, own, run)
         if spec.start_deadline_ms is not None:
             close_ranges(state, run)
-        if run.stage is not before or spec.lease_duration_ms != duration_ms:
-            before, duration_ms = run.stage, spec.lease_duration_ms
-            leave, after = LEAVE[before.state], _leased(state, group, run, first_attempts)
-        held = runs[run.name] = changed_runs[run.name] = replace(run, stage=after)
-        leave(state, own, run)
-        enter_leased(state, own, held)
-        results.append(Applied(held))
+        after = _leased(state, group, run, first_attempts)
+        leased = runs[run.name] = changed_runs[run.name] = replace(run, stage=after)
+        LEAVE[run.stage.state](state, own, run)
+        enter_leased(state, own, leased)
+        results.append(Applied(leased))
     return results
 
 
@@ -116,8 +113,14 @@ def _leased(
     key = before.ready_time_ms, duration_ms
     after = first_attempts.get(key) if is_new else None
     if after is None:
-        holder = group.worker_id, group.instance_id
-        lease = Lease(state.index, before.attempt_count + 1, *holder, state.time_ms, duration_ms)
+        lease = Lease(
+            token=state.index,
+            attempt=before.attempt_count + 1,
+            worker_id=group.worker_id,
+            instance_id=group.instance_id,
+            grant_time_ms=state.time_ms,
+            duration_ms=duration_ms,
+        )
         after = leases.granted(before, lease, index=state.index)
         if is_new:
             first_attempts[key] = after
@@ -131,7 +134,7 @@ def complete(state: State, command: Complete) -> Result:
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
-    if run.lease is None or run.lease.token != command.token:
+    if not checks.has_token(run.lease, command.token):
         # A repeated snooze may have been recorded as a failure, before the schema changed.
         snoozed = (AttemptOutcome.SNOOZED,) if command.snooze_ms else ()
         return _answer_without_lease(state, run, command.token, command.outcome, *snoozed)
@@ -161,15 +164,10 @@ def complete(state: State, command: Complete) -> Result:
 
 
 def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Result]:
-    """Records successful attempts in order, and returns a result for each.
-
-    Runs that shared one `stage` object before their success also share the updated object.
-    """
+    """Records successful attempts in order, and returns a result for each."""
     results: list[Result] = []
-    runs, changed_runs, previous = state.runs, state.changed_runs, None
-    # Maps `id(old stage)` to (new stage, old stage). Keeping a reference to the old stage stops
-    # Python from reusing its id.
-    shared: dict[int, tuple[RunProgress, RunProgress]] = {}
+    runs, changed_runs = state.runs, state.changed_runs
+    shared: dict[int, tuple[RunProgress, ...]] = {}
     outputs = group.results or [b""] * len(group.runs)
     for name, token, output in zip(group.runs, group.tokens, outputs, strict=True):
         run = runs.get(name)
@@ -178,21 +176,13 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
             continue
         before = run.stage
         # Under schema 9, a retried parent could reset a running child without ending its lease.
-        if before.lease is None or before.lease.token != token or name not in state.leases:
+        if not checks.has_token(before.lease, token) or name not in state.leases:
             results.append(_answer_without_lease(state, run, token, _SUCCEEDED))
             continue
-        if before is not previous:
-            known = shared.get(id(before))
-            if known is None:
-                after = leases.succeeded(
-                    before, now_ms=state.time_ms, index=state.index, details=details
-                )
-                known = shared[id(before)] = after, before
-            after, previous = known
-            has_bytes = bool(details or before.attempts or before.checkpoint)
+        after = _succeeded(state, before, details, shared)
         ended = runs[run.name] = changed_runs[run.name] = replace(run, stage=after, result=output)
         own = state.run_indexes[run.job] if run.origin.child is None else state.index_for(run)
-        if has_bytes:
+        if details or before.attempts or before.checkpoint:
             state.usage.change_run(own.namespace, run, ended)
         elif output:
             state.usage.add_output(own.namespace, run.name, state.index, len(output))
@@ -205,6 +195,17 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
             _child_ended(state, ended)
         results.append(Applied(ended))
     return results
+
+
+def _succeeded(
+    state: State, before: RunProgress, details: bytes, shared: dict[int, tuple[RunProgress, ...]]
+) -> RunProgress:
+    """Returns a run's `stage` after its success. Runs that shared the old one share the new one."""
+    known = shared.get(id(before))
+    if known is None:
+        after = leases.succeeded(before, now_ms=state.time_ms, index=state.index, details=details)
+        known = shared[id(before)] = after, before  # Keeping `before` prevents reuse of its id.
+    return known[0]
 
 
 def _answer_without_lease(state: State, run: Run, token: int, *outcomes: AttemptOutcome) -> Result:
@@ -224,7 +225,7 @@ def release(state: State, command: Release) -> Result:
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
-    if run.lease is None or run.lease.token != command.token:
+    if not checks.has_token(run.lease, command.token):
         return checks.fenced(run)
     end = leases.withdraw if command.withdrawn else leases.release
     run = end(state, run, index=state.index, reason=command.reason)
@@ -236,7 +237,7 @@ def expire(state: State, command: Expire) -> Result:
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
-    if run.lease is None or run.lease.token != command.token:
+    if not checks.has_token(run.lease, command.token):
         return checks.fenced(run)
     why = command.stuck_message
     kind = STUCK if why else ""
@@ -318,7 +319,7 @@ def lease_used(state: State, command: LeaseUsed) -> Result:
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
-    if run.lease is None or run.lease.token != command.token:
+    if not checks.has_token(run.lease, command.token):
         return checks.fenced(run)
     used_ms = min(max(command.used_ms, 0), run.lease.duration_ms)
     lease = replace(run.lease, used_ms=used_ms, draining=command.draining)
@@ -331,7 +332,7 @@ def save_checkpoint(state: State, command: SaveCheckpoint) -> Result:
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
-    if run.lease is None or run.lease.token != command.token:
+    if not checks.has_token(run.lease, command.token):
         return checks.fenced(run)
     if len(command.data) > CHECKPOINT_BYTES_MAX:
         return Rejected(
