@@ -147,6 +147,13 @@ def test_a_packages_modules_form_no_circle_even_for_type_checking(package, impor
     graphlib.TopologicalSorter(imports).prepare()
 
 
+def test_the_job_file_modules_that_the_client_loads_do_not_import_it_even_for_type_checking():
+    graph = grimp.build_graph("tocsin", cache_dir=None)
+    loaded = graph.find_upstream_modules("tocsin.client") & graph.find_descendants("tocsin._specs")
+    assert "tocsin._specs.job_data" in loaded
+    assert loaded & graph.find_downstream_modules("tocsin.client", as_package=True) == set()
+
+
 LINES_MAX = 800
 LONG_MODULES = {
     "node/tocsin_node/raft/engine.py": (

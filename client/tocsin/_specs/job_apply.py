@@ -9,8 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tocsin._input.tree import Fault
+from tocsin._owner_labels import from_file
 from tocsin._specs.job_documents import Document, comes_after, full_needs, layers
-from tocsin._specs.job_owners import from_file
 from tocsin._specs.job_related import Related
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotAllowed, NotFound
 from tocsin.types import Applied, Job, JobResult, OverlapPolicy

@@ -12,12 +12,12 @@ from typing import Any
 from tocsin import _values
 from tocsin._input.documents import Parsed
 from tocsin._input.tree import Fault, Node, matching_key
+from tocsin._owner_labels import APP_LABEL
 from tocsin._signature import Parameters
 from tocsin._specs import job_params
 from tocsin._specs.job_data import in_namespace, take_schedules, text_of
 from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS
-from tocsin._specs.job_owners import APP_LABEL
 from tocsin._specs.payload import check_params
 from tocsin._specs.times import parse_duration
 from tocsin.params import Param, today_zone

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from tocsin._input.tree import matching_key
+from tocsin._owner_labels import APPLICATION, with_owner
 from tocsin._specs import job_code, job_defaults
-from tocsin._specs.job_owners import APPLICATION, with_owner
 from tocsin.types import Job
 from tocsin.worker._declared import param_values
 

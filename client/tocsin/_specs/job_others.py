@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from tocsin._owner_labels import APP_LABEL
 from tocsin._signature import misfit, signature_of
 from tocsin._specs.job_code import Declaration, check_arguments, starts_by_itself
-from tocsin._specs.job_owners import APP_LABEL
 from tocsin._specs.job_waiting import NAMES_MAX, WaitingRuns
 from tocsin._specs.payload import json_object
 from tocsin.errors import ApiError, InvalidArgument

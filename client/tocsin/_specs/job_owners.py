@@ -6,47 +6,18 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from tocsin._losses import Losses, suffix
+from tocsin._owner_labels import APP_LABEL
 from tocsin.errors import FailedPrecondition
 from tocsin.types import Job, PauseCause
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
-# Marks a job that no job file stored, unless an application declares it. Its value is one of these.
-OWNER_LABEL = "tocsin.owner"
-APPLICATION, USER = "application", "user"
-LABELS_MAX = 32  # as in the nodes
-
 # Nodes and clients before 0.5.0 have only the note, so `_older_messages` must know these.
 NOTES = {
     PauseCause.SYNC: "removed from the application's code; a later sync deletes it",
     PauseCause.PRUNE: "removed from the job files; a later prune deletes it",
 }
-
-
-def with_owner(job: Job, owner: str) -> Job:
-    """Protects a job from prunes, unless it has no room for another label."""
-    labels = {OWNER_LABEL: owner, **job.labels}
-    return replace(job, labels=labels) if len(labels) <= LABELS_MAX else job
-
-
-def from_file(job: Job) -> Job:
-    """Marks a subscription so that the client stores it without adding an owner."""
-    return job if job.notify is None else replace(job, labels={OWNER_LABEL: "", **job.labels})
-
-
-def subscription_to_store(job: Job, *, is_new: bool) -> Job:
-    """Gives a program's subscription its owner. An edit of a stored one keeps the owner it has."""
-    if job.labels.get(OWNER_LABEL) == "":
-        return replace(job, labels={k: v for k, v in job.labels.items() if k != OWNER_LABEL})
-    is_edit = job.create_time is not None and not is_new
-    return job if is_edit or owner_label(job) else with_owner(job, APPLICATION)
-
-
-def owner_label(job: Job) -> tuple[str, str] | None:
-    """The label that names an owner other than job files. Jobs from before 0.6.0 may lack it."""
-    return next(((k, job.labels[k]) for k in (APP_LABEL, OWNER_LABEL) if job.labels.get(k)), None)
 
 
 def is_paused_by_a_person(job: Job) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from tocsin._owner_labels import APP_LABEL
 from tocsin._specs import job_merging as merging
 from tocsin._specs import losses
 from tocsin._specs.job_apply import refusals, validate_all
@@ -17,14 +18,7 @@ from tocsin._specs.job_code import Declaration, check_arguments
 from tocsin._specs.job_diff import change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
 from tocsin._specs.job_others import OtherJobs
-from tocsin._specs.job_owners import (
-    APP_LABEL,
-    is_paused_by_a_person,
-    is_retired,
-    kept_line,
-    reinstate,
-    remove,
-)
+from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.job_upstream import resolved

@@ -12,8 +12,8 @@ import click
 
 from tocsin._display import summary
 from tocsin._losses import Losses, suffix
+from tocsin._owner_labels import USER, with_owner
 from tocsin._specs import losses
-from tocsin._specs.job_owners import USER, with_owner
 from tocsin._specs.job_stranded import stranded_warnings
 from tocsin._specs.subscription_defaults import (
     ATTEMPT_TIMEOUT,

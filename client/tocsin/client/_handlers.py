@@ -39,15 +39,6 @@ def declare(
         _declared.setdefault(_plain(function), {})[name] = _Declared(raw, queues)
 
 
-def owned(job: Job, *, is_new: bool = False) -> Job:
-    """The job to store. A subscription gets the label that protects it from a prune."""
-    if job.notify is None:
-        return job
-    from tocsin._specs.job_owners import subscription_to_store  # noqa: PLC0415
-
-    return subscription_to_store(job, is_new=is_new)
-
-
 def job_of(
     job: Job | str | None,
     handler: Callable[..., Any] | str | None,

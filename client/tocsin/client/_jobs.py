@@ -17,10 +17,11 @@ from tocsin._convert.common import to_enum
 from tocsin._convert.params import default_args, put_input, put_key, to_only
 from tocsin._items import items
 from tocsin._newer_fields import newest_field
+from tocsin._owner_labels import owned
 from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE
-from tocsin.client._handlers import job_of, owned
+from tocsin.client._handlers import job_of
 from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
 from tocsin.client._names import to_name

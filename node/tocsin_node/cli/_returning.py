@@ -12,8 +12,9 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 
+from tocsin._owner_labels import APP_LABEL
 from tocsin._specs.job_documents import comes_after, full_needs
-from tocsin._specs.job_owners import APP_LABEL, is_retired
+from tocsin._specs.job_owners import is_retired
 from tocsin._specs.times import shown_instant
 from tocsin._transport.partial import collecting
 from tocsin.client import Client

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from tocsin._losses import Losses, suffix, total
+from tocsin._owner_labels import APP_LABEL, owner_label
 from tocsin._specs import job_owners, losses
 from tocsin._specs.job_documents import Document, comes_after
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
@@ -136,10 +137,10 @@ def _leave_to_owners(obsolete: dict[str, Job], selected: Mapping[str, str]) -> N
     """Takes out and names the jobs of other owners, unless --label selects that owner."""
     others: dict[tuple[str, str], list[str]] = {}
     for job in list(obsolete.values()):
-        if (label := job_owners.owner_label(job)) and label not in selected.items():
+        if (label := owner_label(job)) and label not in selected.items():
             others.setdefault(label, []).append(obsolete.pop(job.name).name)
     for (key, value), names in others.items():
-        owner = f"the application {value}" if key == job_owners.APP_LABEL else f"their {value}"
+        owner = f"the application {value}" if key == APP_LABEL else f"their {value}"
         more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
         _output.note(
             f"note: --prune leaves these to {owner} (label {key}={value}), unless you pass "

@@ -7,12 +7,13 @@ from typing import Any
 
 import click
 
+from tocsin._owner_labels import USER, with_owner
 from tocsin._specs.job_builder import build_job, interval_warnings
 from tocsin._specs.job_diff import difference_lines, stored_job
 from tocsin._specs.job_fields import (
     FIELDS,
 )
-from tocsin._specs.job_owners import USER, edit_warnings, with_owner
+from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_params import option_warnings
 from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.times import shown_instant

@@ -20,6 +20,7 @@ from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
 from tocsin._input.variables import read_variables
 from tocsin._losses import Losses, losses_json, suffix
+from tocsin._owner_labels import APP_LABEL, from_file
 from tocsin._specs.job_apply import (
     CHUNK,
     INVALID_OR_DENIED,
@@ -37,7 +38,7 @@ from tocsin._specs.job_documents import (
     cycles,
     read_what_is_good,
 )
-from tocsin._specs.job_owners import APP_LABEL, edit_warnings, from_file
+from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_stranded import is_edit
 from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_variables import Variables

@@ -15,9 +15,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from tocsin._owner_labels import USER, with_owner
 from tocsin._specs import subscription_defaults as defaults
 from tocsin._specs.job_fields import FIELDS
-from tocsin._specs.job_owners import USER, with_owner
 from tocsin._specs.job_words import document_of
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.values import Choice
