@@ -7,15 +7,13 @@ sends such a field, and a node does not forward one to a leader that may be too 
 from __future__ import annotations
 
 import functools
-import json
-import re
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import DecodeError, Message
 
-from tocsin import _scripts
+from tocsin import _http_features, _scripts
 from tocsin.v1 import job_pb2, run_pb2
 
 _INPUT = ("params", "args", "env")
@@ -84,16 +82,7 @@ _SCHEMAS = {
     for name in names
 }
 _ENCODED_JOBS = "tocsin.v1.ApplyJobsRequest.Columns.definitions"
-# An older leader would assign runs with these keys in their payload to workers that reject them.
-_HTTP_KEYS = {"oauth2": 8, "expect_text": 8, "expect_json": 8, "poll_until": 8}
-_HTTP_KEYS |= {"poll_url": 9, "poll_url_header": 9, "trusted_origins": 9}
-# Saves decoding most payloads.
-_MAY_BE_NEWER_HTTP = re.compile(rb"oauth2|expect_|poll_|trusted_origins|secret\.|\\u00[2-7]")
-_URL_SECRET = re.compile(r"\{\{\s*secret\.")
-_RAW_SECRET = re.compile(r"\{\{\s*secret\.[^{}\s]*\|")
-_STATUSES = re.compile(r"\d+ *\|[\d |]+")
-_OAUTH2_KEYS_AT_8 = {"token_url", "client_id", "secret_name", "scope", "audience", "auth"}
-_NEWEST = max(*FIELDS, *_HTTP_KEYS.values(), *_scripts.SCHEMAS.values())
+_NEWEST = max(*FIELDS, *_http_features.FEATURES, *_scripts.SCHEMAS.values())
 
 
 class NewerField(NamedTuple):
@@ -110,8 +99,9 @@ def newest_field(request: Message, known: int) -> NewerField | None:
 
 
 def _set_fields(message: Message) -> Iterator[NewerField]:
-    for payload in _payloads(message, "http"):
-        yield from _http_keys(payload)
+    for payload in _payloads(message, _http_features.HANDLER):
+        if key := _http_features.newer_key(payload):
+            yield NewerField(*key)
     for payload in _payloads(message, _scripts.HANDLER):
         if key := _scripts.newer_key(payload):
             yield NewerField(*key)
@@ -140,30 +130,6 @@ def _payloads(message: Message, handler: str) -> list[bytes]:
     return (
         [message.payload] if isinstance(message, job_pb2.Job) and message.handler == handler else []
     )
-
-
-def _http_keys(payload: bytes) -> Iterator[NewerField]:
-    """Keep this in step with the worker features in the leader's dispatch/features.py."""
-    try:
-        found = json.loads(payload) if _MAY_BE_NEWER_HTTP.search(payload) else None
-    except (ValueError, RecursionError):
-        return
-    if not isinstance(found, dict):
-        return
-    yield from (NewerField(schema, key) for key, schema in _HTTP_KEYS.items() if key in found)
-    oauth2 = found["oauth2"] if isinstance(found.get("oauth2"), dict) else {}
-    for url in (found.get("url"), oauth2.get("token_url"), found.get("poll_url")):
-        if isinstance(url, str) and _URL_SECRET.search(url):
-            yield NewerField(9, "url with a secret")
-            if _RAW_SECRET.search(url):
-                yield NewerField(10, "url with a raw secret")
-    if oauth2.keys() - _OAUTH2_KEYS_AT_8 or oauth2.get("auth") == "basic-raw":
-        yield NewerField(9, "oauth2 with resource, form fields or basic-raw")
-    for key in ("expect_json", "poll_until", "poll_fail"):
-        if isinstance(text := found.get(key), str) and "=" not in text and " is " in text:
-            yield NewerField(9, f"{key} with a test for presence")
-        elif isinstance(text, str) and _STATUSES.fullmatch(text):
-            yield NewerField(10, f"{key} with several statuses")
 
 
 def _is_zero_duration(value: object) -> bool:

@@ -26,6 +26,7 @@ _AFTER_COMMENTS = re.compile(r"(?:#(?!!)[^\n]*\n\s*)+(?=#!)")
 SHELLS = re.compile(r"(a|ba|da|k|mk|z)?sh")
 _ERREXIT = re.compile(r"(?<!\S)(-[a-zA-Z]*e[a-zA-Z]*|errexit)(?!\S)")
 _SET = re.compile(r"(?<![\w-])set[ \t]+[-+][-+\w \t]{1,80}")
+EXAMINED_KEYS = {"shebang", "snooze_s", "shell"}
 # Saves decoding most payloads.
 _MAY_BE_NEWER = re.compile(rb'"shebang"|"snooze_s"|"shell"\s*:\s*"[^" \\]*[ \\]|\\u00[5-7]')
 EXAMINED_CHARS_MAX = 16 * 1024  # of a command, for warnings
@@ -97,18 +98,28 @@ def wanted_shebang(members: dict[str, Any], *, is_edit: bool) -> int:
 
 
 def newer_key(payload: bytes) -> tuple[int, str] | None:
-    """What a payload has that older workers cannot run, after the schema that it needs.
-
-    Keep this in step with the worker features in the leader's dispatch/features.py.
-    """
+    """What a payload has that older workers cannot run, after the schema that it needs."""
     members = read(payload) if _MAY_BE_NEWER.search(payload) else None
-    if members is None:
-        return None
-    if "shebang" in members:
-        return 10 if members["shebang"] == 2 else 9, "shebang"
+    return next(iter(_newer(members or {}).values()), None)
+
+
+def features(members: dict[str, Any]) -> tuple[str, ...]:
+    """The worker features that a payload's `EXAMINED_KEYS` require."""
+    return tuple(sorted(_newer(members))) if isinstance(members.get("shell", ""), str) else ()
+
+
+def _newer(members: dict[str, Any]) -> dict[str, tuple[int, str]]:
+    """For each worker feature, newest first: its schema, and what requires it."""
+    found = {}
+    if members.get("shebang") == 2:
+        found["scripts-2"] = 10, "shebang"
+    elif "shebang" in members:
+        found["scripts"] = 9, "shebang"
     if "snooze_s" in members:
-        return 9, "snooze"
-    return (9, "shell with options") if has_options(members.get("shell", "")) else None
+        found["shell-snooze"] = 9, "snooze"
+    if "shebang" not in members and has_options(members.get("shell", "")):
+        found["scripts"] = 9, "shell with options"
+    return found
 
 
 def encode(members: dict[str, Any]) -> bytes:
