@@ -23,13 +23,14 @@ from statistics import median
 from bench import _cluster
 from bench.fleet import floor
 from bench.fleet._steps import Found, progress
-from bench.fleet.company import Company, has_standbys, running, until
+from bench.fleet.company import Company, has_standbys, running
 from bench.fleet.trial import Trial, alternate
 from tocsin import At, Job, _runlog
 from tocsin._transport.web import WebClient
 from tocsin.client._logs import log_urls
 
 EARLY_S = 2
+PATIENCE_S = 90  # runs and logs that take longer count as missing
 JOBS_STORED_PER_S = 500  # a low estimate
 COMPARED = [("hour", name) for name in ("median_s", "worst_s", "nodes_cpu_s", "workers_cpu_s")]
 
@@ -78,17 +79,16 @@ async def top_of_the_hour(trial: Trial) -> Found:
     await asyncio.sleep(due_s - EARLY_S - time.time())
     nodes_s, workers_s = company.cpu_s(), fleet.cpu_s()
 
-    def have_sent_logs() -> bool:
-        return fleet.counts()["logged"] - before["logged"] >= company.teams
+    async def is_over() -> bool:
+        has_ended = time.time() > due_s + 1 and (await company.status()).active_run_count == 0
+        return has_ended and fleet.counts()["logged"] == len(fleet.starts())
 
-    async def have_ended() -> bool:
-        return (await company.status()).active_run_count == 0
-
-    await until("the workers have sent their logs", have_sent_logs, 3 * trial.patience_s)
-    await _cluster.until("the runs have ended", have_ended, every_s=0.3)
+    with contextlib.suppress(TimeoutError):
+        await _cluster.until("the logs are sent", is_over, patience_s=PATIENCE_S, every_s=0.5)
     await company.cluster.until_archived(company.client)
     late_s = {run: at_s - due for run, due, at_s in reversed(fleet.starts()) if due == due_s}
-    return {
+    found = {
+        "started": len(late_s),
         "median_s": round(median(late_s.values()), 2),
         "worst_s": round(max(late_s.values()), 2),
         "done_s": round(time.time() - due_s, 1),
@@ -96,8 +96,9 @@ async def top_of_the_hour(trial: Trial) -> Found:
         "workers_cpu_s": round(fleet.cpu_s() - workers_s, 2),
         "reconnects": fleet.counts()["welcomes"] - before["welcomes"],
         "elections": (await company.status()).term - term,
-        "logs": await _count_logs(company, list(late_s)),
     }
+    fleet.stop()
+    return found | {"logs": await _count_logs(company, list(late_s))}
 
 
 async def _count_logs(company: Company, runs: list[str]) -> int:
@@ -106,7 +107,7 @@ async def _count_logs(company: Company, runs: list[str]) -> int:
     urls, access = await log_urls(pool, _cluster.PATIENCE_S), _runlog.web_access(pool)
 
     listed = company.client.list_runs()
-    tokens = {run.name: run.attempts[-1].fencing_token async for run in listed}
+    tokens = {run.name: run.attempts[-1].fencing_token async for run in listed if run.attempts}
 
     def is_stored(run: str) -> bool:
         body = {"run": run, "fencing_token": tokens[run]}
