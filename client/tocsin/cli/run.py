@@ -629,7 +629,7 @@ def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str)
 def retry(
     ctx: click.Context, settings: Settings, /, *, names: Sequence[str], key: str | None, **bulk: Any
 ) -> None:
-    """Requeue failed or cancelled runs with a full set of attempts.
+    """Retry failed or cancelled runs with a full set of attempts.
 
     A job's name means its newest run. A run keeps its idempotency key. It also keeps its original
     job definition, unless you pass --current, for example after correcting the command.
@@ -638,7 +638,7 @@ def retry(
     deadline, have a newer run with their key, or whose key was cancelled. The cluster does this in
     batches and continues if this command is interrupted.
 
-    Exit codes: 0 all requeued, 3 some runs were not found, 4 some were refused for another reason.
+    Exit codes: 0 all accepted, 3 some runs were not found, 4 some were refused for another reason.
 
     \b
     Examples:
