@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import json
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ HEAD_BYTES = 32 * 1024 * 1024  # a longer log loses what lies between its head a
 TAIL_BYTES = 32 * 1024 * 1024
 CHUNK_BYTES = 512 * 1024  # per request
 BATCH_CHUNKS_MAX = 200  # of different logs in one request; together at most CHUNK_BYTES
+RELAY_CHUNKS_MAX = 1024  # the same, between a cluster's own processes
 POLL_S = 0.25  # between reads that find nothing new
 HANDOVER_MAX_S = 3600.0  # for a removed node to copy its logs to the members
 
@@ -21,6 +23,12 @@ APPEND_PATH = "/v1/logs/append"
 APPEND_MANY_PATH = "/v1/logs/append-many"
 READ_PATH = "/v1/logs/read"
 IDENTITY_PATH = "/v1/logs/member/identity"
+RELAY_PATH = "/v1/logs/member/relay"
+
+
+def relay_token(node_key: bytes) -> str:
+    """Identifies a node to its own web process, which reads the same private key."""
+    return hmac.new(node_key, RELAY_PATH.encode(), "sha256").hexdigest()
 
 
 def find_attempt(run: run_pb2.Run, number: int = 0, token: int = 0) -> run_pb2.Attempt | None:

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13tocsin/v1/log.proto\x12\ttocsin.v1\x1a\x1egoogle/protobuf/duration.proto\"\xc8\x01\n\x10LocateLogRequest\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x02 \x01(\x05\x12\x15\n\rfencing_token\x18\x03 \x01(\x03\x12\r\n\x05write\x18\x04 \x01(\x08\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\x12\x31\n\x06others\x18\x06 \x03(\x0b\x32!.tocsin.v1.LocateLogRequest.Other\x1a+\n\x05Other\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x03\"\xde\x02\n\x11LocateLogResponse\x12\x38\n\x06stores\x18\x01 \x03(\x0b\x32(.tocsin.v1.LocateLogResponse.StoresEntry\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x0b\n\x03run\x18\x03 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x04 \x01(\x05\x12\x15\n\rfencing_token\x18\x05 \x01(\x03\x12\x0b\n\x03key\x18\x06 \x01(\t\x12\x31\n\x0e\x65nded_duration\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07\x65xcerpt\x18\x08 \x01(\x0c\x12\x18\n\x10\x65xcerpt_is_whole\x18\t \x01(\x08\x12\x19\n\x11max_log_followers\x18\n \x01(\x05\x12\x12\n\nother_keys\x18\x0b \x03(\t\x1a-\n\x0bStoresEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x32T\n\nLogService\x12\x46\n\tLocateLog\x12\x1b.tocsin.v1.LocateLogRequest\x1a\x1c.tocsin.v1.LocateLogResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13tocsin/v1/log.proto\x12\ttocsin.v1\x1a\x1egoogle/protobuf/duration.proto\"\xb0\x01\n\x11\x41ppendLogsRequest\x12\x32\n\x06\x63hunks\x18\x01 \x03(\x0b\x32\".tocsin.v1.AppendLogsRequest.Chunk\x1ag\n\x05\x43hunk\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x03\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x0c\n\x04last\x18\x05 \x01(\x08\x12\x0e\n\x06\x66\x61iled\x18\x06 \x01(\x08\"$\n\x12\x41ppendLogsResponse\x12\x0e\n\x06stored\x18\x01 \x03(\x08\"\xc8\x01\n\x10LocateLogRequest\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x02 \x01(\x05\x12\x15\n\rfencing_token\x18\x03 \x01(\x03\x12\r\n\x05write\x18\x04 \x01(\x08\x12\x10\n\x08stale_ok\x18\x05 \x01(\x08\x12\x31\n\x06others\x18\x06 \x03(\x0b\x32!.tocsin.v1.LocateLogRequest.Other\x1a+\n\x05Other\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x15\n\rfencing_token\x18\x02 \x01(\x03\"\xde\x02\n\x11LocateLogResponse\x12\x38\n\x06stores\x18\x01 \x03(\x0b\x32(.tocsin.v1.LocateLogResponse.StoresEntry\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x0b\n\x03run\x18\x03 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x04 \x01(\x05\x12\x15\n\rfencing_token\x18\x05 \x01(\x03\x12\x0b\n\x03key\x18\x06 \x01(\t\x12\x31\n\x0e\x65nded_duration\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07\x65xcerpt\x18\x08 \x01(\x0c\x12\x18\n\x10\x65xcerpt_is_whole\x18\t \x01(\x08\x12\x19\n\x11max_log_followers\x18\n \x01(\x05\x12\x12\n\nother_keys\x18\x0b \x03(\t\x1a-\n\x0bStoresEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x32\x9f\x01\n\nLogService\x12\x46\n\tLocateLog\x12\x1b.tocsin.v1.LocateLogRequest\x1a\x1c.tocsin.v1.LocateLogResponse\x12I\n\nAppendLogs\x12\x1c.tocsin.v1.AppendLogsRequest\x1a\x1d.tocsin.v1.AppendLogsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,14 +34,20 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_LOCATELOGRESPONSE_STORESENTRY']._loaded_options = None
   _globals['_LOCATELOGRESPONSE_STORESENTRY']._serialized_options = b'8\001'
-  _globals['_LOCATELOGREQUEST']._serialized_start=67
-  _globals['_LOCATELOGREQUEST']._serialized_end=267
-  _globals['_LOCATELOGREQUEST_OTHER']._serialized_start=224
-  _globals['_LOCATELOGREQUEST_OTHER']._serialized_end=267
-  _globals['_LOCATELOGRESPONSE']._serialized_start=270
-  _globals['_LOCATELOGRESPONSE']._serialized_end=620
-  _globals['_LOCATELOGRESPONSE_STORESENTRY']._serialized_start=575
-  _globals['_LOCATELOGRESPONSE_STORESENTRY']._serialized_end=620
-  _globals['_LOGSERVICE']._serialized_start=622
-  _globals['_LOGSERVICE']._serialized_end=706
+  _globals['_APPENDLOGSREQUEST']._serialized_start=67
+  _globals['_APPENDLOGSREQUEST']._serialized_end=243
+  _globals['_APPENDLOGSREQUEST_CHUNK']._serialized_start=140
+  _globals['_APPENDLOGSREQUEST_CHUNK']._serialized_end=243
+  _globals['_APPENDLOGSRESPONSE']._serialized_start=245
+  _globals['_APPENDLOGSRESPONSE']._serialized_end=281
+  _globals['_LOCATELOGREQUEST']._serialized_start=284
+  _globals['_LOCATELOGREQUEST']._serialized_end=484
+  _globals['_LOCATELOGREQUEST_OTHER']._serialized_start=441
+  _globals['_LOCATELOGREQUEST_OTHER']._serialized_end=484
+  _globals['_LOCATELOGRESPONSE']._serialized_start=487
+  _globals['_LOCATELOGRESPONSE']._serialized_end=837
+  _globals['_LOCATELOGRESPONSE_STORESENTRY']._serialized_start=792
+  _globals['_LOCATELOGRESPONSE_STORESENTRY']._serialized_end=837
+  _globals['_LOGSERVICE']._serialized_start=840
+  _globals['_LOGSERVICE']._serialized_end=999
 # @@protoc_insertion_point(module_scope)

@@ -40,6 +40,11 @@ class LogServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_log__pb2.LocateLogRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_log__pb2.LocateLogResponse.FromString,
                 _registered_method=True)
+        self.AppendLogs = channel.unary_unary(
+                '/tocsin.v1.LogService/AppendLogs',
+                request_serializer=tocsin_dot_v1_dot_log__pb2.AppendLogsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_log__pb2.AppendLogsResponse.FromString,
+                _registered_method=True)
 
 
 class LogServiceServicer(object):
@@ -54,6 +59,14 @@ class LogServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AppendLogs(self, request, context):
+        """Stores small chunks, so that a worker needs no connection to a web port for them. Any node of
+        the attempts' shard answers from its own state. Safe to retry. Since 0.7.0.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_LogServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -61,6 +74,11 @@ def add_LogServiceServicer_to_server(servicer, server):
                     servicer.LocateLog,
                     request_deserializer=tocsin_dot_v1_dot_log__pb2.LocateLogRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_log__pb2.LocateLogResponse.SerializeToString,
+            ),
+            'AppendLogs': grpc.unary_unary_rpc_method_handler(
+                    servicer.AppendLogs,
+                    request_deserializer=tocsin_dot_v1_dot_log__pb2.AppendLogsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_log__pb2.AppendLogsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -91,6 +109,33 @@ class LogService(object):
             '/tocsin.v1.LogService/LocateLog',
             tocsin_dot_v1_dot_log__pb2.LocateLogRequest.SerializeToString,
             tocsin_dot_v1_dot_log__pb2.LocateLogResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendLogs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.LogService/AppendLogs',
+            tocsin_dot_v1_dot_log__pb2.AppendLogsRequest.SerializeToString,
+            tocsin_dot_v1_dot_log__pb2.AppendLogsResponse.FromString,
             options,
             channel_credentials,
             insecure,

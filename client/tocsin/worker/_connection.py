@@ -10,10 +10,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
 from tocsin import _convert
-from tocsin._transport.channel import Pool, SessionStream, StreamBroken, open_session
+from tocsin._transport.channel import Pool, SessionStream, StreamBroken, append_logs, open_session
 from tocsin._transport.link import SUSPECT_AFTER, Link
 from tocsin._transport.retry import Again, Failure, Retry
-from tocsin.v1 import worker_pb2
+from tocsin.v1 import log_pb2, worker_pb2
 from tocsin.worker._identity import Identity
 from tocsin.worker._lease import CONFIRM_WITHIN
 from tocsin.worker._pace import Pace, woken
@@ -40,6 +40,7 @@ URGENT_PAUSE_MAX = 0.2
 # so nothing else would keep a fleet's dials from delaying the election.
 CALL_WITHIN = 1.0, 3.0
 GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a drain
+APPEND_WITHIN = 2.0  # seconds for a node to store log chunks; doubled in a paced fleet
 WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
 
 # A worker gives up after this many errors with a `_FATAL` code. It retries other errors forever.
@@ -146,6 +147,17 @@ class Connection:
     def stand_by(self, plan: worker_pb2.StandbyPlan) -> None:
         assert self._link is not None, "a plan arrived without a stream"
         self.standbys.follow(plan, self._link, self._leader_id)
+
+    async def append_logs(self, request: log_pb2.AppendLogsRequest) -> list[bool]:
+        """Uploads on a connection that is open: a follower's first, which spares the leader."""
+        followers = [link for link, node in self.standbys.nodes.items() if node != self._leader_id]
+        within = APPEND_WITHIN if self.pace is None else 2 * APPEND_WITHIN
+        for link in (*random.sample(followers, min(1, len(followers))), self._link):
+            if link is not None and link.calls:
+                stored = await append_logs(self._pool, link, request, within)
+                if any(stored):
+                    return stored
+        return []
 
     def is_called(self) -> bool:
         return self._call in self.standbys.nodes

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 from tocsin._runlog import APPEND_MANY_PATH, APPEND_PATH, BATCH_CHUNKS_MAX, CHUNK_BYTES, web_access
 from tocsin._transport.channel import Router, quiet_poller
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed, NotFound, Unavailable
+from tocsin.v1.log_pb2 import AppendLogsRequest
 from tocsin.worker._echo import Echo
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._log_writer import UPLOAD_THREAD
@@ -47,6 +48,7 @@ WARN_EVERY_S = 60.0
 TIMEOUT_S = 10.0
 UPLOADS_MAX = 4  # the most upload requests in progress at once
 SMALL_BYTES = 16 * 1024  # chunks up to this size are sent together with those of other logs
+SESSION_BYTES = 64 * 1024  # of output in a request that shares a connection with heartbeats
 # Old logs of ended attempts are dropped when this many are held. It exceeds the most slots that a
 # worker can have, so running attempts alone never reach it.
 LOGS_MAX = 20_000
@@ -79,12 +81,15 @@ class _Chunk:
     data: bytes
 
     def body(self) -> dict[str, Any]:
+        return self.fields() | {"data": base64.b64encode(self.data).decode()}
+
+    def fields(self) -> dict[str, Any]:
         entry, (run, token) = self.log, self.log.lease.key
         return {
             "run": run,
             "fencing_token": token,
             "offset": self.offset,
-            "data": base64.b64encode(self.data).decode(),
+            "data": self.data,
             "last": entry.ended is not None and self.end == entry.spool.size,
             "failed": entry.lease.failed,
         }
@@ -101,6 +106,7 @@ class Uploader:
 
     Attributes:
         pace: returns the worker's pace. A paced worker keeps no idle connection for its logs.
+        append: uploads on a connection of a shard's session, and returns which chunks were stored.
         echoes: whether logs are also copied to the worker's own log.
     """
 
@@ -108,6 +114,7 @@ class Uploader:
         self, pool: Callable[[], Router], find_urls: Callable[[Router, float], Awaitable[list[str]]]
     ) -> None:
         self.pace: Callable[[], Pace | None] = lambda: None
+        self.append: Callable[[int, AppendLogsRequest], Awaitable[list[bool]]] | None = None
         self.echoes = False
         self._wake: Callable[[], object] | None = None  # set while the thread rests
         self._find_urls = find_urls
@@ -119,8 +126,8 @@ class Uploader:
         self._thread: threading.Thread | None = None
         self._web: WebClient | None = None
         self._urls: list[str] | None = None
-        self._discover_at = self._retry_at = self._warn_at = 0.0
-        self._closing = self._closed = self._overflowed = False
+        self._discover_at = self._retry_at = self._warn_at = self._append_at = 0.0
+        self._gathers = self._closing = self._closed = self._overflowed = False
 
     def write(
         self, lease: Lease, data: bytes, *, in_report: bool, echo: bytes | None = None
@@ -137,6 +144,8 @@ class Uploader:
             entry = self._logs.get(lease.key) or self._begin(lease)
             entry.in_report &= in_report
             entry.spool.write(data)
+            if self._wake is not None and (not self._gathers or self._is_urgent(entry)):
+                self._end_rest()
         if entry.echo is not None:
             entry.echo.write(echo or data)
 
@@ -163,7 +172,6 @@ class Uploader:
                 self._drop(entry)
         echo = Echo(lease) if self.echoes else None
         entry = self._logs[lease.key] = _Log(lease, Spool(self._budget), echo)
-        self._end_rest()
         if self._thread is None:
             thread = threading.Thread(
                 target=lambda: asyncio.run(self._serve()), name=UPLOAD_THREAD, daemon=True
@@ -186,16 +194,35 @@ class Uploader:
             if wake is not None:
                 wake()
 
+    def _is_urgent(self, entry: _Log) -> bool:
+        return (
+            entry.spool.size - entry.spool.sent > SMALL_BYTES or self._budget.memory > CHUNK_BYTES
+        )
+
+    async def _sleep(self, seconds: float, *, gathers: bool) -> None:
+        """Ends early when there is a log or, if it `gathers` logs, when there is much output."""
+        event, loop = asyncio.Event(), asyncio.get_running_loop()
+        with self._lock:
+            logs = self._logs.copy().values()
+            if self._closing or any(not gathers or self._is_urgent(each) for each in logs):
+                return
+            self._gathers, self._wake = gathers, lambda: loop.call_soon_threadsafe(event.set)
+        await woken(event, seconds)
+        self._end_rest()
+
+    async def _let_others_start(self) -> None:
+        """In a large fleet, many runs are due together. Their starts go before the first logs."""
+        if self._logs and self.pace() is not None:
+            await self._sleep(FIRST_UPLOAD_S, gathers=True)
+
     async def _rest(self, pool: Router) -> None:
         """Sleeps while there is no log, for at most `RESTING_TICK_S`."""
-        pace, event, loop = self.pace(), asyncio.Event(), asyncio.get_running_loop()
+        pace = self.pace()
         pool.endpoints.follow_members(None if pace is None else pace.membership_index)
-        with self._lock:
-            if self._logs or self._closing:
-                return
-            self._wake = lambda: loop.call_soon_threadsafe(event.set)
-        await woken(event, RESTING_TICK_S)
-        self._end_rest()
+        if self._logs:
+            return
+        await self._sleep(RESTING_TICK_S, gathers=False)
+        await self._let_others_start()
         if pace is not None and not self._logs:
             await pool.endpoints.close_unused()
 
@@ -204,6 +231,7 @@ class Uploader:
         pool = self._new_pool()
         pool.endpoints.logs_leader = False
         try:
+            await self._let_others_start()
             while not self._closed and (self._logs or not self._closing):
                 if self._overflowed:
                     self._overflowed = False
@@ -221,6 +249,8 @@ class Uploader:
                     ):
                         # Pause, so that more logs accumulate and can share the next request.
                         await asyncio.sleep(TICK_S)
+                        if len(due) > 1:
+                            await self._sleep(UPLOAD_EVERY_S - TICK_S, gathers=True)
                 except Exception as error:
                     self._warn(f"upload failed: {error}")
                     self._retry_at = self._discover_at = time.monotonic() + RETRY_S
@@ -250,6 +280,9 @@ class Uploader:
 
     async def _upload_all(self, pool: Router, due: list[_Log]) -> None:
         """Sends one chunk of each log, so that a large log does not hold up the others."""
+        sent = await self._append_small(due)
+        if not (due := [entry for entry in due if entry.lease.key not in sent]):
+            return
         if time.monotonic() >= self._discover_at:
             try:
                 urls = await self._find_urls(pool, 2.0)
@@ -258,8 +291,7 @@ class Uploader:
                 if self._urls is None:
                     raise
             self._discover_at = time.monotonic() + DISCOVER_EVERY_S
-        sent: set[Key] = set()
-        for batch in _batches(due) if self._urls else ():
+        for batch in _batches(due, CHUNK_BYTES) if self._urls else ():
             if len(batch) > 1 and not self._closed:
                 try:
                     sent |= await self._upload_batch(pool, batch)
@@ -277,6 +309,25 @@ class Uploader:
             if error is not None:
                 raise error
 
+    async def _append_small(self, due: list[_Log]) -> set[Key]:
+        """Uploads without a new connection. Returns the lease keys of the chunks that were stored.
+
+        Only a log's first and last chunk go this way, so that steady output does not load a node.
+        """
+        sent: set[Key] = set()
+        ends = [entry for entry in due if not entry.spool.sent or entry.ended is not None]
+        for batch in _batches(ends, SESSION_BYTES):
+            if not batch or self.append is None or time.monotonic() < self._append_at:
+                break
+            request = AppendLogsRequest(
+                chunks=[AppendLogsRequest.Chunk(**c.fields()) for c in batch]
+            )
+            stored = await self.append(batch[0].log.lease.shard, request)
+            sent |= self._release_stored(batch, stored)
+            if not any(stored):
+                self._append_at = time.monotonic() + DISCOVER_EVERY_S
+        return sent
+
     async def _upload_batch(self, pool: Router, batch: list[_Chunk]) -> set[Key]:
         """Uploads several chunks in one request. Returns the lease keys of those that were stored.
 
@@ -287,6 +338,9 @@ class Uploader:
             stored = await self._post(pool, APPEND_MANY_PATH, {"chunks": [c.body() for c in batch]})
         except (InvalidArgument, NotAllowed, NotFound):
             return set()
+        return self._release_stored(batch, stored)
+
+    def _release_stored(self, batch: list[_Chunk], stored: list[bool]) -> set[Key]:
         sent = list(itertools.compress(batch, stored))
         for chunk in sent:
             self._release(chunk.log, chunk.end)
@@ -329,15 +383,16 @@ class Uploader:
             log.warning("run logs: %s", problem)
 
 
-def _batches(logs: list[_Log]) -> Iterator[list[_Chunk]]:
+def _batches(logs: list[_Log], size_max: int) -> Iterator[list[_Chunk]]:
     """Yields the small chunks of these logs in batches that each fit one request to one shard."""
-    small = [e for e in logs if not e.rejected and e.spool.size - e.spool.sent <= SMALL_BYTES]
     batch: list[_Chunk] = []
     size = 0
-    for entry in sorted(small, key=lambda each: each.lease.shard):
+    for entry in sorted(logs, key=lambda each: each.lease.shard):
+        if entry.rejected or entry.spool.size - entry.spool.sent > SMALL_BYTES:
+            continue
         chunk = _Chunk(entry, *entry.spool.peek())
         size += len(chunk.data)
-        is_full = len(batch) == BATCH_CHUNKS_MAX or size > CHUNK_BYTES
+        is_full = len(batch) == BATCH_CHUNKS_MAX or size > size_max
         if batch and (is_full or entry.lease.shard != batch[0].log.lease.shard):
             yield batch
             batch, size = [], len(chunk.data)

@@ -86,6 +86,7 @@ class Session:
         self._connection = Connection(
             pool, clock, shard, identity, is_idle=self._is_idle, on_call=self.wake_up
         )
+        self.append_logs = self._connection.append_logs
         self._connection.lease_durations = lambda: [each.duration for each in self.table.held()]
         self._identity = identity
         self._start = start

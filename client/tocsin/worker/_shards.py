@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import functools
 import logging
 import zlib
 from collections import defaultdict
@@ -16,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 from tocsin._transport.channel import Router
 from tocsin.errors import ApiError, LeaseLost
-from tocsin.v1 import worker_pb2
+from tocsin.v1 import log_pb2, worker_pb2
 from tocsin.worker import _token_expiry
 from tocsin.worker._assigned import Assigned
 from tocsin.worker._connection import GOODBYE_WITHIN, HOME, RESTING_TICK, TICK
@@ -145,6 +146,18 @@ class ShardSessions:
         else:
             self.soon(session.save, lease.key, data, saved)
         return saved
+
+    async def append_logs(self, shard: int, request: log_pb2.AppendLogsRequest) -> list[bool]:
+        """Uploads chunks on a connection of a shard's session. Returns which were stored."""
+        done: concurrent.futures.Future[asyncio.Task[list[bool]]] = concurrent.futures.Future()
+        if self._is_over or (session := self._sessions.get(shard)) is None:
+            return []
+        send = functools.partial(session.append_logs, request)
+        self.soon(lambda: asyncio.create_task(send()).add_done_callback(done.set_result))
+        waiting = asyncio.wrap_future(done)
+        while not (done.done() or self._is_over):  # A loop that has ended never answers.
+            await asyncio.wait([waiting], timeout=TICK)
+        return done.result().result() if done.done() and not done.result().cancelled() else []
 
     def _all(self) -> list[Session]:
         return list(self._sessions.values())

@@ -576,6 +576,8 @@ class Worker(Application):
             session.ended(list(itertools.chain(*some)))
             self._collector.attempts_ended()
 
+        if logs is not None:
+            logs.append = session.append_logs
         # Each item of this queue is a list of reports, which is cheaper than queueing every report
         # separately.
         ends: LoopQueue[list[Ended]] = LoopQueue(session.soon, ended)

@@ -1,7 +1,8 @@
 """Writes each chunk to two members, and reads a log by merging what all members hold.
 
 Members call each other with the caller's token, and each checks it for itself. The member list
-comes with that check, so it follows membership changes.
+comes with that check, so it follows membership changes. Chunks that come from a node, which has
+checked them, are passed on with the member's own token.
 """
 
 from __future__ import annotations
@@ -9,20 +10,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import itertools
-from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
 
-from tocsin._runlog import BATCH_CHUNKS_MAX, CHUNK_BYTES, POLL_S
+from tocsin._runlog import BATCH_CHUNKS_MAX, CHUNK_BYTES, POLL_S, RELAY_CHUNKS_MAX
 from tocsin.errors import ApiError, NotAllowed, NotFound, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
 from tocsin_node.runlogs.calls import Calls, Peers, Shared
 from tocsin_node.runlogs.membership import Membership
-from tocsin_node.runlogs.store import Holding, Offset, Store
+from tocsin_node.runlogs.store import Append, Holding, Key, Offset, Store
 
 COPIES = 2
 PATIENCE_S = 0.25  # for a node or member, if another one can answer in its place
@@ -57,6 +57,17 @@ class Chunks(Struct):
         return self.chunks[0].run
 
 
+_Job = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9._-]{1,128}/.{1,1024}\Z")]
+
+
+class Checked(Struct):
+    """Chunks of any workers, whose access a node has checked. Each has the fields of `Append`."""
+
+    chunks: Annotated[
+        list[tuple[Key, str, Offset, bytes, bool, _Job, bool]], Meta(max_length=RELAY_CHUNKS_MAX)
+    ]
+
+
 class Page(Struct):
     """What follows a position: output, a gap, or nothing yet. See `tocsin.LogChunk`."""
 
@@ -74,6 +85,11 @@ def ranked(key: str, members: Iterable[str]) -> list[str]:
     return sorted(members, key=lambda member: hashlib.sha256(f"{key}/{member}".encode()).digest())
 
 
+def _row(found: LocateLogResponse, key: str, chunk: Chunk) -> Append:
+    job = "/".join((found.run if key == found.key else chunk.run).split("/")[:2])
+    return Append(key, found.principal, chunk.offset, chunk.data, chunk.last, job, chunk.failed)
+
+
 class ClusterLogs:
     """The logs of a cluster, as one web process serves them.
 
@@ -89,6 +105,7 @@ class ClusterLogs:
         self._locate = locate
         self._node_id = node_id
         self._store = store
+        self._stores: Mapping[str, str] = {}
         self._peers = Peers(ca)
         self._calls = Calls()
         self._checks: Shared[LocateLogResponse] = Shared(self._calls)
@@ -101,6 +118,7 @@ class ClusterLogs:
 
     def follow(self, membership: Membership) -> None:
         self._peers.web.allows_plain = lambda _: membership.upgrading
+        self._stores = membership.stores
 
     async def admit(self, token: str) -> None:
         """Raises NotAllowed unless the token may read or write some log."""
@@ -110,7 +128,7 @@ class ClusterLogs:
     async def append(self, token: str, chunk: Chunk) -> int:
         """Returns the number of copies made, which is at least one."""
         found = await self._check(token, chunk)
-        members = self._members_for(found, found.key)
+        members = self._members_for(found.stores, found.key)
         copies, problems = 0, []
         asked: dict[asyncio.Task[object], str] = {}
         while copies < COPIES:
@@ -144,27 +162,56 @@ class ClusterLogs:
         The caller passes the others to `append`, which tries other members and explains a refusal.
         """
         found, keys = await self._check_many(token, batch)
-        places: dict[str, list[int]] = defaultdict(list)  # in the batch, by member
-        for place, key in enumerate(keys):
-            for member in self._members_for(found, key)[:COPIES] if key else ():
-                places[member].append(place)
-        copies = Counter[int]()
 
-        async def put(member: str) -> None:
-            chunks = [batch.chunks[place] for place in places[member]]
+        async def put(member: str, places: list[int]) -> Any:
+            chunks = [batch.chunks[at] for at in places]
             if member == self._node_id:
-                stored = await self._store_many(found, [keys[at] for at in places[member]], chunks)
-            else:
-                url = found.stores[member]
-                stored = await self._peers.call(url, "put-many", Chunks(chunks), token)
-            copies.update(itertools.compress(places[member], stored))
+                return await self._store_many(found, [keys[at] for at in places], chunks)
+            return await self._peers.call(found.stores[member], "put-many", Chunks(chunks), token)
 
-        asked = {self._calls.start(put(member)): member for member in places}
-        if asked:
+        return await self._spread(found.stores, keys, put)
+
+    async def relay(self, member_token: str, batch: Checked) -> list[bool]:
+        """As `append_many`, for chunks from this member's node."""
+        stores = self._stores
+
+        async def put(member: str, places: list[int]) -> Any:
+            part = Checked([batch.chunks[at] for at in places])
+            if member == self._node_id:
+                return await self.put_checked(part)
+            return await self._peers.call(stores[member], "put-checked", part, member_token)
+
+        return await self._spread(stores, [chunk[0] for chunk in batch.chunks], put)
+
+    async def _spread(
+        self,
+        stores: Mapping[str, str],
+        keys: list[str],
+        put: Callable[[str, list[int]], Awaitable[list[bool]]],
+    ) -> list[bool]:
+        """Calls `put` with each member's places in `keys`. Replaces a failed or slow member."""
+        unasked = [self._members_for(stores, key) if key else [] for key in keys]
+        missing = [max(1, min(COPIES, len(stores)))] * len(keys)
+
+        async def ask(member: str, places: list[int]) -> None:
+            for at, is_stored in zip(places, await put(member, places), strict=False):
+                missing[at] -= is_stored
+                if not is_stored:  # The log may be another principal's, so make no more copies.
+                    unasked[at].clear()
+
+        while True:
+            shares: dict[str, list[int]] = defaultdict(list)
+            for at, members in enumerate(unasked):
+                for _ in range(min(missing[at], len(members))):
+                    shares[members.pop(0)].append(at)
+            if not shares:
+                return [count <= 0 for count in missing]
+            asked = {self._calls.start(ask(member, own)): member for member, own in shares.items()}
+            # As in `append`, a member is slow only compared with one that has answered.
+            if len(asked) > 1 or len(stores) == 1:
+                await asyncio.wait(asked, return_when=asyncio.FIRST_COMPLETED)
             _, slow = await asyncio.wait(asked, timeout=PUT_PATIENCE_S)
             self._overdue |= {asked[task]: task for task in slow}
-        wanted = max(1, min(COPIES, len(found.stores)))
-        return [copies[place] >= wanted for place in range(len(batch.chunks))]
 
     async def read(self, token: str, at: Position) -> Page:
         found = await self._check(token, at)
@@ -186,7 +233,7 @@ class ClusterLogs:
     async def put(self, token: str, chunk: Chunk) -> None:
         """Stores a chunk on this member."""
         found = await self._check(token, chunk)
-        await asyncio.to_thread(self._write, found.key, found.principal, found.run, chunk)
+        await asyncio.to_thread(self._own().append, **_row(found, found.key, chunk)._asdict())
 
     async def put_many(self, token: str, batch: Chunks) -> list[bool]:
         """Stores chunks on this member, and returns which ones it took."""
@@ -195,28 +242,17 @@ class ClusterLogs:
     async def _store_many(
         self, found: LocateLogResponse, keys: list[str], chunks: list[Chunk]
     ) -> list[bool]:
-        def write(key: str, chunk: Chunk) -> bool:
-            try:
-                self._write(
-                    key, found.principal, found.run if key == found.key else chunk.run, chunk
-                )
-            except ApiError:
-                return False
-            return True
+        rows = [_row(found, key, chunk) for key, chunk in zip(keys, chunks, strict=True) if key]
+        stored = iter(await self.put_checked(Checked([*rows])))
+        return [bool(key) and next(stored) for key in keys]
 
-        pairs = zip(keys, chunks, strict=False)
-        return await asyncio.to_thread(lambda: [bool(key) and write(key, c) for key, c in pairs])
-
-    def _write(self, key: str, principal: str, run: str, chunk: Chunk) -> None:
-        self._own().append(
-            key,
-            principal,
-            chunk.offset,
-            chunk.data,
-            last=chunk.last,
-            job="/".join(run.split("/")[:2]),
-            failed=chunk.failed,
-        )
+    async def put_checked(self, batch: Checked) -> list[bool]:
+        """As `put_many`. Raises Unavailable if the disk takes nothing."""
+        rows = [Append(*each) for each in batch.chunks]
+        errors = await asyncio.to_thread(self._own().append_many, rows)
+        if errors and all(isinstance(error, Unavailable) for error in errors):
+            raise Unavailable(str(errors[0]))
+        return [error is None for error in errors]
 
     async def holding(self, token: str, at: Position) -> Holding:
         """What this member has of a log."""
@@ -233,20 +269,20 @@ class ClusterLogs:
             raise Unavailable("this web process stores no logs")
         return self._store
 
-    def _members_for(self, found: LocateLogResponse, key: str) -> list[str]:
+    def _members_for(self, stores: Mapping[str, str], key: str) -> list[str]:
         """The members in the order in which they are asked to store a log."""
-        return sorted(ranked(key, found.stores), key=lambda member: self._is_suspect(found, member))
+        return sorted(ranked(key, stores), key=lambda member: self._is_suspect(stores, member))
 
-    def _is_suspect(self, found: LocateLogResponse, member: str) -> bool:
+    def _is_suspect(self, stores: Mapping[str, str], member: str) -> bool:
         if member in self._overdue and not self._overdue[member].done():
             return True
-        return self._peers.web.failed_recently(found.stores[member])
+        return self._peers.web.failed_recently(stores[member])
 
     async def _poll(self, found: LocateLogResponse, token: str, at: Position) -> dict[str, Holding]:
         """What the members hold. One member is not waited for, as each chunk has another copy."""
         held: dict[str, Holding] = {}
         members = [m for m in found.stores if not self._peers.web.failed_recently(found.stores[m])]
-        trusted = [member for member in members if not self._is_suspect(found, member)]
+        trusted = [member for member in members if not self._is_suspect(found.stores, member)]
         if trusted and len(found.stores) - len(trusted) < COPIES:
             members = trusted
         asked = {self._calls.start(self._note(held, found, m, token, at)): m for m in members}
@@ -333,7 +369,7 @@ class ClusterLogs:
         for each in others:
             request.others.add(run=each.run, fencing_token=each.fencing_token)
         found = await self.locate(token, request, confirm=False)
-        return found, [found.key, *found.other_keys]
+        return found, [found.key, *(found.other_keys or [""] * len(others))]
 
     async def _locate_anywhere(self, token: str, request: LocateLogRequest) -> LocateLogResponse:
         """Asks a follower, and this process's own node if the follower is slow."""

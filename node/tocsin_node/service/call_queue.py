@@ -33,8 +33,8 @@ UNIT_BYTES = 16 * 1024
 MARGIN_S = 0.25
 
 # ClusterService calls skip the queue: clients use them to tell a slow leader from a lost one, and
-# operators to repair the cluster.
-_NEVER_QUEUED = "ClusterService/"
+# operators to repair the cluster. Uploads wait for a web process, under a limit of their own.
+_NEVER_QUEUED = "ClusterService/", "LogService/AppendLogs"
 
 
 class CallQueue:

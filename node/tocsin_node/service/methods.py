@@ -169,6 +169,10 @@ _ROWS = (
     Method("RunService/RetryRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_runs), Scope.SPANS),
     Method("RunService/RescheduleRun", Effect.WRITE, Route.LEADER, p.operator(p.of_run)),
     Method("RunService/WatchRuns", Effect.READ, Route.LOCAL, p.viewer(p.of_parent), Scope.SPANS),
+    # A READ, because it changes no replicated state and is safe to repeat.
+    Method(
+        "LogService/AppendLogs", Effect.READ, Route.LOCAL, p.per_item(Role.WORKER), Scope.PROCESS
+    ),
     Method(
         "LogService/LocateLog",
         Effect.READ,

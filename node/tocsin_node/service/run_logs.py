@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 
 from tocsin import _runlog
 from tocsin._transport.addresses import is_loopback
 from tocsin.v1 import log_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
-from tocsin_node.core import shares
-from tocsin_node.core.model import namespace_of
+from tocsin_node.core import schemas, shares
+from tocsin_node.core.model import Extra, namespace_of
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
@@ -19,12 +20,35 @@ from tocsin_node.service.access.leases import may_report
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history.runs import ArchivedRuns, OpenArchive
+from tocsin_node.service.log_relay import LogRelay, Row
+
+APPEND_BYTES_MAX = 256 * 1024
 
 
 class LogService(ServiceBase):
     def __init__(self, replica: Replica, open_archive: OpenArchive) -> None:
         super().__init__(replica)
         self._open_archive = open_archive
+        self.relay = LogRelay(lambda: log_stores(replica).get(replica.engine.node_id, ""))
+
+    async def AppendLogs(  # noqa: N802
+        self, request: log_pb2.AppendLogsRequest, context: CallContext
+    ) -> log_pb2.AppendLogsResponse:
+        state, caller, faults = self._replica.state, context.caller, Violations()
+        if (count := len(request.chunks)) > _runlog.BATCH_CHUNKS_MAX:
+            faults.expected("chunks", count, f"at most {_runlog.BATCH_CHUNKS_MAX}")
+        if (size := request.ByteSize()) > APPEND_BYTES_MAX:
+            faults.expected("chunks", size, f"at most {APPEND_BYTES_MAX} bytes")
+        faults.refuse_if_any()
+        rows: dict[int, Row] = {}
+        for at, each in enumerate(request.chunks if state.schema >= schemas.RELAYED_LOGS else ()):
+            key = _writable_key(state, caller, each.run, each.fencing_token)
+            if key and 0 <= each.offset <= 2**53:
+                job = state.runs[each.run].job
+                rows[at] = key, caller.name, each.offset, each.data, each.last, job, each.failed
+        answers = await self.relay.store(caller.party, list(rows.values()), size)
+        stored = set(itertools.compress(rows, answers))
+        return log_pb2.AppendLogsResponse(stored=[at in stored for at in range(count)])
 
     async def LocateLog(  # noqa: N802
         self, request: log_pb2.LocateLogRequest, context: CallContext
@@ -61,8 +85,8 @@ async def _locate(
         raise RequestError("ATTEMPT_NOT_FOUND", f"run {name} {problem}", detail={"run": name})
     response.key = _key(name, attempt.fencing_token, attempt.start_time.ToMilliseconds())
     if request.write:
-        others = request.others
-        response.other_keys.extend(_writable_key(state, caller, each) for each in others)
+        for each in request.others:
+            response.other_keys.append(_writable_key(state, caller, each.run, each.fencing_token))
     response.run, response.attempt = name, attempt.number
     response.fencing_token = attempt.fencing_token
     response.max_log_followers = capacity.quota(state, shares.LOG_FOLLOWERS, namespace_of(name))
@@ -82,11 +106,12 @@ def _key(run: str, token: int, start_time_ms: int) -> str:
     return hashlib.sha256(f"{run}\n{token}\n{start_time_ms}".encode()).hexdigest()
 
 
-def _writable_key(state: State, caller: Caller, wanted: log_pb2.LocateLogRequest.Other) -> str:
+def _writable_key(state: State, caller: Caller, name: str, token: int) -> str:
     """The key of an attempt's log; "" if there is no such attempt or the caller may not write."""
-    name, token = wanted.run, wanted.fencing_token
     run = state.runs.get(name)
     if run is None or not (caller is ANONYMOUS or may_report(state, caller, name, token)):
+        return ""
+    if run.stage.extra >= Extra.AGED:
         return ""
     if run.lease is not None and run.lease.token == token:
         return _key(name, token, run.lease.grant_time_ms)

@@ -115,5 +115,6 @@ class Services:
         self.overview.close()
         self.stalls.close()
         self.usage.close()
+        self.logs.relay.close()
         self.access.issuers.close()
         await self.runs.close()

@@ -6,6 +6,7 @@ import asyncio
 import codecs
 import contextlib
 import functools
+import hmac
 import logging
 import math
 import re
@@ -30,8 +31,10 @@ from tocsin._runlog import (
     IDENTITY_PATH,
     POLL_S,
     READ_PATH,
+    RELAY_PATH,
+    relay_token,
 )
-from tocsin.errors import Overloaded, Unavailable
+from tocsin.errors import NotAllowed, Overloaded, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
 from tocsin_node import disk_space
 from tocsin_node.archive import reading, records
@@ -40,7 +43,7 @@ from tocsin_node.config import Config
 from tocsin_node.core import shares
 from tocsin_node.core.model import namespace_of
 from tocsin_node.runlogs.calls import MEMBER_PATH
-from tocsin_node.runlogs.cluster import Chunk, Chunks, ClusterLogs, Position
+from tocsin_node.runlogs.cluster import Checked, Chunk, Chunks, ClusterLogs, Position
 from tocsin_node.runlogs.repair import InventoryRequest, Repair
 from tocsin_node.runlogs.store import Copy, Limits, Offset, Store
 from tocsin_node.runtime.tasks import keep_running
@@ -272,6 +275,20 @@ def _repair_call(
     return Route(MEMBER_PATH + name, endpoint, methods=["POST"])
 
 
+async def _relay(request: Request) -> Response:
+    state, repair = request.app.state, _own_repair(request)
+    own = state.settings.certificates
+    if own and not hmac.compare_digest(token_of(request), relay_token(own.current.pem.key)):
+        raise NotAllowed("only this node relays run logs", reason="PERMISSION_DENIED")
+    token = repair.token if own else ""
+    return _json(await state.logs.relay(token, await _argument(request, Checked)))
+
+
+async def _put_checked(request: Request) -> Response:
+    await _own_repair(request).admit(token_of(request))
+    return _json(await request.app.state.logs.put_checked(await _argument(request, Checked)))
+
+
 async def _identity(request: Request) -> Response:
     return _json(_own_repair(request).identity())
 
@@ -307,6 +324,8 @@ ROUTES = [
     _call(MEMBER_PATH + "put-many", Chunks, ClusterLogs.put_many),
     _call(MEMBER_PATH + "holding", Position, ClusterLogs.holding),
     _call(MEMBER_PATH + "get", Position, ClusterLogs.get),
+    Route(RELAY_PATH, _relay, methods=["POST"]),
+    Route(MEMBER_PATH + "put-checked", _put_checked, methods=["POST"]),
     Route(IDENTITY_PATH, _identity, methods=["POST"]),
     _repair_call("inventory", InventoryRequest, Repair.inventory),
     _repair_call("copy", Copy, Repair.copy),

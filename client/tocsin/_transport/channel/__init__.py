@@ -7,6 +7,7 @@ from tocsin._transport.channel._status import StreamBroken
 from tocsin._transport.channel._stream import (
     SessionStream,
     TriggerStream,
+    append_logs,
     open_session,
     open_triggers,
     read_standby,
@@ -23,6 +24,7 @@ __all__ = [
     "StreamBroken",
     "Stubs",
     "TriggerStream",
+    "append_logs",
     "open_channel",
     "open_session",
     "open_triggers",

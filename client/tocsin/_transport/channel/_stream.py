@@ -15,8 +15,9 @@ from tocsin._transport.channel._status import StreamBroken
 from tocsin._transport.directory import SHARD
 from tocsin._transport.link import Link, Superseded
 from tocsin._transport.retry import Failure
+from tocsin._transport.search import Metadata
 from tocsin._transport.stubs import Stubs
-from tocsin.v1 import job_pb2, worker_pb2
+from tocsin.v1 import job_pb2, log_pb2, log_pb2_grpc, worker_pb2
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -136,9 +137,7 @@ async def read_standby(
     pool: Pool, link: Link, request: worker_pb2.StandbyRequest
 ) -> AsyncGenerator[worker_pb2.StandbyResponse, None]:
     """Reads a standby to its end, however long it is silent. Raises StreamBroken."""
-    # Like a session, it belongs to the home shard unless the pool names another.
-    home = ((SHARD, "0"),) if pool._shard is None and pool.port_shard else ()
-    call = link.stubs.workers.Standby(request, metadata=(*pool._metadata(), *home))
+    call = link.stubs.workers.Standby(request, metadata=_of_session(pool))
     try:
         while (frame := await call.read()) is not grpc.aio.EOF:
             yield cast("worker_pb2.StandbyResponse", frame)
@@ -152,6 +151,23 @@ async def read_standby(
         raise StreamBroken(failure) from None
     finally:
         call.cancel()
+
+
+async def append_logs(
+    pool: Pool, link: Link, request: log_pb2.AppendLogsRequest, within: float
+) -> list[bool]:
+    """Returns which chunks were stored. A failure returns none, and does not affect the pool."""
+    append = log_pb2_grpc.LogServiceStub(link.stubs.channel).AppendLogs
+    try:
+        return list((await append(request, timeout=within, metadata=_of_session(pool))).stored)
+    except (grpc.aio.AioRpcError, grpc.aio.UsageError):
+        return []
+
+
+def _of_session(pool: Pool) -> Metadata:
+    """For a call that, like a session, belongs to the home shard unless the pool names another."""
+    home = ((SHARD, "0"),) if pool._shard is None and pool.port_shard else ()
+    return (*pool._metadata(), *home)
 
 
 def open_triggers(pool: Pool, node: str) -> TriggerStream:
