@@ -152,8 +152,8 @@ class _Run:
 
         def membership() -> Membership:
             upgrading = replica.state.schema < schemas.RUN_LOG_PLACEMENT
-            log_slots = replica.state.schema >= schemas.LOG_SLOTS
-            return Membership(log_stores(replica), self._is_removed, upgrading, log_slots)
+            log_database = replica.state.schema >= schemas.LOG_DATABASE
+            return Membership(log_stores(replica), self._is_removed, upgrading, log_database)
 
         if not config.shard_id:
             _record_founding(server.group.engine, config)

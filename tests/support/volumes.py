@@ -11,6 +11,7 @@ from tocsin_node.security.provision import secure_in_place
 from tocsin_node.verify.scratch import Scratch
 
 EXT4 = ("mkfs.ext4", "-q", "-T", "default")
+TMPFS = ()
 
 
 @contextlib.contextmanager
@@ -24,7 +25,7 @@ def nodes_on_volumes(folder, size, settings, *, count=1, mkfs=EXT4):
     data.mkdir(exist_ok=True)
     with contextlib.ExitStack() as stack:
         for node in scratch.node_ids:
-            pid = stack.enter_context(_mounted(folder / f"{node}.img", size, mkfs, data))
+            pid = stack.enter_context(mounted(folder / f"{node}.img", size, mkfs, data))
             scratch.through[node] = ["nsenter", "--mount", f"--target={pid}"]
             volumes.append(Path(f"/proc/{pid}/root{data}"))
         stack.callback(scratch.stop)
@@ -34,12 +35,14 @@ def nodes_on_volumes(folder, size, settings, *, count=1, mkfs=EXT4):
 
 
 @contextlib.contextmanager
-def _mounted(image, size, mkfs, path):
+def mounted(image, size, mkfs, path):
     """Yields the id of a process that keeps the namespace until its input is closed."""
     with image.open("xb") as file:
         file.truncate(size)
-    run(*mkfs, image)
-    command = ["unshare", "-m", "sh", "-c", 'mount -o loop "$0" "$1" && echo && cat', image, path]
+    if mkfs:
+        run(*mkfs, image)
+    kind = "-o loop" if mkfs else f"-t tmpfs -o size={size},nr_inodes=3000"
+    command = ["unshare", "-m", "sh", "-c", f'mount {kind} "$0" "$1" && echo && cat', image, path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout.readline(), f"cannot mount {image}"
         image.unlink()

@@ -38,7 +38,7 @@ class WebCluster:
     async def start_web(self, node):
         server = serving(Settings.of_node(self.config, node))
         self.apps[node] = await self.servers[node].enter_async_context(server)
-        self.apps[node].state.node_link.update(Membership(log_slots=True))
+        self.apps[node].state.node_link.update(Membership(log_database=True))
 
     async def stop_web(self, node):
         await self.servers[node].aclose()

@@ -24,13 +24,15 @@ async def inform(site, *members, removed=()):
     """Does what the nodes do for their web processes."""
     stores = {node: url for node, url in site.config.web_urls().items() if node not in removed}
     for node in members or site.servers:
-        site.apps[node].state.node_link.update(Membership(stores, node in removed, log_slots=True))
+        site.apps[node].state.node_link.update(
+            Membership(stores, node in removed, log_database=True)
+        )
 
 
 def is_whole(site, node, size):
     small = small_logs(site.config.node_data_dir(node) / "logs").values()
-    in_slot = any(log.is_complete and len(log.data) == size for log in small)
-    return in_slot or any((log / f"end-{size}").exists() for log in site.logs_on(node))
+    in_row = any(log.is_complete and len(log.data) == size for log in small)
+    return in_row or any((log / f"end-{size}").exists() for log in site.logs_on(node))
 
 
 def roles(site):

@@ -226,7 +226,7 @@ RECOVERS_FIXED_DELAYS = 10
 # A run that held up its job's later work raised no `blocked` event.
 HELD_UP_JOBS = 10
 # Every run log had a folder of its own.
-LOG_SLOTS = 10
+LOG_DATABASE = 10
 # Every web process takes log chunks whose access another member has checked.
 RELAYED_LOGS = 10
 # A node that supports this schema serves standbys, whichever schema is in use.

@@ -146,7 +146,8 @@ def largest(held: Mapping[str, int]) -> str:
 
     This reads every namespace. To evict repeatedly, use `store.ranking.Ranking`.
     """
-    return min(((-held[name], name) for name in held), default=(0, ""))[1]
+    most = max(held.values(), default=0)
+    return min([name for name, amount in held.items() if amount == most], default="")
 
 
 def is_full(resource: Resource, *, limit: int, total: int) -> bool:

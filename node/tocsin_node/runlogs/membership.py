@@ -11,7 +11,7 @@ class Membership(Struct, frozen=True):
     stores: dict[str, str] = {}  # web URLs by node id
     removed: bool = False  # this node is no longer a member
     upgrading: bool = False  # members may run release 0.2.0, which has no TLS on loopback
-    log_slots: bool = False  # this node cannot return to a release that reads only folders
+    log_database: bool = False  # this node cannot return to a release that reads only folders
 
 
 class NodeLink:

@@ -86,20 +86,23 @@ class Repair:
     def close(self) -> None:
         self._calls.close()
         self._peers.close()
+        self._store.close()
 
     def follow(self, membership: Membership) -> None:
         for member, url in self._membership.stores.items():
             if member not in membership.stores:
                 self._former[member] = url, self._now() + HANDOVER_MAX_S
         self._membership = membership
-        self._store.uses_slots = membership.log_slots
+        self._store.uses_database = membership.log_database
         self._changed.set()
 
     async def run(self) -> None:
         """Makes passes. Returns once this member has been removed and has handed over."""
-        compared, due = None, 0.0
+        compared, due, losses = None, 0.0, 0
         while not self._membership.removed:
             self._changed.clear()
+            if losses != self._store.losses:  # A new identity makes the others compare their logs.
+                losses, self.token = self._store.losses, f"{self._node_id}/{new_token()}"
             if await asyncio.to_thread(self._store.count):
                 members = await self._look_at_members()
                 if members != compared or self._now() >= due:

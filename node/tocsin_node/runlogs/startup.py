@@ -27,5 +27,5 @@ def make_room(config: Config, node_id: str) -> None:
         spare_inodes = inodes.free - RAFT_INODES if (inodes := DISK.inodes(home)) else 0
         if is_own and min(spare_bytes, spare_inodes) < 0:
             log.warning("data folder %s is out of space or inodes; deleting old run logs", home)
-            store = Store(home / "logs", 0, Limits(logs=sys.maxsize))
-            store.fit(store.size_bytes() + spare_bytes, 0, store.inodes() + spare_inodes)
+            with contextlib.closing(Store(home / "logs", 0, Limits(logs=sys.maxsize))) as store:
+                store.fit(store.size_bytes() + spare_bytes, 0, store.inodes() + spare_inodes)

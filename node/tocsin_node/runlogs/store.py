@@ -10,13 +10,14 @@ Uploads only add to a log's end, so a repeated or late chunk changes nothing. Co
 members also fill gaps. Names, sizes and times are the only metadata, so a crash leaves a shorter
 log and nothing inconsistent.
 
-With `uses_slots`, a new log gets a folder only once it has a gap or outgrows the `slots`.
+With `uses_database`, a new log gets a folder only once it has a gap or is no longer `small`.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
+import logging
 import os
 import re
 import shutil
@@ -29,6 +30,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace as replace_fields
 
 from tocsin._runlog import CHUNK_BYTES, HEAD_BYTES, TAIL_BYTES
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed, Unavailable
@@ -38,13 +40,15 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.disk_space import RAFT_INODES
 from tocsin_node.raft.storage.disk import DISK
 from tocsin_node.runlogs.index import Entry, LogIndex
-from tocsin_node.runlogs.slots import SLOT_BYTES, Slots, SmallLog
+from tocsin_node.runlogs.small import DATA_BYTES, FILE_NAME, SmallLog, SmallLogs
 
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
 SEGMENTS_MAX = 1024  # per log; every gap begins a new one
 FULL = 0.99  # above this share of a limit, a copy displaces another log
 
 _KEY = re.compile(r"[0-9a-f]{64}")
+
+log = logging.getLogger(__name__)
 
 Key = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 Offset = Annotated[int, Meta(ge=0, le=2**53)]
@@ -107,17 +111,24 @@ class Store:
     """Keeps logs within their limits by deleting from the namespace that holds the most."""
 
     def __init__(self, folder: Path, raft_margin_bytes: int, limits: Limits | None = None) -> None:
-        self.uses_slots = False  # Releases before 0.7.0 cannot read them.
-        self._slots = Slots(folder)
+        self.uses_database = False  # Releases before 0.7.0 cannot read it.
+        self.losses = 0  # how often damage was found
+        self._rows = SmallLogs(folder)
+        self._has_rows = False  # The database could be read.
         self._folder = folder
         self._disk = folder.parent  # exists before the first log does
         self._clock = HostClock()  # file times are the host's, not the cluster's
         self._free_min = raft_margin_bytes
         self._limits = limits or Limits()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._index = LogIndex()
         self._is_loaded = False
         self._is_sorted = True  # copies arrive in any order of age
+
+    def close(self) -> None:
+        with self._lock:
+            self._rows.shrink()
+            self._rows.close()
 
     def count(self) -> int:
         with self._locked():
@@ -137,8 +148,7 @@ class Store:
             self._limits = replace(self._limits, total_bytes=total_bytes, inodes=inodes)
             self._free_min = raft_margin_bytes
             self._evict()
-            for key in self._slots.shrink():
-                self._index.remove(key)
+            self._rows.shrink()
 
     def forget(self, deleted: Iterable[tuple[str, int]]) -> None:
         """Deletes the logs that jobs had at their deletion, given as names and Unix ms."""
@@ -151,8 +161,9 @@ class Store:
         for key, entry in entries.items():
             if entry.written_s * 1000 <= ends_ms[entry.job]:
                 with self._locked():
-                    if key in self._index.entries:
-                        self._delete(key)
+                    self._delete(key)
+        with self._locked():
+            self._rows.erase()
 
     def newest_first(self) -> list[str]:
         with self._locked():
@@ -187,7 +198,7 @@ class Store:
                     except ApiError as error:
                         errors.append(error)
         except Unavailable as error:
-            errors += [error] * (len(chunks) - len(errors))
+            return [error] * len(chunks)
         return errors
 
     def fill(self, copy: Copy) -> None:
@@ -269,13 +280,15 @@ class Store:
         return b""
 
     def expire(self) -> None:
+        self._is_loaded &= self._has_rows  # Tries the database again.
         with self._locked():
             self._sort()
             while key := self._index.oldest():
                 idle_s = self.holding(key).idle_s
                 if idle_s is not None and idle_s < self._limits.age_s:
-                    return
+                    break
                 self._delete(key)
+            self._rows.erase()
 
     def _path(self, key: str) -> str:
         """Text, because `Path` objects would double the cost of storing a short log."""
@@ -306,35 +319,40 @@ class Store:
                 self._load()
                 yield
             finally:
-                self._slots.flush()
+                self.losses += bool(self._rows.lost)
+                while self._rows.lost:
+                    entry = self._index.entries.get(key := self._rows.lost.pop())
+                    if entry and not entry.inodes and key not in self._rows:
+                        self._index.remove(key)
 
     @contextlib.contextmanager
     def _writing(self, size: int) -> Iterator[None]:
         try:
             with self._locked():
                 self._require_room(size)
+                self._rows.commit()  # A failing database must not collect ever more changes.
                 yield
+                self._rows.commit()
         except OSError as error:
             raise Unavailable(f"cannot write the log: {error.strerror}") from error
 
     def _small(self, key: str) -> SmallLog | None:
-        with contextlib.suppress(OSError):
-            if not self._is_loaded and not os.path.isdir(self._path(key)):
-                self.count()  # Only a folder can be found without the index.
-            return self._slots.get(key)
+        # The reader of a folder does not wait for the lock or the index.
+        if key in self._rows or not (self._is_loaded or os.path.isdir(self._path(key))):
+            with contextlib.suppress(OSError), self._locked():
+                return self._rows.get(key)
         return None
 
     def _add(self, part: Copy, *, is_upload: bool) -> None:
-        key, small = part.key, self._slots.get(part.key)
+        key, small = part.key, self._rows.get(part.key)
         if small:
             self._index.put(key, self._index.entries[key])
             _require_owner(small.owner, part.owner)
             if small.is_complete and is_upload:
                 return
-        elif key in self._slots:  # damaged
-            self._delete(key)
-        is_small = small or (self.uses_slots and key not in self._index.entries)
-        if not (is_small and self._add_to_slot(small, part, is_upload=is_upload)):
+        has_folder = key in self._index.entries and self._index.entries[key].inodes
+        is_small = small or (self.uses_database and self._has_rows and not has_folder)
+        if not (is_small and self._add_to_row(small, part, is_upload=is_upload)):
             self._require_room(len(part.data))  # One batch can take many inodes.
             if small:
                 self._move_to_folder(small)
@@ -344,25 +362,24 @@ class Store:
                 self._index.put(key, self._entry(self._cut_middle(key)))
         self._evict()
 
-    def _add_to_slot(self, old: SmallLog | None, part: Copy, *, is_upload: bool) -> bool:
+    def _add_to_row(self, old: SmallLog | None, part: Copy, *, is_upload: bool) -> bool:
         """Returns False if the log needs a folder."""
-        small = old or SmallLog(part.key, part.owner, part.namespace, part.job)
+        small = before = old or SmallLog(part.key, part.owner, part.namespace, part.job)
         size, end = len(small.data), part.offset + len(part.data)
-        end_max = size if small.is_complete else min(SLOT_BYTES[-1], self._limits.segment_bytes)
+        end_max = size if small.is_complete else min(DATA_BYTES, self._limits.segment_bytes)
         if part.offset > size or end > end_max or not part.job:
             return False
-        small = msgspec.structs.replace(
+        small = replace_fields(
             small,
             failed=small.failed or part.failed,
             is_complete=small.is_complete or (part.last and (is_upload or end >= size)),
             written_s=max(small.written_s, self._clock.wall_ms() / 1000 - max(0.0, part.idle_s)),
             data=small.data + part.data[size - part.offset :],
         )
-        if old and is_upload and old.progress == small.progress:
-            small = old  # A repeated chunk does not make the log younger.
-        if slot_bytes := self._slots.put(small):
-            self._index.put(small.key, _slot_entry(small, slot_bytes))
-        return bool(slot_bytes)
+        if not is_upload or replace_fields(small, written_s=before.written_s) != old:
+            self._rows.put(small)  # A repeated chunk does not make the log younger.
+            self._index.put(small.key, _row_entry(small))
+        return True
 
     def _move_to_folder(self, small: SmallLog) -> None:
         names = small.key, small.owner, small.namespace, small.job
@@ -372,7 +389,7 @@ class Store:
         except OSError:
             shutil.rmtree(self._path(small.key), ignore_errors=True)
             raise
-        self._slots.remove(small.key)
+        self._rows.remove(small.key)
 
     def _append_to_folder(self, part: Copy) -> None:
         held = self._open(part.key, part.owner, part.job, part.namespace)
@@ -444,27 +461,33 @@ class Store:
                 self._delete(self._index.victim(held))
 
     def _delete(self, key: str) -> None:
-        self._index.remove(key)
-        if key in self._slots:
-            self._slots.remove(key)
+        if key in self._index.entries:
+            self._index.remove(key)
+        if key in self._rows:
+            self._rows.remove(key)
         else:
             shutil.rmtree(self._path(key), ignore_errors=True)
 
     def _load(self) -> None:
         if self._is_loaded:
             return
-        slots = Slots(self._folder)
-        found = {small.key: _slot_entry(small, size) for small, size in slots.load()}
+        rows, found = SmallLogs(self._folder), {}
+        self._rows.close()
+        try:
+            found, self._has_rows = {small.key: _row_entry(small) for small in rows.load()}, True
+        except OSError as error:
+            log.warning("cannot read the small run logs in %s: %s", self._folder, error.strerror)
+            rows, self._has_rows = SmallLogs(self._folder), not (self._folder / FILE_NAME).exists()
         for key in filter(
             _KEY.fullmatch, os.listdir(self._folder) if self._folder.exists() else ()
         ):
             held = self._in_folder(key)
-            if (small := slots.get(key)) and held.end <= len(small.data):  # an interrupted move
+            if (small := rows.get(key)) and held.end <= len(small.data):  # an interrupted move
                 shutil.rmtree(self._path(key), ignore_errors=True)
             else:
-                slots.remove(key)
+                rows.remove(key)
                 found[key] = self._entry(held)
-        self._slots, self._index = slots, LogIndex(found.items())
+        self._rows, self._index = rows, LogIndex(found.items())
         self._is_loaded = True
 
     def _sort(self) -> None:
@@ -480,9 +503,9 @@ class Store:
         return Entry(BLOCK_BYTES * blocks, inodes, *names, held.failed, written_s)
 
 
-def _slot_entry(small: SmallLog, size: int) -> Entry:
+def _row_entry(small: SmallLog) -> Entry:
     names = sys.intern(small.namespace), sys.intern(small.job)
-    return Entry(size, 0, *names, small.failed, small.written_s)
+    return Entry(small.size, 0, *names, small.failed, small.written_s)
 
 
 def _require_owner(owner: str, writer: str) -> None:

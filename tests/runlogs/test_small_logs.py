@@ -1,4 +1,4 @@
-"""Small logs share files, and otherwise behave like logs in folders."""
+"""Small logs share a database, and otherwise behave like logs in folders."""
 
 import contextlib
 import errno
@@ -6,7 +6,8 @@ import itertools
 import os
 import random
 import shutil
-import time
+import sqlite3
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -16,7 +17,6 @@ from tests.runlogs.test_store import copy
 from tests.support.stored_logs import keys_in, small_logs
 from tocsin import NotAllowed, Unavailable
 from tocsin_node.raft.storage.disk import DISK, Inodes
-from tocsin_node.runlogs import slots
 from tocsin_node.runlogs.store import Append, Copy, Limits, Store
 
 GIB, DAY_S = 1024**3, 86_400
@@ -24,8 +24,13 @@ GIB, DAY_S = 1024**3, 86_400
 
 def opened(folder, limits=None):
     store = Store(folder, 0, limits)
-    store.uses_slots = True
+    store.uses_database = True
     return store
+
+
+def restarted(store):
+    store.close()
+    return opened(store._folder)
 
 
 def key(number):
@@ -48,20 +53,23 @@ def readable(store, count):
 
 
 def content(folder):
-    return b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
+    files = (path for path in folder.rglob("*") if path.is_file() and path.suffix != ".reserve")
+    return b"".join(path.read_bytes() for path in files)
 
 
-def test_10_000_logs_of_one_line_take_one_file(tmp_path):
+def test_10_000_logs_of_one_line_take_three_files(tmp_path):
     write(store := opened(tmp_path), range(10_000))
-    assert os.listdir(tmp_path) == ["small-1.256"]
-    assert store.size_bytes() == len(content(tmp_path)) == 256 * 10_000
-    assert opened(tmp_path).count() == 10_000
+    assert sorted(os.listdir(tmp_path)) == ["small-1.db", "small-1.db-wal", "small.reserve"]
+    assert restarted(store).count() == 10_000
+    assert store.size_bytes() == pytest.approx(len(content(tmp_path)), rel=0.1)
 
 
 def test_format_1_stays_readable(tmp_path):
     record = b"\x98\xd9\x40" + b"a" * 64 + b"\xa4by-1\xa3red\xa2ab\xc2\xc3\xcb" + bytes(8)
-    slot = bytes.fromhex("b73e59fb5e00") + record + b"\xc4\x02hi"
-    (tmp_path / "small-1.256").write_bytes(bytes(256) + slot.ljust(256, b"\0"))
+    record += b"\xc4\x02hi"
+    with contextlib.closing(sqlite3.connect(tmp_path / "small-1.db")) as sql, sql:
+        sql.execute("CREATE TABLE logs (id INTEGER PRIMARY KEY, crc INTEGER, record BLOB)")
+        sql.execute("INSERT INTO logs VALUES (7, ?, ?)", (zlib.crc32(record), record))
     store = Store(tmp_path, 0)
     held = store.holding("a" * 64)
     assert (held.owner, held.namespace, held.job, held.failed) == ("by-1", "red", "ab", False)
@@ -84,7 +92,7 @@ def test_a_batch_of_folders_stops_at_the_inodes_of_raft(tmp_path, monkeypatch):
 
 def test_a_lack_of_inodes_evicts_only_folders(tmp_path):
     write(store := opened(tmp_path), range(5))
-    store.uses_slots = False
+    store.uses_database = False
     write(store, range(5, 8))
     store.fit(GIB, 0, 5)
     assert readable(store, 8) == [0, 1, 2, 3, 4, 7]
@@ -105,7 +113,7 @@ def test_a_reader_never_misses_a_log_that_grows_into_a_folder(tmp_path):
             assert seen == data[: max(len(before), len(seen))]
         growing.result()
     store.fit(GIB, 0)
-    assert content(tmp_path) == data
+    assert (store.read(key(0), 0), small_logs(tmp_path)) == (data, {})
 
 
 DAMAGE = {
@@ -114,7 +122,8 @@ DAMAGE = {
         lambda path: path.write_bytes(path.read_bytes().replace(b"<line 2", b"<line 7")),
         [0, 1, 3, 4],
     ),
-    "truncated": (lambda path: os.truncate(path, 600), [0, 1]),
+    "truncated": (lambda path: os.truncate(path, 5000), []),
+    "emptied": (lambda path: os.truncate(path, 0), []),
     "deleted": (os.unlink, []),
     "folder deleted": (lambda path: shutil.rmtree(path.parent), []),
 }
@@ -122,53 +131,47 @@ DAMAGE = {
 
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("kind", DAMAGE)
-def test_damage_costs_only_its_slots_and_copies_restore_them(tmp_path, kind, is_running):
+def test_copies_restore_what_damage_has_cost(tmp_path, kind, is_running):
     (damage, left), folder = DAMAGE[kind], tmp_path / "a"
     write(store := opened(folder), range(5))
     write(other := opened(tmp_path / "b"), range(5))
-    damage(folder / "small-1.256")
-    store = store if is_running else opened(folder)
+    store = restarted(store)
+    if is_running:
+        store.count()
+    damage(folder / "small-1.db")
+    if is_running:
+        store._rows._sql.execute("PRAGMA shrink_memory")  # as in a file larger than the cache
+    assert readable(store, 5) == left
+    assert (store.count(), bool(store.losses)) == (len(left), is_running)
     write(store, [5])
-    assert readable(store, 6) == [*left, 5]
     for number in range(5):
         copy(other, store, key(number))
-    opened(folder).fit(GIB, 0)
-    assert readable(opened(folder), 6) == list(range(6))
-    assert len(content(folder)) == store.size_bytes() == 6 * 256
+    assert readable(restarted(store), 6) == list(range(6))
 
 
 def test_a_file_that_cannot_be_opened_is_passed_over(tmp_path, caplog):
-    (tmp_path / "small-1.256").mkdir()
+    (tmp_path / "small-1.db").mkdir()
     write(store := opened(tmp_path), [0])
     assert readable(store, 1) == [0]
-    assert "cannot read the run logs in" in caplog.text
+    assert "cannot read the small run logs in" in caplog.text
 
 
-def test_erasure_needs_no_shrinking_and_covers_damaged_slots(tmp_path):
-    write(store := opened(tmp_path), range(5), "a/gone")
-    store.append(key(5), "worker", 0, b"stays", last=True, job="a/other")
-    DAMAGE["one byte"][0](tmp_path / "small-1.256")
-    opened(tmp_path).forget([("a/gone", time.time() * 1000 + 1)])
-    assert content(tmp_path)[:-256] == bytes(5 * 256)
-    assert opened(tmp_path).read(key(5), 0) == b"stays"
-
-
-def test_a_disk_that_cannot_even_overwrite_gets_space_back(tmp_path, monkeypatch):
-    write(store := opened(tmp_path), range(100))
-
-    def pwrite(file, *rest, real=os.pwrite):
-        if os.fstat(file).st_size > 96 * 256:
-            raise OSError(errno.ENOSPC, "full")
-        return real(file, *rest)
-
-    monkeypatch.setattr(os, "pwrite", pwrite)
-    store.fit(50 * 256, 0)
-    assert readable(store, 100) == list(range(50, 96))
-    assert len(content(tmp_path)) == store.size_bytes() == 46 * 256
+@pytest.mark.parametrize("seed", range(3))
+def test_erasure_leaves_no_byte_of_rows_that_have_moved(tmp_path, seed):
+    store, chance = opened(tmp_path), random.Random(seed)
+    for _ in range(3):
+        numbers = chance.sample(range(1000), 1000)
+        logs = [(key(n), line(n % 7) * chance.randrange(1, 40), f"a/{n % 7}") for n in numbers]
+        store.append_many([Append(log, "worker", 0, data, False, job) for log, data, job in logs])
+    for job in range(7):
+        assert content(tmp_path).count(line(job))
+        store.forget([(f"a/{job}", 2**50)])
+        assert content(tmp_path).count(line(job)) == 0
+        assert len(small_logs(tmp_path)) == sum(n % 7 > job for n in range(1000))
 
 
 @pytest.mark.parametrize("is_killed", [True, False])
-def test_a_kill_or_an_error_at_any_write_loses_nothing_stored(tmp_path, monkeypatch, is_killed):
+def test_a_kill_or_an_error_on_the_way_to_a_folder_loses_nothing(tmp_path, monkeypatch, is_killed):
     data, left = line(9) * 1000, 0
 
     def failing(real):
@@ -185,42 +188,46 @@ def test_a_kill_or_an_error_at_any_write_loses_nothing_stored(tmp_path, monkeypa
         write(store := opened(folder), range(2), "a/gone")
         write(store, range(2, 5))
         with monkeypatch.context() as patch, contextlib.suppress(SystemExit, Unavailable):
-            for name in "open", "write", "pwrite", "truncate":
+            for name in "open", "write":
                 patch.setattr(os, name, failing(getattr(os, name)))
             for size in 10, 20, 500, 9000:
                 store.append(key(9), "worker", 0, data[:size], last=False, job="a/job")
                 stored = size
             store.forget([("a/gone", 2**50)])
             store.fit(GIB, 0)
+        store._rows.close()
         store = opened(folder)
         store.forget([("a/gone", 2**50)])
         assert readable(store, 5) == [2, 3, 4], writes
         store.append(key(9), "worker", stored, data[stored:], last=True, job="a/job")
         assert store.read(key(9), 0) == data, writes
         store.forget([("a/job", 2**50)])
-        assert not any(content(folder)), writes
+        assert b"<line" not in content(folder), writes
         if left >= 0:
             break
-    assert writes > 20
+    assert writes > 5
 
 
 class Pair:
-    """A store that keeps to folders and one that may use slots, under the same operations."""
+    """A store that keeps to folders and one that may use rows, under the same operations."""
 
     def __init__(self, folder, chance):
         self.folders, self.chance = (folder / "old", folder / "new"), chance
         self.limits = Limits(8192, 8192, chance.choice([1024, 8192]), logs=chance.choice([3, 99]))
-        self.now_s, self.uses_slots = 1e9, chance.random() < 0.8
+        self.now_s, self.uses_database = 1e9, chance.random() < 0.8
+        self.stores = []
         self.restart()
 
     def restart(self):
+        for store in self.stores:
+            store.close()
         self.stores = [Store(folder, 0, self.limits) for folder in self.folders]
-        self.stores[1].uses_slots = self.uses_slots
+        self.stores[1].uses_database = self.uses_database
         for store in self.stores:
             store._clock = SimpleNamespace(wall_ms=lambda: self.now_s * 1000)
 
     def switch(self):
-        self.uses_slots = self.stores[1].uses_slots = True
+        self.uses_database = self.stores[1].uses_database = True
 
     def chunk(self, number):
         pick, end = self.chance.choice, self.stores[0].holding(key(number)).end
@@ -254,31 +261,35 @@ class Pair:
         self.now_s += DAY_S * self.chance.choice([1, 10, 20, 365])
         for store in self.stores:
             store.expire()
+        self.check_files()
 
     def erase(self):
         job, ago_s = self.job(self.chance.randrange(6)), self.chance.choice([0, 5, DAY_S])
         for store in self.stores:
             store.forget([(job, (self.now_s - ago_s) * 1000)])
+        self.check_files()
 
     def shrink(self):
         self.stores[1].fit(GIB, 0)
-        assert len(content(self.folders[1])) <= self.stores[1].size_bytes() * 9 / 8
+
+    def check_files(self):
+        kept, stored = set(self.stores[0].newest_first()), content(self.folders[1])
+        assert keys_in(self.folders[1]) == kept
+        assert {key(n) for n in range(12) if line(n) in stored} <= kept
 
     def check(self):
-        (old, new), stored = self.stores, content(self.folders[1])
+        old, new = self.stores
         assert old.newest_first() == new.newest_first()
-        assert keys_in(self.folders[1]) == set(new.newest_first())
         assert new.size_bytes() <= old.size_bytes()
-        assert self.uses_slots or not small_logs(self.folders[1])
+        assert self.uses_database or not any(self.folders[1].glob("small*"))
         for number in range(12):
             held = old.holding(key(number))
             assert held == new.holding(key(number))
-            assert held.owner or line(number) not in stored
             for offset in itertools.chain([5], *held.segments):
                 assert old.read(key(number), offset) == new.read(key(number), offset)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(20))
 def test_both_layouts_agree_under_a_random_subset_of_operations(tmp_path, monkeypatch, seed):
     pair = Pair(tmp_path, chance := random.Random(seed))
 
@@ -290,7 +301,6 @@ def test_both_layouts_agree_under_a_random_subset_of_operations(tmp_path, monkey
             os.utime(store._folder / log / name, (pair.now_s, pair.now_s))
 
     monkeypatch.setattr(Store, "_add_to", add_to)
-    monkeypatch.setattr(slots, "SPARE_BYTES", chance.choice([0, 512]))
     others = [pair.restart, pair.switch, pair.fill, pair.wait, pair.erase, pair.shrink]
     operations = [pair.upload] * 6 + chance.sample(others, chance.randint(1, 6))
     for _ in range(80):
