@@ -16,4 +16,5 @@ def terms_of_failover(seed):
 
 
 def test_a_killed_leader_is_replaced_in_the_next_term():
-    assert [seed for seed in range(30) if terms_of_failover(seed) != 1] == []
+    seeds = [*range(30), 82, 156]  # In these, a node is due just after it has granted a pre-vote.
+    assert [seed for seed in seeds if terms_of_failover(seed) != 1] == []

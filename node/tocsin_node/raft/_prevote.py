@@ -109,6 +109,9 @@ class PreVote:
             # with the higher ID ignores the replies to its current round.
             self._round += 1
             self._granted.clear()
+            if self._due_at is None:  # It has not asked yet, so it sits out one round.
+                self._round_term = self._core.current_term() + 1
+                self._round_ends = self._core.now() + 0.4 * self._timeout_s[0]
         self._core.send(
             node,
             {
