@@ -263,6 +263,16 @@ async def test_a_link_without_traffic_stays_and_a_silent_one_ends(new_end, monke
     await new_end.until(lambda: one.refused(Refusal.SILENT))
 
 
+async def test_a_link_is_watched_closely_only_once_it_is_quiet_or_outdated(new_end):
+    one, two = new_end("n1"), new_end("n2")
+    await new_end.until(lambda: one.linked("n2") and two.linked("n1"))
+    link = one.transport._links["n2"]
+    link._sent_at, link._read_at = 12.0, 10.0
+    assert (link.calm_s(10.25), link.calm_s(11)) == (0.75, 0)
+    link.outdated = True
+    assert link.calm_s(10.25) == 0
+
+
 async def test_a_peer_that_does_not_read_is_dropped_and_costs_no_more(new_end, monkeypatch):
     monkeypatch.setattr(_link, "SEND_LIMIT_BYTES", 3 * 1024 * 1024)
     one = new_end("n1")

@@ -26,6 +26,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from operator import sub
 
 # How long a measurement, or a majority based on it, stays valid.
 FRESH_MS = 10_000
@@ -241,30 +242,29 @@ class ClusterTime:
 
     def majority(self, at_ms: int, wall_ms: int) -> Majority | None:
         """The largest group of voters whose wall clocks agree; None unless it is a majority."""
-        offsets = sorted(
-            (offset, name)
-            for name, offset in self._offsets(at_ms, wall_ms).items()
-            if self._voters is None or name in self._voters
-        )
-        found: list[tuple[int, str]] = []
-        for first, (lowest, _) in enumerate(offsets):
-            group = [item for item in offsets[first:] if item[0] - lowest <= self._max_skew_ms]
-            if len(group) > len(found):
-                found = group
+        # A leader runs this for each heartbeat, so the usual case, that all agree, comes first.
+        known = [(wall_ms - at_ms, self.node_id, 0)]
+        for name, sample in self._samples.items():
+            if at_ms - sample.at_ms <= FRESH_MS and name != self.node_id:
+                known.append((sample.offset_ms, name, sample.error_ms))
+        found = sorted([each for each in known if self._voters is None or each[1] in self._voters])
+        if found and found[-1][0] - found[0][0] > self._max_skew_ms:
+            groups = [
+                [each for each in found if 0 <= each[0] - lowest <= self._max_skew_ms]
+                for lowest, _, _ in found
+            ]
+            found = max(groups, key=len)
         if 2 * len(found) <= self._members:
             return None
         # Take the lower median of each measurement's lower bound, because cluster time should err
         # on the side of firing late.
-        least = sorted(offset - self._error_ms(name) for offset, name in found)
-        return Majority(tuple(name for _, name in found), least[(len(least) - 1) // 2])
+        offsets, names, errors = zip(*found, strict=True)
+        return Majority(names, sorted(map(sub, offsets, errors))[(len(found) - 1) // 2])
 
     # Internals.
 
     def _offsets(self, at_ms: int, wall_ms: int) -> dict[str, int]:
         return dict(self._known(at_ms), **{self.node_id: wall_ms - at_ms})
-
-    def _error_ms(self, node_id: str) -> int:
-        return 0 if node_id == self.node_id else self._samples[node_id].error_ms
 
     def _known(self, at_ms: int) -> Iterator[tuple[str, int]]:
         for name, sample in self._samples.items():

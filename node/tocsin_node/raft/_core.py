@@ -236,7 +236,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return int(self._SyncObj__raftState)
 
     def is_leader(self) -> bool:
-        return self.state() == _LEADER
+        return bool(self._SyncObj__raftState == _LEADER)
 
     def is_candidate(self) -> bool:
         return self.state() == _CANDIDATE
@@ -300,6 +300,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             self._prevote.heard_leader()
             if self._clock is not None and "clock" in message:
                 self._clock.heard(message["clock"])
+        if self._is_only_contact(node, message):
+            self._SyncObj__onMessageReceived(node, message)
+            return
         if self._journal.blocked and message.get("entries"):
             # The disk is full, so entries would pile up in memory. The leader will resend them.
             if message["term"] >= self.current_term():
@@ -317,6 +320,29 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             self.rules.incoming(node, message, self._SyncObj__onMessageReceived)
             if entries := message.get("entries"):
                 self.configurations.update(entries)
+
+    def _is_only_contact(self, node: PeerNode, message: Message) -> bool:
+        """Whether a heartbeat or ack only repeats that both nodes have stored the whole log.
+
+        `MessageRules` would pass it on unchanged, and it gives the engine no work.
+        """
+        last, term = self._journal.last_index, self._SyncObj__raftCurrentTerm
+        if self._SyncObj__raftLastApplied != last or message.get("term") != term:
+            return False
+        if message["type"] == "next_node_idx":
+            return bool(
+                message["success"]
+                and not message["reset"]
+                and message["next_node_idx"] - 1 == last == self._SyncObj__raftMatchIndex.get(node)
+                and self.rejoin.has_vote(node)
+                and node not in self.rules.refused
+            )
+        return (
+            message.get("prevLogIdx") == last == self._guard.committed
+            and message["prevLogTerm"] == term == self._journal.term_at(last)
+            and node is self._SyncObj__raftLeader
+            and not (message["entries"] or self.rejoin.rejoining or self._journal.blocked)
+        )
 
     def _is_from_outsider(self, node: PeerNode, kind: str) -> bool:
         """Whether to ignore a message: a vote from a non-voter, or an ack from a non-member.
@@ -494,6 +520,10 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         """Whether the next entry that a peer needs is compacted or unreadable."""
         return node in self.members.peers and self.next_index(node) <= self._journal.readable_after
 
+    def destroy(self) -> None:
+        self._commit_unsent = False
+        super().destroy()
+
     def forget_leader(self) -> None:
         """Clears the known leader, so that callers are not redirected to it."""
         self._SyncObj__raftLeader = None
@@ -511,9 +541,11 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         """Whether this leader can advance its commit index or has entries to send."""
         if not self.is_leader():
             return False
-        matches = map(self._SyncObj__raftMatchIndex.__getitem__, self.members.voting_peers)
-        majority_holds = self.members.quorum_value(self._journal.last_index, matches)
-        return majority_holds > self.commit_index() or self.has_backlog()
+        if (last := self._journal.last_index) > self.commit_index():
+            matches = map(self._SyncObj__raftMatchIndex.__getitem__, self.members.voting_peers)
+            if self.members.quorum_value(last, matches) > self.commit_index():
+                return True
+        return self.has_backlog()
 
     def has_work(self) -> bool:
         """Whether this node has entries to commit, to send or to apply."""
@@ -524,16 +556,19 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         if self.is_leader():
             deadline = self._SyncObj__newAppendEntriesTime
         elif self._getLeader() is not None:
-            deadline = self._SyncObj__raftElectionDeadline
+            # A heartbeat draws a new timeout without waking the engine, and it may be the shortest.
+            earliest = self.now() + self.conf.raftMinTimeout
+            deadline = min(self._SyncObj__raftElectionDeadline, earliest)
         else:
             return 0.0
         return float(deadline) - self.now() + DEADLINE_MARGIN_S
 
     def has_backlog(self) -> bool:
         """Whether this leader has unsent entries for a peer whose send buffer has room for them."""
-        if not self.is_leader():
+        last = self._journal.last_index
+        if not self.is_leader() or min(self._SyncObj__raftNextIndex.values(), default=0) > last:
             return False
-        first, last = self._journal.readable_after, self._journal.last_index
+        first = self._journal.readable_after
         return any(
             first < self.next_index(node) <= last and self._links.has_room(node)
             for node in self.members.peers
@@ -613,9 +648,8 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             # one is waiting. Restart the timer, so that the later one gets its full delay.
             until = self._commit_unsent_since + COMMIT_NOTICE_DELAY_S
             self._commit_timer = self._links.loop.call_at(until, self._send_commit)
-        elif self._commit_unsent:
-            self._SyncObj__newAppendEntriesTime = 0.0
-            self._hooks.on_progress()
+        elif self._commit_unsent and self.is_leader():
+            self._poller.call(self._SyncObj__sendAppendEntries)
 
     def _SyncObj__onNodeDisconnected(self, node: PeerNode) -> None:  # noqa: N802
         super()._SyncObj__onNodeDisconnected(node)
@@ -641,50 +675,39 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         self._commit_unsent = False
         self._SyncObj__newAppendEntriesTime = self.now() + self.conf.appendEntriesPeriod
+        clock = None if self._clock is None else self._clock.heartbeat_ms()
+        common = {} if clock is None else {"clock": clock}
+        common |= {"term": self.current_term(), "commit_index": self.commit_index()}
         for node in self.members.peers:
             if self.is_connected(node):
-                self._send_entries(node)
+                self._send_entries(node, common)
 
-    def _send_entries(self, node: PeerNode) -> None:
+    def _send_entries(self, node: PeerNode, common: Message) -> None:
         """Sends a peer the entries that it lacks, as far as its buffer allows, or a heartbeat."""
         if self.needs_snapshot(node) and self._hooks.send_snapshot(node):
             return
-        if self.next_index(node) <= self._journal.first_index:
+        index, last = self.next_index(node), self._journal.last_index
+        if index <= self._journal.first_index:
             # Even a heartbeat must name the entry before the peer's next one, and that entry has
             # been compacted.
             return
         budget = SEND_BYTES_PER_PASS
-        heartbeat = True
-        clock = None if self._clock is None else self._clock.heartbeat_ms()
-        stamp = {} if clock is None else {"clock": clock}
-        while heartbeat or (
-            budget > 0
-            and self.next_index(node) <= self._journal.last_index
-            and self._links.has_room(node)
-        ):
-            heartbeat = False
-            next_index = self.next_index(node)
-            previous_term = self._journal.term_at(next_index - 1)
-            previous_index = None if previous_term is None else next_index - 1
-            entries = self._entries_from(next_index) if self._links.has_room(node) else []
+        has_more = index <= last and self._links.has_room(node)
+        while True:
+            previous_term = self._journal.term_at(index - 1)
+            entries = self._entries_from(index) if has_more else []
+            message = {
+                "type": "append_entries",
+                "entries": entries,
+                "prevLogIdx": None if previous_term is None else index - 1,
+                "prevLogTerm": previous_term,
+                **common,
+            }
             if entries:
-                self._SyncObj__raftNextIndex[node] = entries[-1][1] + 1
+                index = self._SyncObj__raftNextIndex[node] = entries[-1][1] + 1
                 budget -= sum(len(entry[0]) for entry in entries)
-            else:
-                budget = 0
-            self.send(
-                node,
-                {
-                    "type": "append_entries",
-                    "term": self.current_term(),
-                    "commit_index": self.commit_index(),
-                    "entries": entries,
-                    "prevLogIdx": previous_index,
-                    "prevLogTerm": previous_term,
-                }
-                | stamp,
-            )
-            if not self.is_connected(node):
+            self.send(node, message)
+            if not (entries and budget > 0 and index <= last and self._links.has_room(node)):
                 return
 
     def _entries_from(self, index: int) -> list[LogEntry]:
@@ -709,6 +732,9 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
             self._journal.sync()
         except JournalFull:
             self.step_down()
+
+    def _SyncObj__getCurrentLogIndex(self) -> int:  # noqa: N802
+        return self._journal.last_index
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
         return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import select
 import socket
 import ssl
 from collections.abc import Callable
@@ -116,20 +117,19 @@ class PeerLink:
         self.certificate = b""  # the peer's certificate, in PEM format
         # Set if the peer's CA is no longer trusted. The transport then closes this link.
         self.outdated = False
-        self.confirmed = False
+        self.confirmed = self.closed = False
         self.remote = _remote(sock)
         self._transport = transport
         self._sock = sock
         self._fd = sock.fileno()
+        self._readable = select.poll()
+        self._readable.register(self._fd, select.POLLIN)
+        self._mask = 0  # the events that the poller reports
         self._step = _Step.HELLO
         self._reader = FrameReader()
         self._out = bytearray()
         now = transport.loop.time()
         self._began_at = self._read_at = self._sent_at = self._drained_at = now
-
-    @property
-    def closed(self) -> bool:
-        return self._step is _Step.CLOSED
 
     @property
     def waiting_bytes(self) -> int:
@@ -274,6 +274,9 @@ class PeerLink:
             self._read_at = self._transport.loop.time()
             self._reader.feed(buffer[:count])
             self._take_frames()
+            # A short read has emptied TLS's buffer, and polling costs less than a read that fails.
+            if count < len(buffer) and not self._readable.poll(0):
+                return
 
     def _read_on(self) -> None:
         if not self.closed:
@@ -325,8 +328,7 @@ class PeerLink:
     def _flush(self) -> None:
         while self._out and not self.closed:
             try:
-                with memoryview(self._out) as view, view[:SEND_CHUNK_BYTES] as chunk:
-                    sent = self._sock.send(chunk)
+                sent = self._sock.send(self._out[:SEND_CHUNK_BYTES])
             except (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
                 return
             except OSError:
@@ -336,11 +338,18 @@ class PeerLink:
             self._drained_at = self._transport.loop.time()
 
     def _subscribe(self) -> None:
-        if not self.closed:
-            mask = READ | WRITE if self._out else READ
+        mask = READ | WRITE if self._out else READ
+        if mask != self._mask and not self.closed:
+            self._mask = mask
             self._transport.poller.subscribe(self._fd, self._ready, mask)
 
     # Timeouts and closing.
+
+    def calm_s(self, now: float) -> float:
+        """For how long the link needs no keep-alive and is far from every timeout."""
+        if self._step is not _Step.OPEN or self._out or self.outdated:
+            return 0.0
+        return min(self._sent_at, self._read_at) + self._transport.silence_s / 4 - now
 
     def watch(self, now: float) -> None:
         """Closes the link if the peer has timed out, or else sends a keep-alive if one is due."""
@@ -358,7 +367,7 @@ class PeerLink:
     def close(self) -> None:
         if self.closed:
             return
-        self._step = _Step.CLOSED
+        self._step, self.closed = _Step.CLOSED, True
         self._out.clear()
         self._transport.poller.unsubscribe(self._fd)
         self._sock.close()

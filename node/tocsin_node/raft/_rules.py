@@ -68,7 +68,7 @@ class MessageRules:
         self._parked: dict[Any, tuple[Message, Deliver]] = {}
         # For each peer that has rejected entries since its last successful ack: the term, and the
         # lowest index from which it asked the leader to resend.
-        self._refused: dict[Any, tuple[int, int]] = {}
+        self.refused: dict[Any, tuple[int, int]] = {}
         self._votes_term = 0
         self._voters: set[Any] = set()
 
@@ -221,12 +221,12 @@ class MessageRules:
             # The follower has rejected entries. Resend from the lowest index that it has asked for
             # so far: it also rejects the later messages that were in flight, and those rejections
             # must not raise its next index.
-            term, lowest = self._refused.get(node, (0, 0))
+            term, lowest = self.refused.get(node, (0, 0))
             if term == message["term"]:
                 message = message | {"next_node_idx": min(lowest, message["next_node_idx"])}
-            self._refused[node] = (message["term"], message["next_node_idx"])
+            self.refused[node] = (message["term"], message["next_node_idx"])
         elif message["success"]:
-            self._refused.pop(node, None)
+            self.refused.pop(node, None)
         sent_up_to = self._core.next_index(node)
         deliver(node, message)
         if message["success"] and not message["reset"]:

@@ -64,7 +64,7 @@ from tocsin_node.security.certs import NodeName, TlsFiles
 # heartbeat or election is due, but at least SLEEP_MIN_S and at most SLEEP_MAX_S. It does not poll,
 # because wake-ups are most of an idle node's cost.
 SLEEP_MIN_S = 0.020
-SLEEP_MAX_S = 0.250
+SLEEP_MAX_S = 0.500
 # If the engine has not run for this long, it reads its sockets before checking the election
 # timeout, because the leader's heartbeats may be waiting there.
 STALL_S = 0.150
@@ -603,7 +603,7 @@ class Engine:
 
     def _on_timer(self) -> None:
         self._timer = None
-        if self._loop.time() - self._disk_checked > DISK_CHECK_S:
+        if self._loop.time() - self._disk_checked >= DISK_CHECK_S:
             self._disk_checked = self._loop.time()
             if self._disk_monitor is not None:
                 self._disk_monitor.check()
@@ -660,7 +660,10 @@ class Engine:
             self._fail(error)
         finally:
             self._last_pass = self._loop.time()
-            self._wake_within(0 if self._turns else self._core.time_to_deadline())
+            sleep_s = 0 if self._turns else self._core.time_to_deadline()
+            if sleep_s > SLEEP_MAX_S / 2:  # A long sleep must not delay the periodic checks.
+                sleep_s = min(sleep_s, self._disk_checked + DISK_CHECK_S - self._last_pass)
+            self._wake_within(sleep_s)
 
     def _is_running(self) -> bool:
         return self._running

@@ -221,7 +221,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         self._greeting: dict[PeerLink, None] = {}  # An ordered set: the oldest comes first.
         self._callers: dict[tuple[PeerNode, str], list[asyncio.Task[None]]] = {}
         self._watcher: asyncio.TimerHandle | None = None
-        self._watched_at = self._loop.time()
+        self._watch_due_at = self._loop.time()
         self._buffer = memoryview(bytearray(RECV_BYTES))
         self._logged: dict[tuple[str, Refusal], tuple[float, int]] = {}
         self.refusals: collections.Counter[Refusal] = collections.Counter()
@@ -270,6 +270,9 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             link.close()
         for link in self._links.values():
             link.outdated = not certs.is_issued_by(link.certificate, bundle)
+        if self._watcher is not None and self._links:
+            self._watcher.cancel()
+            self._watch_in(WATCH_PERIOD_S)
 
     def introduce_as(self, identity: Identity) -> None:
         """Sets the identity sent on new connections. The caller must notify connected peers."""
@@ -669,8 +672,11 @@ class Transport(_transport.Transport):  # type: ignore[misc]
                 logger.info("%s: connection to node %s closed", self._members.own.id, node.id)
             self._onNodeDisconnected(node)
 
+    def _watch_in(self, seconds: float) -> None:
+        self._watch_due_at = self._loop.time() + seconds
+        self._watcher = self._loop.call_at(self._watch_due_at, self._poller.call, self._watch)
+
     def _watch(self) -> None:
-        self._watcher = self._loop.call_later(WATCH_PERIOD_S, self._poller.call, self._watch)
         # Close links whose certificate is no longer trusted one at a time, so that the remaining
         # links keep the quorum.
         if outdated := next((link for link in self._links.values() if link.outdated), None):
@@ -678,11 +684,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
         now = self._loop.time()
         # After an event loop stall, do not check links for timeouts, because a peer that seems
         # silent may have sent messages that are still unread.
-        stalled = now - self._watched_at > 3 * WATCH_PERIOD_S
-        self._watched_at = now
-        if stalled:
-            return
-        for link in [*self._greeting, *self._links.values()]:
+        stalled = now - self._watch_due_at > 2 * WATCH_PERIOD_S
+        links = [*self._greeting, *self._links.values()]
+        self._watch_in(max(WATCH_PERIOD_S, min((link.calm_s(now) for link in links), default=0)))
+        for link in () if stalled else links:
             link.watch(now)
 
     # The transport's resources and settings that each `PeerLink` uses (see `LinkOwner`).
