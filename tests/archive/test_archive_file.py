@@ -81,9 +81,10 @@ def write(file, *batches, oldest_ms=0, size_bytes=NO_LIMIT):
     for batch in batches:
         file.run(writing.write, batch)
     gone = file.run(removing.gone_jobs, UNDECIDED, Removed("", 0, -1))
-    while gone:
+    _, has_work = file.run(removing.survey, oldest_ms, size_bytes)
+    while has_work and gone:
         gone = file.run(removing.sweep, gone)
-    while file.run(removing.trim, oldest_ms, size_bytes):
+    while has_work and file.run(removing.trim, oldest_ms, size_bytes):
         pass
 
 
@@ -105,6 +106,21 @@ def in_every_order(*batches):
             for batch in (*order, order[0]):
                 write(file, batch)
             yield file
+
+
+def test_a_survey_finds_work_only_if_something_is_to_be_removed(file, m):
+    def has_work(oldest_ms=0, size_bytes=NO_LIMIT):
+        return file.run(removing.survey, oldest_ms, size_bytes)[1]
+
+    write(file, create(m), succeed(m))
+    assert not has_work()
+    assert has_work(oldest_ms=m.now_ms)
+    assert has_work(size_bytes=1)
+    file.run(writing.write, delete(m))
+    assert has_work()
+    write(file)
+    assert not has_work()
+    assert has_work(oldest_ms=m.now_ms)  # Only the definition is left.
 
 
 def test_a_run_is_fed_although_its_entry_evicts_it(m):

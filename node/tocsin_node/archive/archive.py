@@ -148,7 +148,10 @@ class Archive:
         return found
 
     async def refresh(self) -> Contents:
-        found = await self.read(reading.contents)
+        return self.note(await self.read(reading.contents))
+
+    def note(self, found: Contents) -> Contents:
+        """Records and returns the contents that were just read."""
         if self.contents.file not in ("", found.file):
             log.warning("the archive's file was deleted or replaced; filling a new one")
             if not found.set_aside and self._lost_since_ms is None:

@@ -179,7 +179,7 @@ class Database:
         """The number and inode of the current file, which is created if there is none."""
         assert self._folder is not None
         self._folder.mkdir(mode=0o700, exist_ok=True)
-        names = (_FILE.fullmatch(path.name) for path in self._folder.iterdir())
+        names = map(_FILE.fullmatch, os.listdir(self._folder))
         number = max((int(found[1]) for found in names if found), default=0)
         if not number:
             self._create(number := self._number + 1)

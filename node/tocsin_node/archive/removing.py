@@ -7,8 +7,8 @@ import sqlite3
 from msgspec.structs import astuple
 
 from tocsin_node.archive import reading
-from tocsin_node.archive.database import KEPT, LOCK_WAIT_S, Database
-from tocsin_node.archive.records import Floor
+from tocsin_node.archive.database import KEPT, LOCK_WAIT_S, UNDECIDED, Database
+from tocsin_node.archive.records import Contents, Floor
 from tocsin_node.archive.writing import mark_gone, raise_floor
 from tocsin_node.core.sharding import HOME
 from tocsin_node.core.store.removed import Removed
@@ -26,6 +26,17 @@ def leave_other_cluster(database: Database, incarnation: str) -> None:
     held = reading.held_spans(database)
     if any(span.shard == HOME and span.incarnation != incarnation for span in held):
         database.set_aside()
+
+
+def survey(database: Database, oldest_ms: int, size_bytes: int) -> tuple[Contents, bool]:
+    """The contents, and whether a deleted job is undecided or `trim` has work. Only reads."""
+    expired = (f"SELECT 1 FROM {t} WHERE {c} <= ? LIMIT 1" for t, c in _AGES_FROM.items())  # noqa: S608
+    return reading.contents(database), bool(
+        database.value("SELECT 1 FROM gone WHERE is_swept = ? LIMIT 1", UNDECIDED)
+        or any(database.value(query, oldest_ms) for query in expired)
+        or _is_over(database, size_bytes)
+        or database.value("PRAGMA freelist_count") >= STEP_ROWS
+    )
 
 
 def trim(database: Database, oldest_ms: int, size_bytes: int) -> bool:

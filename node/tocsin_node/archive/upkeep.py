@@ -74,9 +74,12 @@ class Upkeep:
 
     async def _trim(self) -> None:
         archive, disk = self._archive, self._archive.disk
-        await archive.refresh()
+        contents, has_work = await archive.read(removing.survey, *self._limits())
+        archive.note(contents)
+        if has_work:
+            await self._sweep(UNDECIDED)
         await self._apply_deletions()
-        while await archive.change(removing.trim, self._oldest_ms(), disk.archive.limit_bytes):
+        while has_work and await archive.change(removing.trim, *self._limits()):
             if disk.archive.limit_bytes < self._replica.config.archive.size_bytes:
                 await archive.change(removing.compact)  # A low disk needs the space at once.
         marks, done = self._replica.state.access.offboarded, self._offboarded
@@ -116,7 +119,6 @@ class Upkeep:
     async def _apply_deletions(self) -> None:
         """Keeps or removes the history of each deleted job, as the replicated state decides."""
         archive, removed = self._archive, self._replica.state.removed
-        await self._sweep(UNDECIDED)
         if (removed, removed.change_count) == self._removed or not await archive.flush(PAUSE_S):
             return
         self._removed = removed, removed.change_count
@@ -154,6 +156,9 @@ class Upkeep:
         if (job := state.job(gone.name)) is not None and job.uid == gone.uid:
             return UNDECIDED  # This is so until the deletion is applied, or if a restore undid it.
         return KEPT if state.removed.keeps(gone.name, gone.uid) else SWEPT
+
+    def _limits(self) -> tuple[int, int]:
+        return self._oldest_ms(), self._archive.disk.archive.limit_bytes
 
     def _oldest_ms(self) -> int:
         """The age limit. Without a leader it stands still, since this host's clock may be wrong."""

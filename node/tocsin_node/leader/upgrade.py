@@ -34,11 +34,10 @@ class Upgrade(LeaderLoop):
         # Set in shards other than home. A hold does not keep them below home's schema.
         self.home_schema: Callable[[], Awaitable[int]] | None = None
 
-    async def _run(self) -> None:
-        if self._replica.state.schema < self._schema or self._must_enable_auth():
-            await super()._run()
-
     async def _pass(self) -> None:
+        if self._replica.state.schema >= self._schema and not self._must_enable_auth():
+            await self._wake.wait(None)
+            return
         holds = self._replica.schema_holds
         finalized = 0
         if self.home_schema and self._understood() > self._replica.state.schema and holds():

@@ -52,10 +52,15 @@ class Handshakes:
         self._ahead = 0.0
         self._step_ms = self._since_ms = self._until_ms = elapsed_ms()
         self._expected, self._expected_until_ms = 0.0, self._step_ms
+        self._wake: Callable[[], object] | None = None  # set while `limit` sleeps
 
     def count(self) -> None:
         """Records a handshake. gRPC's threads call this one at a time."""
         self._begun += 1
+        if wake := self._wake:
+            self._wake = None
+            with contextlib.suppress(RuntimeError):  # The loop has closed.
+                wake()
 
     def refund(self) -> None:
         """Exempts a handshake that led to a session, since its caller will not dial again."""
@@ -83,11 +88,14 @@ class Handshakes:
             on_flood: called repeatedly during a flood, with the milliseconds since it began.
         """
         ports = [Sinks(each) for each in listeners(port)]
-        most = open_files.sinks_max()
+        most, begun = open_files.sinks_max(), self._seen
         try:
             while True:
-                before_s = cpu.thread_used_s()
-                await asyncio.sleep(STEP_S)
+                left_s = STEP_S
+                if not self._ahead and begun == self._begun:
+                    left_s = await self._until_handshake(begun)
+                begun, before_s = self._begun, cpu.thread_used_s()
+                await asyncio.sleep(left_s)
                 wanted = self.sinks_wanted(busy(), cpu.thread_used_s() - before_s)
                 for sinks in ports:
                     sinks.resize(min(wanted, most // len(ports)))
@@ -96,6 +104,21 @@ class Handshakes:
         finally:
             for sinks in ports:
                 sinks.resize(0)
+
+    async def _until_handshake(self, begun: int) -> float:
+        """Skips the steps without a handshake. Returns the seconds left of the first with one."""
+        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+
+        def resume(at_ms: int) -> None:
+            self._step_ms = at_ms - (at_ms - self._step_ms) % round(STEP_S * 1_000)
+            self._seen = begun  # Refunds expire with their step.
+            woken.set()
+
+        self._wake = lambda: loop.call_soon_threadsafe(resume, self._elapsed_ms())
+        if begun == self._begun:
+            await woken.wait()
+        self._wake = None
+        return STEP_S - (self._elapsed_ms() - self._step_ms) / 1_000
 
     def sinks_wanted(self, busy: float, loop_cpu_s: float) -> int:
         """How many connections to turn away for each one that gets through.

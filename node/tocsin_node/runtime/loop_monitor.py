@@ -21,7 +21,11 @@ from typing import NamedTuple
 from tocsin._platform import cpu
 
 TICK_S = 0.05
-STALL_S = 0.2  # lag from which a warning is logged
+# A mostly idle loop ticks this much later. The same gap between two ticks counts as a stall, so no
+# stall is missed because of it.
+REST_S = 0.05
+RESTS_BELOW = 0.25  # the busy share of the last tick
+STALL_S = 0.2  # lag, including any rest, from which a warning is logged
 SUMMARY_S = 60.0  # stalls that the host causes get one line in this time
 SAMPLE_S = 0.1
 BUSY_OVER_S = 2.0  # the time constant of the average in `LoopMonitor.busy`
@@ -73,6 +77,7 @@ class LoopMonitor:
         self._elapsed_ms = elapsed_ms
         self._observe = observe
         self.busy = 0.0
+        self._rest_s = 0.0
         self._tick_s = self._elapsed_ms() / 1_000
         self._sampler = self._tick_s, 0.0  # when it last ran, and its total delay until then
         self._stacks: Counter[str] = Counter()  # sampled since the last tick
@@ -86,18 +91,27 @@ class LoopMonitor:
         threading.Thread(
             target=self._sample, args=arguments, name="loop-monitor", daemon=True
         ).start()
-        try:
-            with cpu.runnable_clock() as runnable_s:
-                before = self._usage(runnable_s())
-                while True:
-                    self._tick_s = before.wall
-                    await asyncio.sleep(TICK_S)
-                    now = self._usage(runnable_s())
-                    self._report(before, now)
-                    self._stacks.clear()
-                    before = now
-        finally:
-            stop.set()
+        loop = asyncio.get_running_loop()
+
+        def tick(before: Usage) -> None:  # A task would need two iterations of the loop.
+            nonlocal timer
+            now = self._usage(runnable_s())
+            try:
+                self._report(before, now)
+            finally:
+                self._stacks.clear()
+                busy_s = now.loop_cpu - before.loop_cpu + now.runnable - before.runnable
+                self._rest_s = REST_S if busy_s < RESTS_BELOW * (now.wall - before.wall) else 0.0
+                self._tick_s = now.wall + self._rest_s
+                timer = loop.call_later(TICK_S + self._rest_s, tick, now)
+
+        with cpu.runnable_clock() as runnable_s:
+            timer = loop.call_later(TICK_S, tick, self._usage(runnable_s()))
+            try:
+                await loop.create_future()
+            finally:
+                timer.cancel()
+                stop.set()
 
     def _usage(self, runnable_s: float) -> Usage:
         now_s = self._elapsed_ms() / 1_000
@@ -108,12 +122,14 @@ class LoopMonitor:
         return frozen_s + max(0.0, now_s - sampled_s - SAMPLE_S)
 
     def _report(self, before: Usage, now: Usage) -> None:
-        lag_s, cause = max(0.0, now.wall - before.wall - TICK_S), None
-        used = Usage(*(new - old for new, old in zip(now, before, strict=True)))
-        busy_s = self.busy * BUSY_OVER_S + used.loop_cpu + used.runnable
-        self.busy = busy_s / (BUSY_OVER_S + used.wall)
-        if lag_s >= STALL_S:
-            cause = used.cause()
+        gap_s, rest_s = now.wall - before.wall, self._rest_s
+        lag_s, cause = max(0.0, gap_s - TICK_S - rest_s), None
+        busy_s = now.loop_cpu - before.loop_cpu + now.runnable - before.runnable
+        self.busy = (self.busy * BUSY_OVER_S + busy_s) / (BUSY_OVER_S + gap_s)
+        if lag_s + rest_s >= STALL_S:
+            used = Usage(*(new - old for new, old in zip(now, before, strict=True)))
+            # The sampler misses the start of a freeze, which matters more for a shorter lag.
+            cause = used._replace(wall=gap_s - rest_s, frozen=used.frozen + rest_s / 2).cause()
         if cause is StallCause.HOST:
             self._host_lags_s.append(lag_s)
         elif cause is not None:
@@ -122,7 +138,7 @@ class LoopMonitor:
                 "event loop stalled for %d ms (cause: %s; CPU used: %d ms)%s",
                 lag_s * 1_000,
                 cause,
-                used.cpu * 1_000,
+                (now.cpu - before.cpu) * 1_000,
                 f" in {stacks[0][0]}" if stacks else "",
             )
         if self._host_lags_s and now.wall >= self._summary_s:
