@@ -9,11 +9,11 @@ python -m bench.idle [--jobs 20000] [--seconds 10] [--json]
 from __future__ import annotations
 
 import argparse
-import asyncio
 from typing import Any
 
 from bench import _cluster, _load
 from bench._cluster import Cluster
+from bench._quiet import cost_per_s
 
 
 def main() -> None:
@@ -27,21 +27,15 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         due_s = _load.instant_for(options.jobs, lead_s=_load.NOT_YET_S)
         await _load.store(client, _load.herd_jobs(options.jobs, due_s))
         memory_after = cluster.rss_mb()
-        after_storing, idle = [await _percent(cluster, options.seconds) for _ in range(2)]
+        after_storing, idle = [await cost_per_s(cluster, options.seconds) for _ in range(2)]
     grown_mb = min(memory_after[name] - memory_before[name] for name in memory_after)
     return {
-        "after_storing_percent": after_storing,
-        "cpu_percent_of_a_core": idle,
+        "after_storing_percent": round(sum(c.cpu_ms for c in after_storing.values()) / 10, 2),
+        "cpu_percent_of_a_core": round(sum(c.cpu_ms for c in idle.values()) / 10, 2),
+        "wake_ups_per_s": round(sum(c.wake_ups for c in idle.values())),
         "bytes_per_job": round(grown_mb * 1e6 / options.jobs),
         "memory_mb": memory_after,
     }
-
-
-async def _percent(cluster: Cluster, seconds: int) -> float:
-    """CPU of all nodes for a time, in percent of a core."""
-    before_s = sum(cluster.cpu_s().values())
-    await asyncio.sleep(seconds)
-    return round(100 * (sum(cluster.cpu_s().values()) - before_s) / seconds, 2)
 
 
 if __name__ == "__main__":
