@@ -146,14 +146,12 @@ def publish_logs_size(config: Config, node_id: str, size_bytes: int) -> None:
 
 def _room(config: Config, node_id: str, folder: Path, past: Shrinking) -> Room:
     home, archive, raft = config.data_dir / node_id, config.archive_dir(node_id), config.raft
-    disk, device = shutil.disk_usage(_existing(folder)), _device(folder)
+    disk, device = shutil.disk_usage(_existing(folder)), _existing(folder).stat().st_dev
     settings = config.archive if folder == archive else config.run_logs
     size_bytes, raft_bytes, raft_held = settings.size_bytes, raft.disk_min_free_bytes, 0
-    shards = (
-        each for each in _entries(config.data_dir) if each.name.startswith(f"{node_id}.shard-")
-    )
+    shards = (e for e in _entries(config.data_dir) if e.name.startswith(f"{node_id}.shard-"))
     for shard in (home, *map(Path, shards)):
-        if _device(shard) == device:
+        if _existing(shard).stat().st_dev == device:
             journal, snapshots = _sizes(shard / JOURNAL_NAME), _sizes(shard / SNAPSHOTS_NAME)
             raft_held += sum(journal.values()) + sum(snapshots.values())
             raft_bytes += 2 * raft.disk_reserve_bytes
@@ -161,7 +159,7 @@ def _room(config: Config, node_id: str, folder: Path, past: Shrinking) -> Room:
             # Two snapshots, a third while it is written, and as much again for growth.
             raft_bytes += max(0, 4 * max(snapshots.values(), default=0) - sum(snapshots.values()))
     stores = {archive: _archive_bytes(archive), home / "logs": _logs_bytes(home / _LOGS_SIZE)}
-    held = sum(size for path, size in stores.items() if _device(path) == device)
+    held = sum(size for path, size in stores.items() if _existing(path).stat().st_dev == device)
     cushion = min(CUSHION_BYTES, disk.total // 4)
     spare = disk.free - raft_bytes - cushion
     share = past.limit(max((held + spare) // 2, stores[folder] + spare), -spare)
@@ -182,13 +180,6 @@ def _kept_free(total_inodes: int) -> int:
 
 def _existing(path: Path) -> Path:
     return path if path.exists() else _existing(path.absolute().parent)
-
-
-def _device(path: Path) -> int:
-    try:
-        return path.stat().st_dev
-    except OSError:
-        return _existing(path).stat().st_dev
 
 
 def _entries(folder: Path) -> list[os.DirEntry[str]]:

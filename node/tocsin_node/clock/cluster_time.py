@@ -242,7 +242,6 @@ class ClusterTime:
 
     def majority(self, at_ms: int, wall_ms: int) -> Majority | None:
         """The largest group of voters whose wall clocks agree; None unless it is a majority."""
-        # A leader runs this for each heartbeat, so the usual case, that all agree, comes first.
         known = [(wall_ms - at_ms, self.node_id, 0)]
         for name, sample in self._samples.items():
             if at_ms - sample.at_ms <= FRESH_MS and name != self.node_id:
