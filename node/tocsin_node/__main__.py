@@ -272,8 +272,9 @@ def _watch_process(server: Server) -> list[asyncio.Task[None]]:
     limit = partial(
         server.handshakes.limit, port, lambda: monitor.busy, sessions.returns.expect_unknown
     )
+    throttles = server.config.limits.throttle_connections
     return [
-        keep_running(limit, "limiting handshakes"),
+        *([keep_running(limit, "limiting handshakes")] if throttles else ()),
         keep_running(
             lambda: gc_tuning.collect_young(
                 lambda: max(len(sessions), len(standbys)) + server.relay.count

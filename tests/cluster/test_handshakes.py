@@ -13,7 +13,7 @@ from tests.support.cluster import ProcessCluster
 from tocsin._transport import credentials
 from tocsin._transport.addresses import split_address
 from tocsin_node.leader.dispatch.returns import Returns
-from tocsin_node.runtime.handshakes import Handshakes, Sinks, listeners
+from tocsin_node.runtime.handshakes import STEP_S, Handshakes, Sinks, listeners
 from tocsin_node.runtime.listening import listen
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
@@ -201,5 +201,21 @@ async def test_a_flood_raises_an_alarm_and_spares_established_connections(tmp_pa
             await cluster.until("the alarm ends", is_calm)
         async with cluster.client() as newcomer:
             assert (await newcomer.get_job("during")).handler == "work"
+    finally:
+        scratch.stop()
+
+
+@linux
+async def test_a_node_without_the_limit_accepts_a_flood(tmp_path):
+    scratch = Scratch(tmp_path, ["n1"], "limits: {throttle_connections: false}", secured=True)
+    cluster = ProcessCluster(scratch)
+    address = split_address(credentials.read(scratch.credentials).endpoints["n1"])
+    scratch.start("n1", ["-c", NODE, "--node", "n1", "-c", str(scratch.config), "--new-cluster"])
+    try:
+        async with cluster.client() as client:
+            await cluster.leader(client)
+            for _ in range(6):
+                assert all(await asyncio.gather(*(connects(address, 5) for _ in range(100))))
+                await asyncio.sleep(2 * STEP_S)  # in which a limit would take effect
     finally:
         scratch.stop()

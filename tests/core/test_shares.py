@@ -37,6 +37,7 @@ REFUSING = [each for each in shares.RESOURCES if each.replicated and each.when_f
 EVICTING = [each for each in shares.RESOURCES if each.replicated and each.when_full == "evict"]
 # Limits on one item, one job or one namespace, and limits in time.
 NOT_SHARED = {
+    "throttle_connections",
     "payload",
     "result",
     "jobs_per_namespace",

@@ -1,6 +1,7 @@
 """What handlers print reaches their own run logs and the worker's output, without secrets."""
 
 import asyncio
+import csv
 import hashlib
 import io
 import logging
@@ -172,3 +173,31 @@ async def test_a_buffered_stream_is_captured_once_and_keeps_its_bytes(serve, tmp
         logs = await serve(lambda worker: worker.add_handler("work", work), **options)
     assert logs == {RUNS[0]: "text ***\nbytes\n"}
     assert (tmp_path / "out").read_text() == "earlier\ntext set-by-the-handler\nbytes\n"
+
+
+async def test_the_streams_are_left_alone_without_capture_or_secrets(serve, tmp_path):
+    def add(worker):
+        worker.secrets_dir = None
+        worker.add_handler("work", lambda ctx: print("plain"))
+
+    with (tmp_path / "out").open("w") as stream, redirect_stdout(stream):
+        before = stream.write, stream.buffer.write, stream.write_through
+        assert await serve(add, capture_logging=False, echo_output=True) == {}
+        assert (stream.write, stream.buffer.write, stream.write_through) == before
+    assert (tmp_path / "out").read_text() == "plain\n"
+
+
+async def test_without_capture_a_writer_that_predates_the_secret_masks_it(serve, tmp_path):
+    def work(ctx):
+        csv.writer(sys.stdout).writerow([ctx.secret("key")])
+
+    with (tmp_path / "out").open("w") as stream, redirect_stdout(stream):
+        await serve(lambda worker: worker.add_handler("work", work), capture_logging=False)
+    assert (tmp_path / "out").read_text() == "***\n"
+
+
+@pytest.mark.slow
+async def test_a_process_starts_without_pythons_private_list_of_flags(serve, monkeypatch):
+    monkeypatch.delattr("subprocess._args_from_interpreter_flags")
+    logs = await serve(lambda worker: handlers.add(worker, "process", printers.prints_and_logs))
+    assert "printed" in logs.get(RUNS[0], "")

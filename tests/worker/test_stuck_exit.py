@@ -1,6 +1,7 @@
 """A worker's process exits after a drain, whatever its stuck handler blocks."""
 
 import asyncio
+import subprocess
 import sys
 
 import pytest
@@ -67,3 +68,17 @@ async def test_the_process_exits_and_logs_the_stack(kit, tmp_path, handler, limi
             await process.communicate()
     assert process.returncode == 0
     assert f", in {handler}\n" in logged.decode()
+
+
+def test_a_stuck_thread_is_left_without_pythons_private_exit_hook():
+    program = """
+import threading
+from tocsin.worker import _exit
+
+del threading._register_atexit
+_exit.EXIT_WITHIN, returned = 0.2, threading.Event()
+returned.set()
+_exit.ensure_exit(returned, within=0, code=7)
+threading.Thread(target=threading.Event().wait).start()
+"""
+    assert subprocess.call([sys.executable, "-c", program], timeout=60) == 7

@@ -28,12 +28,13 @@ def ensure_exit(returned: threading.Event, *, within: float, code: int) -> None:
     """
     exiting, joined, overdue = threading.Event(), threading.Event(), threading.Event()
     # Python calls the first before it waits for its threads, and the second afterwards.
-    threading._register_atexit(exiting.set)  # type: ignore[attr-defined]
+    if register := getattr(threading, "_register_atexit", None):
+        register(exiting.set)
     atexit.register(joined.set)
 
     def watch() -> None:
         if returned.wait(within + EXIT_WITHIN):
-            exiting.wait()
+            (exiting.wait if register else threading.main_thread().join)()
             if joined.wait(EXIT_WITHIN):
                 if not is_left_stalled():
                     return

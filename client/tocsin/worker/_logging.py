@@ -118,7 +118,9 @@ def forward(to_parent: Callable[[str], object], *, printed_too: bool = False) ->
 
 
 @contextlib.contextmanager
-def serving(*, capture: bool, capture_printing: bool = False) -> Iterator[None]:
+def serving(
+    *, capture: bool, capture_printing: bool = False, has_secrets: bool = False
+) -> Iterator[None]:
     """Sets up logging for as long as a worker runs.
 
     With `capture`, records are copied to run logs. That includes INFO records if the application
@@ -127,7 +129,9 @@ def serving(*, capture: bool, capture_printing: bool = False) -> Iterator[None]:
     install()
     root = logging.root
     with _lock:
-        _printing.install()
+        # Not as late as the first secret: a handler may by then have saved a stream's `write`.
+        if capture or capture_printing or has_secrets:
+            _printing.install()
         _state.capturing += capture
         if capture or capture_printing:
             _helper_threads.install()

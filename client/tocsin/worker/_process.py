@@ -144,7 +144,7 @@ def _run_child(
     # A `Control` cannot cross processes; the child creates its own.
     sent = replace(work, context=replace(work.context, control=cast("Control", None)))
     stdin = b"".join(map(pickle.dumps, (sys.path, preparation, sent)))
-    flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]
+    flags: list[str] = getattr(subprocess, "_args_from_interpreter_flags", list)()
     argv = [os.fsdecode(multiprocessing.spawn.get_executable()), *flags, "-Pu", "-c", _BOOTSTRAP]
     command = Command(
         argv, dict(os.environ), preparation["dir"], grace, outputs=2, cooperative=True

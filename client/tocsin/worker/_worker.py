@@ -492,7 +492,9 @@ class Worker(Application):
                 _signals.reset_in_children(),
                 self._threads.kept(),
                 _logging.serving(
-                    capture=self.capture_logging, capture_printing=bool(self.capture_printing)
+                    capture=self.capture_logging,
+                    capture_printing=bool(self.capture_printing),
+                    has_secrets=self.secrets_dir is not None,
                 ),
             ):
                 _abandoned.install()

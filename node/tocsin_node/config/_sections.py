@@ -375,6 +375,11 @@ class LimitsConfig(Section):
     fences: Count = Field(
         default=100_000, description="Maximum resources whose highest fencing token is stored."
     )
+    throttle_connections: Annotated[bool, BeforeValidator(read_boolean)] = Field(
+        default=True,
+        description="Ignore new TLS connections that this node is too busy to serve. "
+        "Set `false` behind a proxy that limits their rate.",
+    )
 
     @model_validator(mode="before")
     @classmethod
