@@ -535,7 +535,7 @@ MUTATIONS = (
             ),
             (
                 "a run ends as another did",
-                runs._succeeded,
+                runs.succeed_all,
                 "shared.get(id(before))",
                 "next(iter(shared.values()), None)",
             ),
@@ -548,9 +548,9 @@ MUTATIONS = (
             ),
             (
                 "a lease has its neighbour's duration",
-                runs._leased,
-                "first_attempts.get(key)",
-                "next(reversed(first_attempts.values()), None)",
+                runs.grant_all,
+                " or spec.lease_duration_ms != duration_ms",
+                "",
             ),
             (
                 "a shared ledger is changed",

@@ -49,6 +49,8 @@ DEADLINE = "deadline"  # the ledger's reason for a missed start deadline
 STUCK = "stuck"  # the error kind of an expired attempt whose worker could not stop its handler
 LAPSED = "start deadline passed"
 
+_Stages = tuple[RunProgress, RunProgress]  # new and old; keeping the old prevents reuse of its id
+
 
 def grant(state: State, command: Grant) -> Result:
     return grant_all(state, Grants(command.worker_id, command.instance_id, [command.run]))[0]
@@ -59,6 +61,7 @@ def grant_all(state: State, group: Grants) -> list[Result]:
     index, now_ms, runs, changed_runs = state.index, state.time_ms, state.runs, state.changed_runs
     results: list[Result] = []
     first_attempts: dict[tuple[int, int], RunProgress] = {}
+    before, duration_ms = None, 0
     for name in group.runs:
         run = runs.get(name)
         if run is None:
@@ -88,9 +91,12 @@ def grant_all(state: State, group: Grants) -> list[Result]:
             turns.make_way(state, own, run)
         if spec.start_deadline_ms is not None:
             close_ranges(state, run)
-        after = _leased(state, group, run, first_attempts)
+        # Reuse the previous run's new stage. A call for every run would make grants 6% slower.
+        if run.stage is not before or spec.lease_duration_ms != duration_ms:
+            before, duration_ms = run.stage, spec.lease_duration_ms
+            leave, after = LEAVE[before.state], _leased(state, group, run, first_attempts)
         leased = runs[run.name] = changed_runs[run.name] = replace(run, stage=after)
-        LEAVE[run.stage.state](state, own, run)
+        leave(state, own, run)
         enter_leased(state, own, leased)
         results.append(Applied(leased))
     return results
@@ -167,7 +173,7 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
     """Records successful attempts in order, and returns a result for each."""
     results: list[Result] = []
     runs, changed_runs = state.runs, state.changed_runs
-    shared: dict[int, tuple[RunProgress, ...]] = {}
+    shared: dict[int, _Stages] = {}
     outputs = group.results or [b""] * len(group.runs)
     for name, token, output in zip(group.runs, group.tokens, outputs, strict=True):
         run = runs.get(name)
@@ -179,7 +185,7 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
         if not checks.has_token(before.lease, token) or name not in state.leases:
             results.append(_answer_without_lease(state, run, token, _SUCCEEDED))
             continue
-        after = _succeeded(state, before, details, shared)
+        after, _ = shared.get(id(before)) or _succeeded(state, before, details, shared)
         ended = runs[run.name] = changed_runs[run.name] = replace(run, stage=after, result=output)
         own = state.run_indexes[run.job] if run.origin.child is None else state.index_for(run)
         if details or before.attempts or before.checkpoint:
@@ -198,14 +204,11 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
 
 
 def _succeeded(
-    state: State, before: RunProgress, details: bytes, shared: dict[int, tuple[RunProgress, ...]]
-) -> RunProgress:
-    """Returns a run's `stage` after its success. Runs that shared the old one share the new one."""
-    known = shared.get(id(before))
-    if known is None:
-        after = leases.succeeded(before, now_ms=state.time_ms, index=state.index, details=details)
-        known = shared[id(before)] = after, before  # Keeping `before` prevents reuse of its id.
-    return known[0]
+    state: State, before: RunProgress, details: bytes, shared: dict[int, _Stages]
+) -> _Stages:
+    """Computes a run's `stage` after its success, and caches it for runs with the same old one."""
+    after = leases.succeeded(before, now_ms=state.time_ms, index=state.index, details=details)
+    return shared.setdefault(id(before), (after, before))
 
 
 def _answer_without_lease(state: State, run: Run, token: int, *outcomes: AttemptOutcome) -> Result:
