@@ -27,7 +27,6 @@ from bench._workload import NOTE, PROBE_HANDLER, TICK_HANDLER, fails_first
 from tocsin import Context, Worker
 from tocsin._transport.channel import Pool, open_session, resolve
 from tocsin.v1 import worker_pb2
-from tocsin_node.runtime.poller import serve_poller_eagerly
 
 Note = Callable[..., None]  # takes the run, token and due time
 
@@ -100,6 +99,9 @@ def _run_worker(worker: Worker, plan: Plan, note: Note) -> None:
 
 
 async def _run_scripted(config: str, worker_id: str, slots: int, plan: Plan, note: Note) -> None:
+    # Imported here, because real workers also run on releases that lack this module.
+    from tocsin_node.runtime.poller import serve_poller_eagerly  # noqa: PLC0415
+
     serve_poller_eagerly(asyncio.get_running_loop())
     pool, sessions = Pool(resolve(config)), []
     connecting = asyncio.Semaphore(8)
