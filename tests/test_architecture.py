@@ -135,23 +135,11 @@ def test_imports_form_no_circle() -> None:
     graphlib.TopologicalSorter(imports).prepare()  # its CycleError names the modules
 
 
-@pytest.mark.parametrize(
-    ("package", "importer", "imported"),
-    [("tocsin.worker", "_shards", "_session"), ("tocsin._transport", "link", "stubs")],
-)
-def test_a_packages_modules_form_no_circle_even_for_type_checking(package, importer, imported):
+def test_the_clients_modules_form_no_circle_even_for_type_checking():
     graph = grimp.build_graph("tocsin", cache_dir=None)
-    own = graph.find_descendants(package)
-    imports = {module: graph.find_modules_directly_imported_by(module) & own for module in own}
-    assert f"{package}.{imported}" in imports[f"{package}.{importer}"]
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    assert "tocsin.client" in imports["tocsin._specs.job_owners"]
     graphlib.TopologicalSorter(imports).prepare()
-
-
-def test_the_job_file_modules_that_the_client_loads_do_not_import_it_even_for_type_checking():
-    graph = grimp.build_graph("tocsin", cache_dir=None)
-    loaded = graph.find_upstream_modules("tocsin.client") & graph.find_descendants("tocsin._specs")
-    assert "tocsin._specs.job_data" in loaded
-    assert loaded & graph.find_downstream_modules("tocsin.client", as_package=True) == set()
 
 
 LINES_MAX = 800

@@ -11,7 +11,7 @@ import dataclasses
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from tocsin import _convert
 from tocsin._convert.params import default_args, put_input, put_key, repeats_key, to_only
@@ -24,7 +24,6 @@ from tocsin.v1 import job_pb2, run_pb2
 
 if TYPE_CHECKING:
     from tocsin.client._runs import RunCalls
-    from tocsin.client._sync import Client
 
 __all__ = [
     "AsyncTriggeredRun",
@@ -107,10 +106,16 @@ class AsyncTriggeredRun(_Handle):
         return run
 
 
+class _BlockingClient(Protocol):
+    def wait_for_runs(
+        self, runs: Iterable[Run], timeout: float | None = None, *, check: bool = False
+    ) -> list[Run]: ...
+
+
 class TriggeredRun(_Handle):
     """The `Run` that `Client.trigger` created, as it was then. Call `wait` for its end."""
 
-    _client: Client
+    _client: _BlockingClient
 
     def wait(self, timeout: float | None = None, *, check: bool = False) -> Run:
         """Waits for the run to end, with any outcome, and returns its final state.
@@ -156,7 +161,7 @@ class TriggeredRuns(list[TriggeredRun]):
     """
 
     def __init__(
-        self, runs: Iterable[TriggeredRun], refused: Sequence[ItemResult], client: Client
+        self, runs: Iterable[TriggeredRun], refused: Sequence[ItemResult], client: _BlockingClient
     ) -> None:
         super().__init__(runs)
         self.refused = list(refused)
