@@ -15,6 +15,7 @@ from tests.cluster.test_run_logs import web_pid
 from tests.runlogs.test_small_logs import DAMAGE, content, opened, readable, write
 from tests.support.async_waiting import until
 from tests.support.cluster import PATIENCE_S, SETTINGS, ProcessCluster
+from tests.support.shard_processes import ShardedCluster
 from tests.support.stored_logs import keys_in, small_logs
 from tests.support.volumes import EXT4, TMPFS, mounted, nodes_on_volumes
 from tests.support.web_cluster import with_web, working
@@ -28,12 +29,12 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="mounting a volume nee
 class Talk:
     """Runs that each log a line of their own."""
 
-    def __init__(self, cluster, client):
-        self.cluster, self.client, self.lines = cluster, client, {}
+    def __init__(self, cluster, client, job):
+        self.cluster, self.client, self.job, self.lines = cluster, client, job, {}
 
     async def run(self, count):
         lines = [b"<line %d>\n" % (len(self.lines) + n) for n in range(count)]
-        batch = await self.client.trigger_many([Trigger("talk", payload=each) for each in lines])
+        batch = await self.client.trigger_many([Trigger(self.job, payload=each) for each in lines])
         runs = await batch.wait(timeout=2 * PATIENCE_S)
         assert [run.state for run in runs] == [RunState.SUCCEEDED] * count
         self.lines |= {run.name: line for run, line in zip(runs, lines, strict=True)}
@@ -68,7 +69,7 @@ class Talk:
 
 
 @contextlib.asynccontextmanager
-async def talking(cluster):
+async def talking(cluster, job="talk"):
     async def talk(context, payload):
         print(payload.decode(), end="")
 
@@ -77,9 +78,9 @@ async def talking(cluster):
     async with cluster.client() as client:
         client.timeout = PATIENCE_S
         await cluster.leader(client)
-        await client.apply_job(Job(name="talk", handler="talk", overlap_policy="ALLOW"))
+        await client.apply_job(Job(name=job, handler="talk", overlap_policy="ALLOW"))
         async with working(worker):
-            yield Talk(cluster, client)
+            yield Talk(cluster, client, job)
 
 
 async def test_a_kill_during_uploads_and_damaged_files_cost_no_log(tmp_path):
@@ -111,6 +112,26 @@ async def test_a_kill_during_uploads_and_damaged_files_cost_no_log(tmp_path):
                 scratch.start_node(node)
                 await talk.until_copied(folders.values())
             assert not scratch.dead()
+    finally:
+        scratch.stop()
+
+
+async def test_small_logs_stay_readable_when_their_namespace_moves(tmp_path):
+    scratch, folder = Scratch(tmp_path, ["n1"], SETTINGS), tmp_path / "data/n1/logs"
+    scratch.config.write_text(with_web(scratch.config.read_text()))
+    try:
+        (cluster := ShardedCluster(scratch)).start()
+        async with talking(cluster, "team/talk") as talk:
+
+            async def adds_a_row():
+                before = len(small_logs(folder))
+                await talk.run(1)
+                await talk.until_readable()
+                return len(small_logs(folder)) > before
+
+            await cluster.until("a log has a row", adds_a_row)
+            await talk.client.move_namespaces(["team"], to=await cluster.add_shard(talk.client))
+            await cluster.until("a log of the new shard has a row", adds_a_row)
     finally:
         scratch.stop()
 

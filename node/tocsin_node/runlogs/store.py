@@ -471,7 +471,8 @@ class Store:
     def _load(self) -> None:
         if self._is_loaded:
             return
-        rows, found = SmallLogs(self._folder), {}
+        rows = SmallLogs(self._folder)
+        found: dict[str, Entry] = {}
         self._rows.close()
         try:
             found, self._has_rows = {small.key: _row_entry(small) for small in rows.load()}, True
