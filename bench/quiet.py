@@ -3,7 +3,7 @@
 The two clusters of a pair run at the same time, because the machine's speed drifts. They take turns
 to start first, and their runs never coincide. Workers are of their cluster's version.
 
-    python -m bench.quiet [--against 1fb1fc82] [--pairs 3] [--seconds 12] [--json]
+    python -m bench.quiet [--against 1fb1fc82] [--pairs 3] [--seconds 10] [--json]
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n", maxsplit=1)[0])
     parser.add_argument("--against", default=PACED_RELEASE, help="a commit or a checkout")
     parser.add_argument("--pairs", type=int, default=3)
-    parser.add_argument("--seconds", type=int, default=12, help="for each of three phases")
+    parser.add_argument("--seconds", type=int, default=10, help="for each of three phases")
     parser.add_argument("--json", action="store_true", help="one JSON line")
     options = parser.parse_args()
     if options.pairs < 1 or options.seconds < 2 or options.seconds % 2:

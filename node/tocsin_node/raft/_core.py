@@ -340,7 +340,7 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         return (
             message.get("prevLogIdx") == last == self._guard.committed
             and message["prevLogTerm"] == term == self._journal.term_at(last)
-            and node is self._SyncObj__raftLeader
+            and node is self._getLeader()
             and not (message["entries"] or self.rejoin.rejoining or self._journal.blocked)
         )
 

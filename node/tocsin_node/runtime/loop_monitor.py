@@ -92,6 +92,7 @@ class LoopMonitor:
             target=self._sample, args=arguments, name="loop-monitor", daemon=True
         ).start()
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         def tick(before: Usage) -> None:  # A task would need two iterations of the loop.
             nonlocal timer
