@@ -28,6 +28,7 @@ from tocsin_node.leader.dispatch import explain, features, prefetch
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.paces import Paces
 from tocsin_node.leader.dispatch.placement import Batch, Placement
+from tocsin_node.leader.dispatch.prompts import ROUND_MS
 from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY, Ticket
 from tocsin_node.leader.dispatch.returns import Returns
 from tocsin_node.leader.dispatch.sessions import (
@@ -121,7 +122,7 @@ class Dispatcher(LeaderLoop):
         if session.prompted:
             self._placement.prompts.answered(session)
             if session.offer is not None:
-                self._placement.ready.crowd.answered[session.offer] = None
+                self._placement.ready.crowd.heard(session.offer)
             self._wake.set()
         session.quiet = session.resting = session.prompted = False
         self.sessions.reconsider(session)
@@ -267,6 +268,8 @@ class Dispatcher(LeaderLoop):
 
     def _sleep_ms(self) -> int | None:
         next_ms, round_ms = self._placement.next_time_ms(), self._placement.prompts.left_ms()
+        if round_ms is None and self._placement.ready.crowd.is_paused():
+            round_ms = ROUND_MS
         if next_ms is None:
             return round_ms
         most_ms = SLEEP_MS_MAX if round_ms is None else round_ms

@@ -145,7 +145,7 @@ class Placement:
     def has_work(self) -> bool:
         """Whether `update` or `pick` can make progress without a further event."""
         pending = self._freed or self._reopening or self._recapped
-        return bool(pending or self.ready.candidates or self.ready.outdated)
+        return bool(pending or self.ready.crowd.has_turns() or self.ready.outdated)
 
     def next_time_ms(self) -> int | None:
         """The next time at which a delayed run becomes due or a rate limit allows another run."""
@@ -316,6 +316,7 @@ class Placement:
         It yields after each small step, so that the caller can let the event loop run.
         """
         self.prompts.expire()
+        self.ready.crowd.expire(self._replica.clock.elapsed_ms())
         if self.ready.outdated:
             self._regrouping = True
             yield from self.ready.regroup()
@@ -448,13 +449,15 @@ class Placement:
                 sessions.end_turn(session)
             if taken or session.prompted:
                 served[offer] = None
+            if session.prompted and not session.is_away:  # Calls on standbys have their own limit.
+                ready.crowd.prompted(offer, self._replica.clock.elapsed_ms())
             if (taken or session.prompted) and (found := sessions.least_loaded(offer)) is not None:
                 heapreplace(turns, (False, found, offer))
             elif taken or ready.skips_left > 0:
                 del ready.candidates[heappop(turns)[2]]
             else:
                 self._interrupted.add(heappop(turns)[2])
-            if (backlog and ready.crowd.begins(served, now_ms)) or time_slice.expired():
+            if ready.crowd.begins(served, now_ms, has_backlog=backlog) or time_slice.expired():
                 break
         ready.crowd.end_pass(served)
         return list(batches.values())
