@@ -125,6 +125,7 @@ class Uploader:
         self._logs: dict[Key, _Log] = {}
         self._thread: threading.Thread | None = None
         self._web: WebClient | None = None
+        self._pool: Router | None = None
         self._urls: list[str] | None = None
         self._discover_at = self._retry_at = self._warn_at = self._append_at = 0.0
         self._gathers = self._closing = self._closed = self._overflowed = False
@@ -215,21 +216,20 @@ class Uploader:
         if self._logs and self.pace() is not None:
             await self._sleep(FIRST_UPLOAD_S, gathers=True)
 
-    async def _rest(self, pool: Router) -> None:
+    async def _rest(self) -> None:
         """Sleeps while there is no log, for at most `RESTING_TICK_S`."""
-        pace = self.pace()
-        pool.endpoints.follow_members(None if pace is None else pace.membership_index)
+        pace, pool = self.pace(), self._pool
+        if pool is not None:
+            pool.endpoints.follow_members(None if pace is None else pace.membership_index)
         if self._logs:
             return
         await self._sleep(RESTING_TICK_S, gathers=False)
         await self._let_others_start()
-        if pace is not None and not self._logs:
+        if pool is not None and pace is not None and not self._logs:
             await pool.endpoints.close_unused()
 
     async def _serve(self) -> None:
         quiet_poller(asyncio.get_running_loop())
-        pool = self._new_pool()
-        pool.endpoints.logs_leader = False
         try:
             await self._let_others_start()
             while not self._closed and (self._logs or not self._closing):
@@ -239,10 +239,10 @@ class Uploader:
                 due = [entry for entry in self._logs.copy().values() if self._is_due(entry)]
                 if not due or time.monotonic() < self._retry_at:
                     await asyncio.sleep(TICK_S)
-                    await self._rest(pool)
+                    await self._rest()
                     continue
                 try:
-                    await self._upload_all(pool, due)
+                    await self._upload_all(due)
                     if (
                         all(each.spool.sent == each.spool.size for each in due)
                         and not self._closing
@@ -260,7 +260,8 @@ class Uploader:
                 self._drop(entry)
             if self._web is not None:
                 self._web.close()
-            await pool.close()
+            if self._pool is not None:
+                await self._pool.close()
 
     def _is_due(self, entry: _Log) -> bool:
         """Whether to upload a log now. Drops one that needs no upload or has waited too long."""
@@ -278,14 +279,14 @@ class Uploader:
             return False
         return True
 
-    async def _upload_all(self, pool: Router, due: list[_Log]) -> None:
+    async def _upload_all(self, due: list[_Log]) -> None:
         """Sends one chunk of each log, so that a large log does not hold up the others."""
         sent = await self._append_small(due)
         if not (due := [entry for entry in due if entry.lease.key not in sent]):
             return
         if time.monotonic() >= self._discover_at:
             try:
-                urls = await self._find_urls(pool, 2.0)
+                urls = await self._find_urls(self._nodes(), 2.0)
                 self._urls = random.sample(urls, len(urls))
             except ApiError:
                 if self._urls is None:
@@ -294,7 +295,7 @@ class Uploader:
         for batch in _batches(due, CHUNK_BYTES) if self._urls else ():
             if len(batch) > 1 and not self._closed:
                 try:
-                    sent |= await self._upload_batch(pool, batch)
+                    sent |= await self._upload_batch(batch)
                 except Unavailable:
                     break  # the logs are sent one by one below, which raises if the error persists
         waiting = (entry for entry in due if entry.lease.key not in sent)
@@ -302,7 +303,7 @@ class Uploader:
         async def upload() -> None:
             for entry in waiting:
                 if not self._closed:
-                    await self._upload(pool, entry)
+                    await self._upload(entry)
 
         uploads = (upload() for _ in range(UPLOADS_MAX))
         for error in await asyncio.gather(*uploads, return_exceptions=True):
@@ -328,14 +329,14 @@ class Uploader:
                 self._append_at = time.monotonic() + DISCOVER_EVERY_S
         return sent
 
-    async def _upload_batch(self, pool: Router, batch: list[_Chunk]) -> set[Key]:
+    async def _upload_batch(self, batch: list[_Chunk]) -> set[Key]:
         """Uploads several chunks in one request. Returns the lease keys of those that were stored.
 
         The caller sends the remaining chunks one by one. A web process of an older release rejects
         batches, so every chunk is then sent that way.
         """
         try:
-            stored = await self._post(pool, APPEND_MANY_PATH, {"chunks": [c.body() for c in batch]})
+            stored = await self._post(APPEND_MANY_PATH, {"chunks": [c.body() for c in batch]})
         except (InvalidArgument, NotAllowed, NotFound):
             return set()
         return self._release_stored(batch, stored)
@@ -346,13 +347,13 @@ class Uploader:
             self._release(chunk.log, chunk.end)
         return {chunk.log.lease.key for chunk in sent}
 
-    async def _upload(self, pool: Router, entry: _Log) -> None:
+    async def _upload(self, entry: _Log) -> None:
         end = entry.spool.size
         if self._urls and not entry.rejected:
             chunk = _Chunk(entry, *entry.spool.peek())
             end = chunk.end
             try:
-                await self._post(pool, APPEND_PATH, chunk.body())
+                await self._post(APPEND_PATH, chunk.body())
             except ApiError as error:
                 is_rotating = isinstance(error, NotAllowed) and error.reason == "UNAUTHENTICATED"
                 if isinstance(error, Unavailable) or is_rotating:
@@ -367,9 +368,18 @@ class Uploader:
         if entry.ended is not None and end == entry.spool.size:
             self._drop(entry)
 
-    async def _post(self, pool: Router, path: str, body: dict[str, Any]) -> Any:
+    async def _post(self, path: str, body: dict[str, Any]) -> Any:
         post = self._web_client().post_any
-        return await asyncio.to_thread(post, self._urls or (), path, body, **web_access(pool))
+        return await asyncio.to_thread(
+            post, self._urls or (), path, body, **web_access(self._nodes())
+        )
+
+    def _nodes(self) -> Router:
+        """Made on first use, because small logs need only the session's connections."""
+        if self._pool is None:
+            self._pool = self._new_pool()
+            self._pool.endpoints.logs_leader = False
+        return self._pool
 
     def _web_client(self) -> WebClient:
         from tocsin._transport.web import WebClient  # noqa: PLC0415 - many workers never upload
