@@ -61,19 +61,25 @@ async def measure(teams: int, version: str = "", seed: int = 0) -> Found:
     async with running(teams, version=version, web=True) as company:
         trial = Trial(company, busy=0, seed=seed)
         await trial.start({"logs": True})
+        # A leader sees real schedules coming. The exact time is set once the fleet has settled.
+        await schedule(company, time.time() + trial.patience_s)
         await trial.settle(stands_by=has_standbys(version))
         return progress(version or "this checkout", {"hour": await top_of_the_hour(trial)})
 
 
-async def top_of_the_hour(trial: Trial) -> Found:
-    company, [fleet] = trial.company, trial.fleets
-    due_s = math.ceil(time.time() + 2 * EARLY_S + company.teams / JOBS_STORED_PER_S)
-    schedules = (At(datetime.fromtimestamp(due_s, UTC)),)
+async def schedule(company: Company, due_s: float) -> None:
+    schedules = (At(datetime.fromtimestamp(int(due_s), UTC)),)
     jobs = [
         Job(name=f"t{n}/hourly", handler="work", queue=f"t{n}", schedules=schedules)
         for n in range(company.teams)
     ]
     assert all(each.ok for each in await company.client.apply_jobs(jobs))
+
+
+async def top_of_the_hour(trial: Trial) -> Found:
+    company, [fleet] = trial.company, trial.fleets
+    due_s = math.ceil(time.time() + 2 * EARLY_S + company.teams / JOBS_STORED_PER_S)
+    await schedule(company, due_s)
     term, before = (await company.status()).term, fleet.counts()
     progress("due", {"in_s": round(due_s - time.time(), 1)})
     await asyncio.sleep(due_s - EARLY_S - time.time())

@@ -106,7 +106,7 @@ class Trial:
         async def is_covered() -> bool:
             missing.clear()
             for shard in await self.company.client.list_shards():
-                wanted = shard.job_count - await self._busy_in(shard.id)
+                wanted = min(self.company.teams, shard.job_count - await self._busy_in(shard.id))
                 for node, held in (await self.company.standbys(shard)).items():
                     missing[shard.id, node] = (wanted if workers is None else workers) - held
                 if shard.error:
