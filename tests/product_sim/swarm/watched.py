@@ -19,6 +19,7 @@ from tocsin.errors import Permanent
 from tocsin.types import Job, Notify, OverlapPolicy
 from tocsin_node.core.model import DEFAULT_EVENTS
 from tocsin_node.leader import incidents
+from tocsin_node.leader.dispatch.returns import CONNECT_MS
 from tocsin_node.leader.stalls import progress
 
 SUBSCRIPTIONS = tuple(f"{team}/ops" for team in site.TEAMS)
@@ -147,13 +148,19 @@ class Watching:
         for job, fate in self.fates.items():
             if fate == "paused":
                 self.do(_pause, job)
+        pace = None
         if self.fates["bravo/c"] == "deserted":
             (worker,) = (each for each in self.workers if "bravo" in each.queues)
             worker.away_for = STORY_S + 1
+            pace = worker.session.home.pace()  # A paced worker is first given time to return.
+            return_ms = CONNECT_MS + 1_000 * (pace.interval + pace.return_after) if pace else 0
             worker.kill(silent=False)
-            self.silence.expect("bravo/c", "no_worker", LASTS_MS)
+            self.silence.expect("bravo/c", "no_worker", return_ms + LASTS_MS)
         self.run_for(before := self.rng.uniform(0, STORY_S - 8))
         self.failover_count += 1
+        if pace:  # The next leader waits for the fleet again.
+            del self.silence.owed["bravo/c"]
+            self.silence.expect("bravo/c", "no_worker", 1_000 * pace.fleet_return)
         self.inject(self.rng.choice((hand_over, kill_leader)))
         self.run_for(STORY_S - before)
         self.seen.update((fate, *self.silence.heard[job]) for job, fate in self.fates.items())
