@@ -20,7 +20,8 @@ from tocsin.schedule import Cron
 from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
 from tocsin.worker._session import Session
 from tocsin_node.leader import incidents
-from tocsin_node.leader.dispatch import paces
+from tocsin_node.leader.dispatch import crowd, dispatcher, paces
+from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.service.workers.stream import SessionStream
 
 
@@ -92,7 +93,10 @@ def lasting(seconds):
 
 
 @pytest.mark.parametrize("seed", range(100))
-def test_random_histories_with_slow_paces(seed):
+def test_random_histories_with_slow_paces(seed, monkeypatch):
+    if seed % 5 < 2:  # One unanswered prompt makes a crowd.
+        monkeypatch.setattr(crowd, "OFFERS_PER_PASS", 1)
+        monkeypatch.setattr(crowd, "UNANSWERED_MAX", 1)
     kind = without_standbys() if seed % 4 < 2 else contextlib.nullcontext()
     with paced(interval_s=(1, 4, 30)[seed % 3], return_s=(0.2, 2)[seed % 2]), kind:
         play(seed)
@@ -168,6 +172,32 @@ def test_a_lone_run_wakes_at_most_two_workers(own_hosts):
             sim.run_for(1)
         assert prompts.call_count in (1, 2)
 
+    run(script)
+
+
+def test_a_crowd_waits_for_unanswered_prompts_but_only_briefly(monkeypatch):
+    def script(sim):
+        teams = [f"t{number}" for number in range(12)]
+        workers = [WorkerProcess(sim, (team,), slots=1) for team in teams]
+        for team in teams:
+            create(sim, team, team)
+        sim.run_for(5)
+        for worker in workers[:-1]:
+            worker.kill(silent=True)
+        with counting(SessionStream, "prompt") as prompts, counting(Placement, "pick") as passes:
+            call(sim, sim.client.trigger_many([f"default/{team}" for team in teams[:-1]]))
+            sim.run_for(0.3)
+            assert prompts.call_count == 4
+            assert passes.call_count < 20
+            call(sim, sim.client.trigger(f"default/{teams[-1]}"))
+            assert sim.run_until(lambda: sim.history.starts, 0.5)
+            assert sim.run_until(lambda: prompts.call_count == len(teams), 1.5)
+        WorkerProcess(sim, tuple(teams), slots=4)
+
+    monkeypatch.setattr(crowd, "OFFERS_PER_PASS", 2)
+    monkeypatch.setattr(crowd, "UNANSWERED_MAX", 4)
+    monkeypatch.setattr(dispatcher, "AHEAD_MAX", 0)
+    monkeypatch.setattr(WorkerProcess, "_replace", lambda _: None)
     run(script)
 
 
