@@ -615,7 +615,8 @@ def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str)
 @click.option(
     "--downstream",
     is_flag=True,
-    help="Also retry the runs that failed as upstream-unmet and need these.",
+    help="Also retry the runs that failed as upstream-unmet and need these. "
+    "Those keep their definitions.",
 )
 @click.option(
     "--include-cancelled-keys",

@@ -317,6 +317,7 @@ class RunCalls(ServiceCalls):
             ignore_needs: Start without waiting for `Job.needs`. This also releases a run that is
                 waiting for them.
             downstream: Also retry the runs that failed as `upstream-unmet` and need these.
+                Those keep their definitions.
 
         Returns:
             One result per name, in order, then one per downstream run. A run that cannot be retried

@@ -111,6 +111,7 @@ class Cancellations(Check):
         if run.root.is_superseded and not run.is_running:
             return
         reasons = self._is_asked, self._is_skipped, self._is_backfill_over, self._is_replaced
+        reasons += (self._is_redone,)
         is_inherited = run.life.deleted or (run.parent and run.parent.shown.cancel_requested)
         is_inherited = is_inherited or (run.parent and run.parent.is_stopped and not run.is_running)
         assert is_inherited or any(each(run, before) for each in reasons), f"nobody cancelled {run}"
@@ -155,6 +156,13 @@ class Cancellations(Check):
             return True  # history.md: deleting a job cancels its backfill
         asked = self.history.asked(run.name, "cancel_backfill")
         return any(request.name == run.root.request.name for request in asked)
+
+    def _is_redone(self, run, before):
+        """pipelines.md: a time that needs a repaired one runs again without its checkpoint."""
+        is_stale = before.checkpoint and run.life.definition.needs and before.lease is None
+        others = (each for each in run.life.unfinished.values() if "~repair-" in each.name)
+        redone = {each.shown.nominal_time_ms for each in others if each is not run}
+        return is_stale and not redone.isdisjoint([before.nominal_time_ms, *run.times])
 
     def _is_replaced(self, run, before):
         """The overlap policy of the job, or of one host."""

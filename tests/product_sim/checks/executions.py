@@ -83,8 +83,9 @@ def _defaults(job):
 
 
 def _may_overlap(one, other):
-    """fan-out.md: with parts, the parent's policy applies, also to a child that was moved."""
-    jobs = [(run.root if run.definition.parts else run).definition for run in (one, other)]
+    """fan-out.md: except between hosts' children, a moved child's parent gives the policy."""
+    by_host = one.definition.each_host and other.definition.each_host
+    jobs = [(run if by_host else run.root).definition for run in (one, other)]
     if all(job.each_host for job in jobs) and one.shown.part_name != other.shown.part_name:
         return True
     policies = ("ALLOW",) if one.key == other.key else ("ALLOW", "PER_KEY")

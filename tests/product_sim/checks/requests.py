@@ -135,6 +135,8 @@ class Retries(Check):
             if (request, run.name) in self._done or not _concerns(request, run, before):
                 continue
             is_current = request.method == "move_runs" or request.current_definition
+            if request.method == "retry_runs" and run.name not in request.names:
+                is_current = False  # A downstream run keeps its definition.
             if run.definition is (run.life.definition if is_current else previous_definition):
                 if len(self.history.requests) == 1:  # otherwise it may have been another request
                     self._done.add((request, run.name))
