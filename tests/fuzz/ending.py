@@ -1,6 +1,6 @@
 """Ends a history: once every pause is lifted and handlers succeed, every run must end."""
 
-from tests.fuzz import handlers, leader, users
+from tests.fuzz import handlers, leader, moves, users
 from tests.release.mixed_history import MINUTE_MS, NO_REQUEST
 from tocsin_node.core import command as c
 from tocsin_node.core.rules import stops
@@ -15,6 +15,8 @@ def finish(s):
     late, s.in_flight = s.in_flight, []
     s.apply(*late, c.UseSchema(c.SCHEMA))
     s.apply(*(c.DeleteGate(NO_REQUEST, *scope, 0) for scope in state.gates))
+    if state.gates:  # Those of queues are copies, which the home shard has deleted by now.
+        moves.exchange(s)
     left, idle = {*state.unfinished(), *state.families.started}, 0
     while left:
         users.resume(s)
