@@ -219,14 +219,15 @@ class Connection:
     def _is_in_crowd(self) -> bool:
         """Whether so many workers may return with this one that impatience would swamp the nodes.
 
-        Each search for a leader, and each dial that times out, costs new TLS handshakes.
+        Each search for a leader, and each dial that times out, costs new TLS handshakes. A worker
+        with a standby on every voter needs no search, because any new leader will call it.
         """
         if self._slow_dials is not None:
             return self._slow_dials >= SLOW_DIALS_MAX
         # A worker with the first turn is impatient only until the crowd has caught up with it.
         is_slow = self._slow_redials >= SLOW_DIALS_MAX
         is_crowded = self.pace is not None and (is_slow or self.pace.return_after > 0)
-        return is_crowded and self._can_wait()
+        return (is_crowded or self.standbys.are_complete()) and self._can_wait()
 
     def _can_wait(self) -> bool:
         return all(each >= PATIENT_LEASE_MIN for each in self.lease_durations())

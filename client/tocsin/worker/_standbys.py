@@ -22,6 +22,7 @@ log = logging.getLogger("tocsin.worker")
 
 PROXY_CONNECTIONS = 2  # the default without shards; with shards, each session already takes one
 ACCEPT_WITHIN = 10.0  # seconds
+REST_FACTOR = 50  # after a wasted dial, a worker waits this many times as long as it took
 BACKOFF_MAX = 300.0  # seconds
 
 
@@ -46,6 +47,9 @@ class Standbys:
 
     def are_majority(self, links: Collection[Link]) -> bool:
         return 2 * len(links) > len(self._voters)
+
+    def are_complete(self) -> bool:
+        return bool(self._voters) and not self._missing()
 
     def follow(self, plan: worker_pb2.StandbyPlan, session: Link, leader: str) -> None:
         """Opens the standbys that are missing, after the plan's delay. An empty plan closes all."""
@@ -130,6 +134,7 @@ class Standbys:
         nodes = {a: n for n, a in self._pool.nodes.items() if n == a and a not in self._direct}
         nodes[session.address] = session.node
         addresses = random.sample(list(nodes), len(nodes))
+        now = asyncio.get_running_loop().time
         for turn in range(2 * len(self._voters)):
             room, wanted = self._proxied_max() - len(self._proxied(session)), self._missing()
             if room < len(wanted) and leader in wanted:
@@ -137,7 +142,10 @@ class Standbys:
             if room <= 0 or not wanted:
                 break
             self._pool.suspect_proxy(address := addresses[turn % len(addresses)])
-            await self._open(self._pool.spare_link(nodes[address], address), wanted)
+            began = now()
+            if not await self._open(self._pool.spare_link(nodes[address], address), wanted):
+                # The whole fleet is looking for the same node, and slow dials mean congestion.
+                await asyncio.sleep(min(REST_FACTOR * (now() - began), ACCEPT_WITHIN))
 
     async def _open(self, link: Link, wanted: Collection[str]) -> bool:
         """Returns whether one of the `wanted` nodes, or else any node, has accepted a standby."""

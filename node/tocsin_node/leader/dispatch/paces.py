@@ -32,6 +32,7 @@ JITTER = 0.1  # the fraction by which an interval may be shortened
 RETURNS_AT_ONCE = 50
 RETURNS_PER_S = 50  # or more, to fit `RETURN_MS_MAX`; each costs the nodes up to 15 ms
 RETURN_MS_MAX = 120_000
+UNUSED_TURNS = 3  # for each shard: such a session has no standbys, and dials several ports
 FREQUENT_MS = 15_000  # two assignments within this time make a worker's runs frequent
 NEAR_MS = 210_000  # how far "recent" and "imminent" reach; longer than a scan, interval and return
 DEADLINE_WORKERS = 10  # of one `Offer`, at most this many return early for a start deadline
@@ -89,10 +90,13 @@ class Paces(LeaderLoop):
         interval_ms = INTERVAL_MS_MAX if is_unused else _interval_ms(last * shards)
         interval_ms = max(INTERVAL_MS_MIN, int(interval_ms * _uniform(1 - JITTER, 1)))
         slowest_ms = INTERVAL_MS_MAX if shards > 1 else _interval_ms(count)
+        # Nothing waits for unused sessions, and one node's failure can end those of every shard.
+        extra = (UNUSED_TURNS * shards - 1) * len(self._ranks[Rank.SPARE]) if shards > 1 else 0
+        own_extra = extra if is_unused else 0
         return Pace(
             min(interval_ms, LEASED_INTERVAL_MS_MAX) if has_leases else interval_ms,
-            _return_ms(_uniform(ahead, last), count),
-            slowest_ms + _return_ms(count, count) + CONNECT_MS,
+            _return_ms(_uniform(ahead, last + own_extra), count + own_extra),
+            slowest_ms + _return_ms(count + extra, count + extra) + CONNECT_MS,
         )
 
     def is_unused(self, session: Session) -> bool:
