@@ -389,6 +389,39 @@ def test_a_worker_with_a_short_lease_searches_for_a_leader_even_in_a_crowd(lease
         run(script)
 
 
+def test_a_worker_searches_for_a_leader_only_if_it_lacks_a_standby():
+    def script(sim):
+        connection = fleet(sim, 1)[0].session.home._connection
+        assert sim.run_until(connection.standbys.are_complete)
+        assert connection._is_in_crowd()
+        with mock.patch.dict(connection.standbys.nodes) as nodes:
+            nodes.popitem()
+            assert not connection._is_in_crowd()
+
+    with paced(interval_s=1, return_s=1), mock.patch.object(paces, "_return_ms", return_value=0):
+        play(1, script=script, checks=[])
+
+
+def test_sessions_with_an_unused_shard_return_last_and_slowly_but_are_awaited():
+    class Idle:
+        assigned_ms = 0, 0
+
+        def __init__(self, number):
+            self.queues = (f"t{number}",)
+
+    replica, everyone = mock.MagicMock(), mock.MagicMock()
+    replica.state.sharding.active.return_value = [0, 1]
+    replica.state.links.queue_jobs = {f"t{number}": 1 for number in range(300)}
+    replica.clock.elapsed_ms.return_value, everyone.__len__.return_value = 10**6, 600
+    pacing, workers = paces.Paces(replica, everyone, None), list(map(Idle, range(600)))
+    with mock.patch.object(paces, "_uniform", max):
+        for _ in range(2):  # The first round only ranks them.
+            used, *_, unused = (pacing.choose(each, has_leases=False) for each in workers)
+
+    assert (used.return_after_ms, unused.return_after_ms) == (5_000, 41_000)
+    assert used.fleet_return_ms > unused.interval_ms + unused.return_after_ms
+
+
 def test_a_worker_with_the_first_turn_gets_through_to_a_slow_leader():
     greet = SessionStream._greet
 
