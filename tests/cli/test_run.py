@@ -388,3 +388,10 @@ def test_who_names_a_job_is_told_how_to_take_all_of_its_runs(
 def test_a_job_called_default_has_runs(tocsin: Tocsin, client: FakeClient, part: str) -> None:
     assert tocsin("run", "cancel", f"default/{part}").exit_code == 0
     assert client.asked("cancel_runs") == [(((f"default/{part}",),), {"reason": ""})]
+
+
+@pytest.mark.parametrize("part", ["20261129T070000Z", "manual-D44u6anzktsNr"])
+def test_logs_explains_that_a_runs_name_needs_its_job(tocsin, client, part):
+    result = tocsin("logs", part)
+    assert result.exit_code == 2
+    assert f"JOB/{part}" in result.stderr

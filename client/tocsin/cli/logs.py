@@ -65,6 +65,8 @@ def logs(
 
 
 def _run_name(client: Client, name: str, follow: bool) -> str:
+    if "/" not in name and name != name.lower():
+        raise click.UsageError(f"job names are lowercase; for a run, give JOB/{name}")
     if not _names.is_job(name):
         try:
             found = client.get_run(name, with_archived=True)
