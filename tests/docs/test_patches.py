@@ -22,4 +22,4 @@ def test_the_table_matches_the_source():
     assert "worker/_abandoned.py" in patching
     assert patching - column(1) == set()
     assert column(1) - dict(modules).keys() == set()
-    assert [name for name in column(5) if not (ROOT / "tests" / name).exists()] == []
+    assert [name for name in column(5) if not (ROOT / name).exists()] == []
