@@ -364,7 +364,7 @@ def unknown_is_ignored(original, core, node, kind):
 def send_to_former_members(append, core, configuration):
     peers, index = core.members.peers, append(core, configuration)
     for peer in peers:
-        core._send_entries(peer)
+        core._send_entries(peer, {"term": core.current_term(), "commit_index": core.commit_index()})
     return index
 
 
