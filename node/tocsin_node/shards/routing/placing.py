@@ -110,6 +110,7 @@ class Placing:
         namespaces = [wish.namespace for wish in wishes]
         known = await self.find(namespaces)
         if new := [wish for wish in wishes if wish.namespace not in known]:
+            active = self._replica.state.sharding.active()
             await self._measure()
             state, commands = self._replica.state, []
             old_queues, time_slice = old_worker_queues(state), TimeSlice(self._replica.clock)
@@ -119,6 +120,8 @@ class Placing:
                 await time_slice.pause_if_expired()
             for result in await self._replica.execute_many(commands):
                 if isinstance(result, Rejected):
+                    if self._replica.state.sharding.active() != active:
+                        return await self._place(wishes)  # The chosen shard may have been removed.
                     raise status.of_rejected(result)
         return await self._locate(namespaces)
 
