@@ -268,11 +268,7 @@ class Connection:
             async with asyncio.timeout(within) as patience:
                 self._interrupt = lambda: None if patience.expired() else patience.reschedule(0)
                 hello_sent = self._clock()
-                # A follower may end the stream before this write. Ignore that error, because the
-                # read below still returns the follower's redirect to the leader.
-                with contextlib.suppress(StreamBroken):
-                    await stream.write(worker_pb2.SessionRequest(hello=hello))
-                first = await stream.read()
+                first, _ = await asyncio.gather(stream.read(), _say_hello(stream, hello))
         except TimeoutError:
             stream.cancel()
             return stream.failure("DEADLINE_EXCEEDED", "the node did not respond")
@@ -489,3 +485,13 @@ class Connection:
             failure.node,
             failure.summary(),
         )
+
+
+async def _say_hello(stream: SessionStream, hello: worker_pb2.Hello) -> None:
+    """A follower may already have sent a redirect and ended the stream.
+
+    A read must be waiting for it. After a failed write, gRPC refuses to read or cancel the call,
+    and an unread message then keeps its socket open for ever.
+    """
+    with contextlib.suppress(StreamBroken):
+        await stream.write(worker_pb2.SessionRequest(hello=hello))
