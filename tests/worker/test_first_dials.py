@@ -14,7 +14,7 @@ class Dialler:
     def __init__(self):
         self.now = 0.0
         self.pool = mock.Mock(spec=Pool, nodes={"n1": "a:1"}, leader="n1")
-        self.stream = mock.Mock(write=mock.AsyncMock())
+        self.stream = mock.Mock()
         self.pool.port_shard, identity = None, mock.Mock(proxy_connections=None)
         self.connection = Connection(
             self.pool, lambda: self.now, HOME, identity, is_idle=lambda: True, on_call=None
@@ -27,7 +27,7 @@ class Dialler:
     async def fail(self, after_s, **details):
         """Returns the longest pause that can follow a failed dial."""
         failure = Failure("n1", "a:1", "UNAVAILABLE", **details)
-        self.stream.read = mock.AsyncMock(side_effect=StreamBroken(failure))
+        self.stream.greet = mock.AsyncMock(side_effect=StreamBroken(failure))
         assert await self.dial() == failure
         self.now += after_s
         with mock.patch("random.uniform", max):
@@ -37,7 +37,7 @@ class Dialler:
 
     async def succeed(self):
         welcome = worker_pb2.SessionResponse(welcome={"node_id": "n1"})
-        self.stream.read = mock.AsyncMock(return_value=welcome)
+        self.stream.greet = mock.AsyncMock(return_value=welcome)
         await self.dial()
 
 

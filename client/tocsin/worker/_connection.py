@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import random
 from collections.abc import Callable, Coroutine
@@ -268,7 +267,7 @@ class Connection:
             async with asyncio.timeout(within) as patience:
                 self._interrupt = lambda: None if patience.expired() else patience.reschedule(0)
                 hello_sent = self._clock()
-                first, _ = await asyncio.gather(stream.read(), _say_hello(stream, hello))
+                first = await stream.greet(worker_pb2.SessionRequest(hello=hello))
         except TimeoutError:
             stream.cancel()
             return stream.failure("DEADLINE_EXCEEDED", "the node did not respond")
@@ -485,13 +484,3 @@ class Connection:
             failure.node,
             failure.summary(),
         )
-
-
-async def _say_hello(stream: SessionStream, hello: worker_pb2.Hello) -> None:
-    """A follower may already have sent a redirect and ended the stream.
-
-    A read must be waiting for it. After a failed write, gRPC refuses to read or cancel the call,
-    and an unread message then keeps its socket open for ever.
-    """
-    with contextlib.suppress(StreamBroken):
-        await stream.write(worker_pb2.SessionRequest(hello=hello))

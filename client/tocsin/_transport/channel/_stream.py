@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncGenerator, Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
@@ -84,6 +85,21 @@ class Stream(Generic[_Req, _Resp]):
             raise self._broken(error) from error
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
             raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed")) from error
+
+    async def greet(self, frame: _Req) -> _Resp | None:
+        """Sends the first message and reads the answer, even if the node has ended the stream."""
+
+        async def write() -> None:
+            with contextlib.suppress(StreamBroken):
+                await self.write(frame)
+
+        if self._pool._caller.dial is not None:  # not on the network
+            await write()
+            return await self.read()
+        # The read must begin first. After a failed write, gRPC refuses to read or cancel the call,
+        # and an unread message then keeps its socket open for ever.
+        answer, _ = await asyncio.gather(self.read(), write())
+        return answer
 
     def suspect(self) -> None:
         """Searches for another leader until the next message arrives."""
