@@ -90,8 +90,9 @@ class Paces(LeaderLoop):
         interval_ms = INTERVAL_MS_MAX if is_unused else _interval_ms(last * shards)
         interval_ms = max(INTERVAL_MS_MIN, int(interval_ms * _uniform(1 - JITTER, 1)))
         slowest_ms = INTERVAL_MS_MAX if shards > 1 else _interval_ms(count)
-        # Nothing waits for unused sessions, and one node's failure can end those of every shard.
+        # Unused sessions can wait, and one node's failure can end those of every shard.
         extra = (UNUSED_TURNS * shards - 1) * len(self._ranks[Rank.SPARE]) if shards > 1 else 0
+        extra = min(extra, RETURNS_PER_S * INTERVAL_MS_MAX // 1_000)  # A job can arrive meanwhile.
         own_extra = extra if is_unused else 0
         return Pace(
             min(interval_ms, LEASED_INTERVAL_MS_MAX) if has_leases else interval_ms,
