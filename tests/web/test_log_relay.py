@@ -171,3 +171,19 @@ async def test_a_paced_worker_holds_only_small_logs(site, posts, monkeypatch, en
                 await root.trigger("red/shout")
                 await until(lambda: sum(copies(site).values()) == 4)
     assert await site.read(run) == b"hello\n"
+
+
+async def test_a_backlog_of_small_logs_does_not_wait_for_the_relay(site, posts, monkeypatch):
+    monkeypatch.setattr("tocsin.worker._logs.FIRST_UPLOAD_S", 600)
+    monkeypatch.setattr("tocsin.worker._logs.SESSION_BYTES", len("hello\n"))
+    worker, root = speaker(site), site.teams.root
+    await root.create("red/say", handler="say")
+    with paced(interval_s=0.8, return_s=1):
+        async with working(worker):
+            await until(lambda: worker._session and worker._session.home.pace())
+            for _ in range(10):
+                await site.client.wait_run(await root.trigger("red/say"))
+            await until(lambda: worker._services.logs._gathers)
+            worker._services.logs._end_rest()
+            await until(lambda: sum(copies(site).values()) == 20)
+    assert len(posts) == 4

@@ -49,6 +49,7 @@ TIMEOUT_S = 10.0
 UPLOADS_MAX = 4  # the most upload requests in progress at once
 SMALL_BYTES = 16 * 1024  # chunks up to this size are sent together with those of other logs
 SESSION_BYTES = 64 * 1024  # of output in a request that shares a connection with heartbeats
+SESSION_BATCHES_MAX = 4  # in a row; a node relays only ten a second for one worker
 # Old logs of ended attempts are dropped when this many are held. It exceeds the most slots that a
 # worker can have, so running attempts alone never reach it.
 LOGS_MAX = 20_000
@@ -314,10 +315,11 @@ class Uploader:
         """Uploads without a new connection. Returns the lease keys of the chunks that were stored.
 
         Only a log's first and last chunk go this way, so that steady output does not load a node.
+        A backlog is left to the web ports too.
         """
         sent: set[Key] = set()
         ends = [entry for entry in due if not entry.spool.sent or entry.ended is not None]
-        for batch in _batches(ends, SESSION_BYTES):
+        for batch in itertools.islice(_batches(ends, SESSION_BYTES), SESSION_BATCHES_MAX):
             if not batch or self.append is None or time.monotonic() < self._append_at:
                 break
             request = AppendLogsRequest(
