@@ -90,6 +90,27 @@ async def test_commands_and_pages_work_while_the_archive_is_frozen(web, monkeypa
         thaw.set()
 
 
+async def test_a_log_is_stored_although_its_run_has_left_memory(web, monkeypatch):
+    await web.teams.root.create("red/b", handler="say", keep_runs=1)
+    user = await web.teams.user("worker:red")
+    worker = Worker(credentials=web.credential_file(user), queues=["red"])
+    worker.add_handler("say", lambda context: print(context.run))
+    async with working(worker):
+        with monkeypatch.context() as patch:
+            patch.setattr("tocsin.worker._logs.Uploader._is_due", lambda *_: False)
+            runs = [await (await web.client.trigger("red/b")).wait() for _ in range(3)]
+        await until(lambda: not worker._services.logs._logs)
+    assert (await web.teams.root.error("GetRun", name=runs[0].name)).reason == "RUN_NOT_FOUND"
+    assert [await web.read(run.name) for run in runs] == [f"{r.name}\n".encode() for r in runs]
+
+    first, second, _ = ({"run": r.name, "fencing_token": r.attempts[0].fencing_token} for r in runs)
+    others = [second, second | {"fencing_token": 1}, second | {"run": "red/b/manual-none"}]
+    found = await user.call("LocateLog", write=True, others=others, **first)
+    assert list(map(bool, found.other_keys)) == [True, False, False]
+    blue = await web.teams.user("worker:blue")
+    assert (await blue.error("LocateLog", write=True, **first)).reason == "PERMISSION_DENIED"
+
+
 async def test_roles_hide_what_they_hide_in_memory(web):
     viewer = await web.teams.user("viewer:red", "operator:blue")
     await tocsin(web, 'job update red/a --payload {"text":"secret2"}')

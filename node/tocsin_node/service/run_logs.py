@@ -11,7 +11,7 @@ from tocsin.v1 import log_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import schemas, shares
-from tocsin_node.core.model import Extra, namespace_of
+from tocsin_node.core.model import Extra, Run, namespace_of
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
@@ -42,7 +42,7 @@ class LogService(ServiceBase):
         faults.refuse_if_any()
         rows: dict[int, Row] = {}
         for at, each in enumerate(request.chunks if state.schema >= schemas.RELAYED_LOGS else ()):
-            key = _writable_key(state, caller, each.run, each.fencing_token)
+            key = _writable_key(state, caller, state.runs.get(each.run), each.fencing_token)
             if key and 0 <= each.offset <= 2**53:
                 job = state.runs[each.run].job
                 rows[at] = key, caller.name, each.offset, each.data, each.last, job, each.failed
@@ -68,11 +68,18 @@ async def _locate(
     if len(request.others) > _runlog.BATCH_CHUNKS_MAX:
         faults.expected("others", len(request.others), f"at most {_runlog.BATCH_CHUNKS_MAX}")
     faults.refuse_if_any()
-    if not request.write:
+    if request.write:
+        # The runs of a busy job can leave memory before their logs arrive.
+        runs = await archive.get_many([name, *(each.run for each in request.others)])
+        stored = runs.get(name)
+        if caller is not ANONYMOUS and not (token and may_report(state, caller, stored, token)):
+            raise RequestError("PERMISSION_DENIED", f"{caller.name} has no such attempt of {name}")
+        for each in request.others:
+            key = _writable_key(state, caller, runs.get(each.run), each.fencing_token)
+            response.other_keys.append(key)
+    else:
         caller.require(Role.OPERATOR, namespace_of(name), "to read logs")
-    elif caller is not ANONYMOUS and not (token and may_report(state, caller, name, token)):
-        raise RequestError("PERMISSION_DENIED", f"{caller.name} has no such attempt of {name}")
-    stored = state.runs.get(name) if request.write else await archive.get(name)
+        stored = await archive.get(name)
     if stored is None:
         raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
     run = archive.shown(stored)
@@ -84,9 +91,6 @@ async def _locate(
         problem = "has no such attempt" if run.attempts else "has not started"
         raise RequestError("ATTEMPT_NOT_FOUND", f"run {name} {problem}", detail={"run": name})
     response.key = _key(name, attempt.fencing_token, attempt.start_time.ToMilliseconds())
-    if request.write:
-        for each in request.others:
-            response.other_keys.append(_writable_key(state, caller, each.run, each.fencing_token))
     response.run, response.attempt = name, attempt.number
     response.fencing_token = attempt.fencing_token
     response.max_log_followers = capacity.quota(state, shares.LOG_FOLLOWERS, namespace_of(name))
@@ -106,17 +110,16 @@ def _key(run: str, token: int, start_time_ms: int) -> str:
     return hashlib.sha256(f"{run}\n{token}\n{start_time_ms}".encode()).hexdigest()
 
 
-def _writable_key(state: State, caller: Caller, name: str, token: int) -> str:
+def _writable_key(state: State, caller: Caller, run: Run | None, token: int) -> str:
     """The key of an attempt's log; "" if there is no such attempt or the caller may not write."""
-    run = state.runs.get(name)
-    if run is None or not (caller is ANONYMOUS or may_report(state, caller, name, token)):
+    if run is None or not (caller is ANONYMOUS or may_report(state, caller, run, token)):
         return ""
     if run.stage.extra >= Extra.AGED:
         return ""
     if run.lease is not None and run.lease.token == token:
-        return _key(name, token, run.lease.grant_time_ms)
+        return _key(run.name, token, run.lease.grant_time_ms)
     starts = [each.start_time_ms for each in run.attempts if each.token == token]
-    return _key(name, token, starts[-1]) if starts else ""
+    return _key(run.name, token, starts[-1]) if starts else ""
 
 
 def log_stores(replica: Replica) -> dict[str, str]:

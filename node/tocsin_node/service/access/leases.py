@@ -14,7 +14,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.core.access import team_of
 from tocsin_node.core.batch import Successes
 from tocsin_node.core.command import Complete, Release, SaveCheckpoint
-from tocsin_node.core.model import namespace_of
+from tocsin_node.core.model import Run, namespace_of
 from tocsin_node.core.store.state import State
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
 
@@ -29,9 +29,8 @@ def instance_id(caller: Caller, chosen: str) -> str:
     return chosen if caller is ANONYMOUS else f"{caller.name}/{chosen}"
 
 
-def may_report(state: State, caller: Caller, name: str, token: int) -> bool:
+def may_report(state: State, caller: Caller, run: Run | None, token: int) -> bool:
     """Whether the caller holds this lease or, if the lease has ended, serves the run's queue."""
-    run = state.runs.get(name)
     # A token above the log index has not been issued yet. The caller could have guessed it, and it
     # might go to another worker before this report is applied.
     if run is None or token > state.index:
@@ -39,7 +38,7 @@ def may_report(state: State, caller: Caller, name: str, token: int) -> bool:
     lease = run.stage.lease
     if lease is not None and lease.token == token:
         return lease.instance_id.startswith(f"{caller.name}/")
-    if team_of(caller.name) not in ("", namespace_of(name)):  # The run is another team's.
+    if team_of(caller.name) not in ("", namespace_of(run.name)):  # The run is another team's.
         return False
     return caller.has(Role.WORKER, state.queue_of(run))
 
@@ -52,12 +51,15 @@ def screened(state: State, caller: Caller, reports: Sequence[_Report]) -> Sequen
     if caller is ANONYMOUS:
         return reports
     kept: list[_Report] = []
+    stored = state.runs.get
     for report in reports:
         if isinstance(report, Successes):
             pairs = zip(report.runs, report.tokens, strict=True)
-            runs = [run if may_report(state, caller, run, token) else "" for run, token in pairs]
+            runs = [
+                run if may_report(state, caller, stored(run), token) else "" for run, token in pairs
+            ]
             kept.append(replace(report, runs=runs))
-        elif may_report(state, caller, report.run, report.token):
+        elif may_report(state, caller, stored(report.run), report.token):
             kept.append(report)
         else:
             kept.append(replace(report, run=""))
@@ -68,7 +70,7 @@ def require_advance(state: State, caller: Caller, run: str, token: int, resource
     """Checks that the caller may advance a fence with this lease."""
     if caller is ANONYMOUS:
         return
-    if not may_report(state, caller, run, token):
+    if not may_report(state, caller, state.runs.get(run), token):
         message = f"the lease on {run} has ended or does not belong to {caller.name}"
         raise RequestError("FENCED", message)
     namespace = namespace_of(run)

@@ -81,6 +81,19 @@ class ArchivedRuns(Reading):
             raise self.not_found("RUN_NOT_FOUND", f"no run {name}", run=name)
         return found
 
+    async def get_many(self, names: Sequence[str]) -> dict[str, Run]:
+        """Returns those of the runs that memory has, or that one query of the archive finds."""
+        found = {name: self.state.runs[name] for name in names if name in self.state.runs}
+        if self.is_on and (missing := [name for name in names if name not in found]):
+            sql = f"""SELECT {WITH_RECORD} FROM runs INDEXED BY runs_by_name
+                WHERE name IN (SELECT value FROM json_each(?))"""
+            with self.optional():
+                await self.flush()
+                rows = await self._visible(sql, [json.dumps(missing)])
+                rows.sort(key=lambda row: row.end_index)
+                found |= {run.name: run for run in map(self.decoded, rows) if run}
+        return found
+
     async def name_of_key(self, job: str, key: str) -> str:
         """The newest archived run of a key. Empty if there is none, or a newer may be missing."""
         sql = f"""SELECT {COLUMNS} FROM runs INDEXED BY runs_by_key
