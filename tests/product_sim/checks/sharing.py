@@ -11,6 +11,7 @@ class Sharing(Check):
         super().__init__(sim)
         self._was_full = set()  # teams that could be refused during an open request, with it
         self._full_since = {}  # by team: the entry since which it is large, and the limit reached
+        self._quotas = {}  # before this entry, which can refuse a trigger and then lift the quota
 
     def sent(self, request):
         self._note_room()
@@ -23,6 +24,7 @@ class Sharing(Check):
 
     def entry_applied(self):
         self._note_room()
+        self._quotas = {team: self.sim.quota_of(team) for team in site.TEAMS}
 
     def _note_room(self):
         held = Counter(site.team_of(run.name) for run in self.history.waiting())
@@ -33,7 +35,8 @@ class Sharing(Check):
                 self._full_since.setdefault(team, self.history.index)
             else:
                 self._full_since.pop(team, None)
-            if is_large or total >= limit * 1.125 or 0 < self.sim.quota_of(team) <= held[team]:
+            quotas = self._quotas.get(team, 0), self.sim.quota_of(team)
+            if is_large or total >= limit * 1.125 or any(0 < n <= held[team] for n in quotas):
                 self._was_full.update((team, request) for request in self.history.requests)
 
     def answered(self, request):
