@@ -30,7 +30,7 @@ from tocsin._transport.web import WebClient
 from tocsin.client._logs import log_urls
 
 EARLY_S = 2
-PATIENCE_S = 90  # runs and logs that take longer count as missing
+PATIENCE_S = 90  # runs and logs that take longer count as missing, and as this late
 JOBS_STORED_PER_S = 500  # a low estimate
 COMPARED = [("hour", name) for name in ("median_s", "worst_s", "nodes_cpu_s", "workers_cpu_s")]
 
@@ -93,10 +93,11 @@ async def top_of_the_hour(trial: Trial) -> Found:
         await _cluster.until("the logs are sent", is_over, patience_s=PATIENCE_S, every_s=0.5)
     await company.cluster.until_archived(company.client)
     late_s = {run: at_s - due for run, due, at_s in reversed(fleet.starts()) if due == due_s}
+    waits_s = [*late_s.values(), *[time.time() - due_s] * (company.teams - len(late_s))]
     found = {
         "started": len(late_s),
-        "median_s": round(median(late_s.values()), 2),
-        "worst_s": round(max(late_s.values()), 2),
+        "median_s": round(median(waits_s), 2),
+        "worst_s": round(max(waits_s), 2),
         "done_s": round(time.time() - due_s, 1),
         "nodes_cpu_s": round(company.cpu_s() - nodes_s, 2),
         "workers_cpu_s": round(fleet.cpu_s() - workers_s, 2),
