@@ -21,8 +21,7 @@ HEARTBEAT_EVERY = 0.8
 LEASED_FRACTION = 1 / 12
 LEASED_EVERY_MAX = 2.5
 # Seconds to wait for the leader's Confirmed frame for a new lease. After that, the worker sends a
-# heartbeat, whose acknowledgement also confirms the lease. A paced session waits `HEARTBEAT_EVERY`,
-# because a large fleet's extra heartbeats would only delay a busy leader further.
+# heartbeat, whose acknowledgement also confirms the lease.
 NAME_AFTER = 0.25
 # Heartbeats leave out a lease whose handler has not started, or has ended, until this fraction of
 # the lease's duration has passed. Most such leases end before they need renewing.
@@ -79,8 +78,7 @@ class Heartbeats:
         due, new = self._regular_due(), self._new
         while new:
             if _awaits_confirmation(new[0]):
-                wait = HEARTBEAT_EVERY if self.pace and self._name_after else self._name_after
-                return min(due, max(self._any_time, new[0].received) + wait)
+                return min(due, max(self._any_time, new[0].received) + self._name_after)
             new.popleft()
         return due
 
