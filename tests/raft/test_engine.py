@@ -419,7 +419,9 @@ async def test_after_a_stall_sockets_are_read_before_deadlines_are_judged(new_cl
     read_now, tick = engine._poller.read_now, engine._core.doTick
     monkeypatch.setattr(engine._poller, "read_now", lambda: (calls.append("read"), read_now()))
     monkeypatch.setattr(engine._core, "doTick", lambda s: (calls.append("judge"), tick(s)))
-    await cluster.until(lambda: len(calls) >= 2)
+    with monkeypatch.context() as patch:
+        patch.setattr("tocsin_node.raft.engine.STALL_S", 3600)  # A busy machine stalls by itself.
+        await cluster.until(lambda: len(calls) >= 2)
     assert set(calls) == {"judge"}
     calls.clear()
     time.sleep(0.2)  # noqa: ASYNC251 - the stall itself
