@@ -82,3 +82,24 @@ def test_a_backfill_with_a_reused_request_id_gets_the_existing_results(is_finish
     if not is_finished:
         h.end(run, OK)
     assert h.state.reruns[change.id].jobs[0].between(T0, time_ms) == {time_ms: OK}
+
+
+@pytest.mark.parametrize(("schema", "is_kept"), [(9, False), (10, True)])
+def test_a_repair_keeps_the_ledger_of_each_job_that_it_lists(schema, is_kept):
+    h = History(schema=schema)
+    h.limits(ledger_window_ms=60_000)
+    h.due()
+    h.due()
+    h.end(h.name(1), FAILED)
+    time_ms = T0 + 20_000
+    h.create("default/upstream")
+    jobs = h.state.jobs["default/upstream"], h.state.jobs[NAME]
+    plan = tuple(RerunJob.of(job.name, job.uid, [time_ms]) for job in jobs)
+    h.done(
+        c.BeginRepair(
+            request=h.request(), from_ms=time_ms, to_ms=time_ms, jobs=plan, seen_index=h.state.index
+        )
+    )
+    for _ in range(10):
+        h.occur(OK)
+    assert (h.state.ledger[NAME].range_at(time_ms) is not None) == is_kept

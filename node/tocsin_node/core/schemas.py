@@ -225,6 +225,8 @@ PASSES_MANY_PARENTS = 10
 RECOVERS_FIXED_DELAYS = 10
 # A run that held up its job's later work raised no `blocked` event.
 HELD_UP_JOBS = 10
+# A repair that lasted past the ledger's window repeated times that a downstream run had covered.
+KEEPS_REPAIRED_TIMES = 10
 # Every run log had a folder of its own.
 LOG_DATABASE = 10
 # Every web process takes log chunks whose access another member has checked.

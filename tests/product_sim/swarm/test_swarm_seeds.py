@@ -29,7 +29,7 @@ PUBLIC_NAMES = {
 }
 
 
-@pytest.mark.parametrize("seed", [*range(160), 40099, 50076, 50091, 50118, 70079, 80405])
+@pytest.mark.parametrize("seed", [*range(160), 40099, 50076, 50091, 50118, 70079, 80405, 82190])
 def test_a_swarm_seed_keeps_every_promise(seed):
     play(seed)
 

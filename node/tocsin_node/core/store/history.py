@@ -67,10 +67,15 @@ def _is_needed(state: State, name: str) -> bool:
     """Whether a job's ledger must keep its ranges whatever their age.
 
     A run can need times of any age, because its job may be yearly and a repair may run it again.
-    An active backfill finds its remaining times in the ledger.
+    An active backfill finds its remaining times in the ledger, and a repair finds there which
+    times of its other jobs a run covers.
     """
     if state.schema < schemas.KEEPS_NEEDED_TIMES:
         return False
+    if state.schema >= schemas.KEEPS_REPAIRED_TIMES:
+        reruns = filter(None, map(state.reruns.get, state.wide_active))
+        if any(each.of_job(name) for each in reruns):
+            return True
     subjects = (each.subject for each in state.wide_active.values())
     return name in state.needed_by or any(each.startswith(f"{name} ") for each in subjects)
 
