@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+from collections import Counter
 
 import pytest
 
@@ -28,6 +29,7 @@ class Network:
         self.silent = set()  # nodes whose traffic is held back
         self.firewalled = False  # clients reach only load balancers
         self.held = 0
+        self.sockets = Counter()  # that are open, by the address that accepted them
         self._servers = []
         self._tasks = []
 
@@ -52,9 +54,12 @@ class Network:
 
         def accept(reader, writer):
             self._tasks.append(asyncio.create_task(serve(next(turns), reader, writer)))
+            self.sockets[address] += 1
+            self._tasks[-1].add_done_callback(lambda _: self.sockets.subtract([address]))
 
         self._servers.append(await asyncio.start_server(accept, "127.0.0.1", 0))
-        return f"127.0.0.1:{self._servers[-1].sockets[0].getsockname()[1]}"
+        address = f"127.0.0.1:{self._servers[-1].sockets[0].getsockname()[1]}"
+        return address
 
     async def depose(self, leader):
         await self.cluster.stubs[leader].cluster.TransferLeadership(

@@ -3,6 +3,8 @@
 # ruff: noqa: F811
 
 import asyncio
+import gc
+import time
 from unittest import mock
 
 import grpc
@@ -15,6 +17,8 @@ from tests.support.access import end_of, greeting, teams  # noqa: F401
 from tests.support.api import until
 from tocsin import Worker
 from tocsin._transport.channel import _pool
+from tocsin._transport.link import OWN_LAG
+from tocsin.v1.worker_pb2 import StandbyPlan
 from tocsin.worker import _standbys as worker_standbys
 from tocsin.worker._connection import Connection
 from tocsin_node.core import shares
@@ -200,6 +204,61 @@ async def test_connections_through_a_load_balancer(
         await complete_runs(client)
         await until(lambda: len(open_links(connection)) == expected)
         assert not connection._relayed_to
+
+
+@pytest.fixture
+async def balanced(net, connections, only_calls, monkeypatch):
+    """The connection of a worker that is alone on a load balancer, and has its two standbys."""
+    monkeypatch.setattr(worker_standbys, "REST_FACTOR", 0)
+    net.firewalled = True
+    worker = Worker([await net.proxy(await net.cluster.leader(), *await net.cluster.followers())])
+    worker.add_handler("work", lambda context: None)
+    serving = asyncio.create_task(worker.serve())
+    gc.disable()  # an idle worker rarely collects
+    try:
+        await until(lambda: connections and is_settled(connections[0].standbys))
+        yield connections[0]
+    finally:
+        gc.enable()
+        serving.cancel()
+        await asyncio.gather(serving, return_exceptions=True)
+
+
+def is_settled(held):
+    return len(held.nodes) == len(held._tasks) == 2
+
+
+async def test_a_replaced_standby_frees_its_place_in_the_load_balancer(net, balanced):
+    held, session = balanced.standbys, balanced._link
+    (spare,) = held.nodes.keys() - {session}
+    del held._voters[held._missing()[0]]  # as if that node had been down
+    await until(lambda: spare not in held.nodes)
+    await until(lambda: is_settled(held) and net.sockets[session.address] == 2)
+
+
+@pytest.mark.parametrize("is_called_away", [False, True])
+async def test_an_ended_session_frees_its_place_in_the_load_balancer(net, balanced, is_called_away):
+    session = balanced._link
+
+    async def leave():
+        (balanced._interrupt if is_called_away else session.abandon)()
+        await balanced.standbys.close()
+
+    _, worker_loop = balanced._pool._owner
+    asyncio.run_coroutine_threadsafe(leave(), worker_loop)
+    await until(lambda: net.sockets[session.address] == 0)
+
+
+async def test_a_worker_that_is_short_of_cpu_opens_standbys_later(monkeypatch):
+    monkeypatch.setattr(worker_standbys, "ACCEPT_WITHIN", 0.1)
+    held = worker_standbys.Standbys(mock.Mock(nodes={}), mock.Mock(), mock.Mock())
+    with mock.patch.object(held, "_open") as dial:
+        held.follow(StandbyPlan(voters={"n1": "a:1"}), mock.Mock(address="a:1"), "n1")
+        for _ in range(6):
+            await asyncio.sleep(0)
+            time.sleep(2 * OWN_LAG)  # noqa: ASYNC251
+        dial.assert_not_called()
+        await until(lambda: dial.called)
 
 
 async def test_an_uncalled_worker_asks_only_nodes_that_it_is_connected_to(

@@ -9,11 +9,11 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Collection, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 from tocsin import _convert
 from tocsin._transport.channel import Pool, StreamBroken, read_standby
-from tocsin._transport.link import Link
+from tocsin._transport.link import OWN_LAG, Link
 from tocsin._transport.stubs import PROXY_PING_MS, RARE_PING_MS
 from tocsin.v1 import worker_pb2
 from tocsin.worker._identity import Identity
@@ -102,7 +102,7 @@ class Standbys:
         return self._identity.proxy_connections or default
 
     async def _open_missing(self, session: Link, leader: str, delay: float) -> None:
-        await asyncio.sleep(delay)
+        await _rest(delay)
         if session not in self._tasks:
             await self._open(session, ())
         # A worker that reaches no node directly tries each only once.
@@ -145,7 +145,7 @@ class Standbys:
             began = now()
             if not await self._open(self._pool.spare_link(nodes[address], address), wanted):
                 # The whole fleet is looking for the same node, and slow dials mean congestion.
-                await asyncio.sleep(min(REST_FACTOR * (now() - began), ACCEPT_WITHIN))
+                await _rest(min(REST_FACTOR * (now() - began), ACCEPT_WITHIN))
 
     async def _open(self, link: Link, wanted: Collection[str]) -> bool:
         """Returns whether one of the `wanted` nodes, or else any node, has accepted a standby."""
@@ -153,11 +153,14 @@ class Standbys:
         self._tasks[link] = asyncio.create_task(self._hold(link, wanted, answered))
         link.calls += 1
 
-        def ended(_: object) -> None:
+        def ended(task: asyncio.Task[None]) -> None:
             del self._tasks[link]
             self.nodes.pop(link, None)
             self._pool.release(link)
             answered.set()
+            # Until it is read, a cancellation keeps the call, and so its socket, in a cycle.
+            with suppress(asyncio.CancelledError):
+                task.result()
 
         self._tasks[link].add_done_callback(ended)
         await answered.wait()
@@ -183,3 +186,14 @@ class Standbys:
         if self.nodes.pop(link, None) and self._backoff:
             self.stop_opening()  # it may be waiting for minutes
             self._backoff = 0.0
+
+
+async def _rest(seconds: float) -> None:
+    """Sleeps, and for longer while this process is short of CPU, which its session needs first."""
+    now = asyncio.get_running_loop().time
+    while True:
+        due = now() + seconds
+        await asyncio.sleep(seconds)
+        if now() - due <= OWN_LAG:
+            return
+        seconds = random.uniform(0, ACCEPT_WITHIN)  # noqa: S311 - jitter

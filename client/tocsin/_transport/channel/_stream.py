@@ -43,7 +43,6 @@ class Stream(Generic[_Req, _Resp]):
         relay = ((_RELAY, "1"),) if self._relayed else ()
         self._call = method(self.link.stubs)(metadata=(*pool._call_metadata(), *relay))
         self.link.calls += 1
-        self._open = True
         self._answered = False
         self._schemas, self._schema = pool._caller.schemas, self.link.confirmed.schema
 
@@ -62,29 +61,35 @@ class Stream(Generic[_Req, _Resp]):
 
     async def read(self) -> _Resp | None:
         """The next message; None when the node ended the stream. Raises StreamBroken."""
-        try:
-            async with self.link.waiting(0.0 if self.suspects_silence else _UNEXPECTED):
-                frame = await self._call.read()
-        except (grpc.aio.AioRpcError, Superseded) as error:
-            raise self._broken(error) from error
+        frame = await self._wait_for("read")
         if frame is grpc.aio.EOF:
             return None
         if self._answered:  # the first message may be a redirect
             self.link.succeeded()
         else:
             self._answered = True
-            self._pool._learn_from(self.link, await self._call.initial_metadata())
+            self._pool._learn_from(self.link, await self._wait_for("initial_metadata"))
         return cast("_Resp", frame)
 
     async def write(self, frame: _Req) -> None:
         """Sends a message, waiting for flow control. Raises StreamBroken."""
         try:
-            async with self.link.waiting(0.0 if self.suspects_silence else _UNEXPECTED):
-                await self._call.write(frame)
-        except (grpc.aio.AioRpcError, Superseded) as error:
-            raise self._broken(error) from error
+            await self._wait_for("write", frame)
         except (asyncio.InvalidStateError, grpc.aio.UsageError) as error:
             raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed")) from error
+
+    async def _wait_for(self, method: str, *arguments: object) -> Any:
+        if self._call is None:
+            raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed"))
+        try:
+            async with self.link.waiting(0.0 if self.suspects_silence else _UNEXPECTED):
+                try:
+                    return await getattr(self._call, method)(*arguments)
+                except (asyncio.CancelledError, asyncio.InvalidStateError, grpc.RpcError) as error:
+                    error.__traceback__ = None  # Its frames would keep the call; see `cancel`.
+                    raise
+        except (grpc.aio.AioRpcError, Superseded) as error:
+            raise self._broken(error) from error
 
     async def greet(self, frame: _Req) -> _Resp | None:
         """Sends the first message and reads the answer, even if the node has ended the stream."""
@@ -123,9 +128,9 @@ class Stream(Generic[_Req, _Resp]):
 
     def cancel(self) -> None:
         """Drops the stream. Must be called however it ended, to release its connection."""
-        self._call.cancel()
-        if self._open:
-            self._open = False
+        if self._call is not None:
+            self._call.cancel()
+            self._call = None  # Even a closed channel keeps its socket while a call exists.
             self.link.calls -= 1
 
     def _broken(self, error: grpc.aio.AioRpcError | Superseded) -> StreamBroken:
