@@ -18,14 +18,17 @@ def finish(s):
     if state.gates:  # Those of queues are copies, which the home shard has deleted by now.
         moves.exchange(s)
     left, idle = {*state.unfinished(), *state.families.started}, 0
+    parts = set()  # that have run; under a concurrency limit, each takes a round
     while left:
         users.resume(s)
-        children = (child for name in left for child in state.families.children.get(name, ()))
+        children = {child for name in left for child in state.families.children.get(name, ())}
         # Otherwise newer runs could always go first.
         _start(s, left.union(children) & state.waiting.keys())
         for loop in leader.LOOPS:
             loop(s)
         _start(s, state.waiting.keys() - left)
+        new_parts = children.intersection(state.leases) - parts
+        parts |= new_parts
         s.apply(*(handlers.succeeds(s, state.runs[name]) for name in state.leases))
         waiting = [state.runs[name] for name in state.waiting]
         soonest_ms = min((run.ready_time_ms for run in waiting if run.name in left), default=0)
@@ -34,7 +37,7 @@ def finish(s):
         denied = {run.job for run in waiting if stops.UNGRANTED.applies(state, run)}
         runs = (run for run in map(state.runs.get, left) if run and run.job not in denied)
         now = {run.name for run in runs if not (run.end_index or _awaits_a_person(state, run))}
-        left, idle = now, 0 if now != left else idle + 1
+        left, idle = now, 0 if now != left or new_parts else idle + 1
         assert idle < IDLE_ROUNDS_MAX, f"runs never end\n{sorted(left)}"
 
 

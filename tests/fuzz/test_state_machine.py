@@ -33,6 +33,11 @@ def test_swarm_histories_pass(first):
     assert search.observer.reach.edits
 
 
+@pytest.mark.slow
+def test_parents_whose_parts_run_one_at_a_time_all_end():
+    Search(0).play_swarm(942578)
+
+
 @pytest.mark.parametrize("operation", interruptions.OPERATIONS)
 def test_an_interrupted_operation_ends(operation):
     cases = list(interruptions.cases((SCHEMA - 1, SCHEMA), [operation]))
