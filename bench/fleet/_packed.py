@@ -147,9 +147,11 @@ def reach_only(endpoints: list[str]) -> None:
     refusing.bind(("127.0.0.1", 0))
 
     def filtered(target: str, *arguments: Any, **options: Any) -> grpc.aio.Channel:
-        if not target.endswith(tuple(endpoints)):
-            target = f"127.0.0.1:{refusing.getsockname()[1]}"
-        return secure_channel(target, *arguments, **options)
+        if target.endswith(tuple(endpoints)):
+            return secure_channel(target, *arguments, **options)
+        # It is dialled only once. Redials reach nobody, and all workers here share one core.
+        never = [(f"grpc.{each}_reconnect_backoff_ms", 10**8) for each in ("initial", "max")]
+        return grpc.aio.insecure_channel(f"127.0.0.1:{refusing.getsockname()[1]}", never)
 
     grpc.aio.secure_channel = filtered
 
