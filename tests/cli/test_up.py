@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -81,6 +82,24 @@ def test_up_ends_when_a_node_cannot_start(cluster_file: Path) -> None:
     assert f"127.0.0.1:{found[1]}" in done.stderr
     assert "error: a node could not start" in done.stderr
     assert "Traceback" not in done.stderr
+
+
+@pytest.mark.parametrize("is_ready", [False, True])
+async def test_the_other_nodes_stop_quietly_after_a_failed_start(cluster_file, capsys, is_ready):
+    up = command._Up(cluster_file, ["n1", "n2", "n3"], None, verbose=False)
+    for node, code in ("n1", 1), ("n2", 0), ("n3", None):
+        process = mock.Mock(stdout=asyncio.StreamReader(), returncode=code)
+        process.wait = mock.AsyncMock(return_value=code)
+        process.stdout.feed_eof()
+        up._children.append(command._Child(node, process))
+    failed, stopped, stopping = up._children
+    if is_ready:
+        stopped.ready.set()
+    await up._live(failed)
+    await up._live(stopped)
+    assert "n2" not in capsys.readouterr().err
+    stopping.process.terminate.assert_called_once()
+    stopping.process.kill.assert_not_called()
 
 
 def test_who_leads_while_the_nodes_stop_is_no_news(

@@ -170,7 +170,7 @@ class _Up:
         while line := await _line(child.process.stdout):
             self._pass_on(child, line)
         code = await child.process.wait()
-        if self._stops_asked and not self._failed_start:
+        if self._stops_asked:
             return
         how = f"signal {-code}" if code < 0 else f"exit code {code}"
         _output.note(f"{child.node_id} (pid {child.process.pid}) ended: {how}")
