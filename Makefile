@@ -174,7 +174,7 @@ else ifdef SIM
 	$(BIN)/python -m tests.raft_sim.chaos
 	$(BIN)/python -m tests.raft_sim.membership
 else ifdef RAFT
-# The Raft layer alone: 100 kills on 3 and on 5 nodes, disk damage and partitions; half an hour.
+# The Raft layer alone: 100 kills on 3 and on 5 nodes, disk damage and partitions.
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -s $(ARGS)
 else
 	@SIDE_BY_SIDE='$(SIDE_BY_SIDE)' LONG_HANDOVER='$(LONG_HANDOVER)' \

@@ -32,7 +32,7 @@ archive:
   retention: 90d
   size: 20GiB
 
-# All values below are the defaults.
+# The values below are the defaults, except the examples for certs, first_index and attempt_timeout.
 raft:
   # The profile sets how quickly a failed leader is replaced. lan uses the two timings shown;
   # wan uses [2s, 4s] and 400ms, for nodes in different regions.
@@ -43,9 +43,9 @@ raft:
 
   # Nodes always use mutual TLS. By default, certificates are created in data_dir/certs on first
   # start. See docs/operations/certificates.md.
-  # certs: ./certs
+  # certs: ./certs          # a folder that already holds them
   segment: 16MiB            # size of a log file; old files are deleted once a snapshot covers them
-  snapshot_every: 64MiB     # amount of log between snapshots
+  snapshot_every: 64MiB     # this much log, 100,000 entries or the end of a burst starts a snapshot
   disk_reserve: 32MiB       # reserved for the cluster's own writes when the disk is full
   disk_min_free: 256MiB     # user writes stop below this, and resume at this + 2 x disk_reserve
   batch_operations: 4096    # maximum operations in one log entry
@@ -57,32 +57,35 @@ raft:
 # Jobs can override the scheduler policies, the lease duration and the retry policy.
 scheduler:
   misfire_grace: 60s        # an occurrence later than this is a misfire
-  misfire: latest           # after an outage: latest (one late run covers the rest), all, or skip
+  # After an outage: latest (one late run covers the rest), skip, or all (a run for each of the
+  # newest 100 times, if overlap is queue_all or allow).
+  misfire: latest
   overlap: queue_one        # while a run is active: queue_one, queue_all, skip, allow, cancel_running
   # attempt_timeout: 1h     # for new jobs that set none, instead of 24h
 
 leases:
   default: 30s              # a worker loses its runs after this long without a heartbeat
-  heartbeats_per_lease: 3   # a minimum, because the interval is capped at one second
+  heartbeats_per_lease: 3   # a minimum: workers send one a second, unless a large fleet is paced
 
 retry:
   max_attempts: 3           # including the first
-  initial: 10s              # delay before the first retry
+  initial: 10s              # delay before the first retry; each delay varies by up to 10%
   factor: 2                 # multiplies the delay after each retry
   max: 1h                   # maximum delay
 
 # runs_per_job, run_retention and finished_runs evict the oldest finished runs, and total_outputs
-# the oldest outputs. The other limits reject requests, but small teams may take a shared total to
-# 125%: see docs/operations/sharing.md.
+# the oldest outputs. A full total evicts from the namespace that holds the most. The other limits
+# reject requests, but small teams may take a shared total to 125%: see docs/operations/sharing.md.
+# Without --from, `tocsin cluster init` sets runs_per_job to 1000 and finished_runs to 250000.
 limits:
   payload: 256KiB           # per job
-  result: 16KiB             # per run
+  result: 16KiB             # a larger result fails its run, with no retry
   jobs: 1000000
-  jobs_per_namespace: 1000000
+  # jobs_per_namespace: 1000000  # defaults to jobs, and cannot exceed it
   pending_runs: 1000000
-  runs_per_job: 20          # finished runs in memory per job; `tocsin cluster init` writes 1000
-  run_retention: 30d        # how long finished runs are kept
-  finished_runs: 1000000    # finished runs in memory in total; `tocsin cluster init` writes 250000
+  runs_per_job: 20          # finished runs in memory per job, besides failed triggered runs
+  run_retention: 30d        # how long finished runs stay in memory, except each job's newest
+  finished_runs: 1000000    # finished runs in memory in total
   fences: 100000            # resources whose highest fencing token is stored
   # total_outputs: 128MiB   # results and errors; the oldest are dropped (docs/operations/sizing.md)
   # total_payloads: 1GiB
@@ -90,4 +93,4 @@ limits:
 
 log:
   level: info               # debug, info, warning, error
-  format: text              # text or json
+  format: text              # text or json; the line that says a node is ready is always text

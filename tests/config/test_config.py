@@ -238,9 +238,9 @@ def test_node_counts_that_are_refused(count: int) -> None:
     nodes = [
         f'{{id: n{n}, raft: "127.0.0.1:{n}1", api: "127.0.0.1:{n}2"}}' for n in range(1, count + 1)
     ]
+    even = ": an even number tolerates no more failures than the odd number below it"
     assert faults(with_nodes(*nodes)) == [
-        f"nodes: got {count} nodes, expected 1, 3, 5 or 7: an even number tolerates no more "
-        "failures than the odd number below it"
+        f"nodes: got {count} nodes, expected 1, 3, 5 or 7{'' if count == 9 else even}"
     ]
 
 

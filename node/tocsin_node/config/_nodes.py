@@ -51,13 +51,10 @@ def read_nodes(raw: Tree, faults: list[Fault], *, secured: bool) -> list[NodeCon
     if founders < len(raw) and not secured:
         faults.append(Fault("nodes", "a node with `added` needs an auth: section"))
     if founders not in NODE_COUNTS:
-        faults.append(
-            Fault(
-                "nodes",
-                f"got {founders} nodes, expected 1, 3, 5 or 7: an even number tolerates no more "
-                "failures than the odd number below it",
-            )
-        )
+        message = f"got {founders} nodes, expected 1, 3, 5 or 7"
+        if founders % 2 == 0:
+            message += ": an even number tolerates no more failures than the odd number below it"
+        faults.append(Fault("nodes", message))
     nodes = []
     for index, item in enumerate(raw):
         path = join("nodes", index)

@@ -205,7 +205,7 @@ class RaftConfig(Section):
         Field(
             default=64 * 1024**2,
             alias="snapshot_every",
-            description="Amount of log between snapshots.",
+            description="Amount of log that starts a snapshot, as do 100,000 entries.",
         )
     )
     disk_reserve_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1MiB", "16GiB"))] = (
@@ -348,7 +348,7 @@ class LimitsConfig(Section):
     run_retention_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "1s", "3650d"))] = Field(
         default=30 * DAY_MS,
         alias="run_retention",
-        description="History: how long finished runs are kept. A job's newest run, and those "
+        description="History: how long finished runs stay in memory. A job's newest, and those "
         "within its `keep_runs`, then lose only their input and output.",
     )
     finished_runs: Count = Field(

@@ -354,7 +354,10 @@ def check_own(files: TlsFiles, name: NodeName, now: datetime.datetime | None = N
     found = _names(certificate)
     if found != [name]:
         named = ", ".join(map(str, found)) or "no node"
-        raise CertificateError(f"certificate {files.cert} names {named}, expected {name}")
+        raise CertificateError(
+            f"certificate {files.cert} names {named}, expected {name}: "
+            "check cluster_id and the node's id"
+        )
     if not certificate.not_valid_before_utc <= moment <= certificate.not_valid_after_utc:
         raise CertificateError(
             f"certificate {files.cert} is valid from {certificate.not_valid_before_utc:%F %R} to"
@@ -373,7 +376,9 @@ def read_pem(files: TlsFiles) -> Pem:
     try:
         return Pem(files.ca.read_bytes(), files.cert.read_bytes(), files.key.read_bytes())
     except OSError as error:
-        raise CertificateError(f"{error.filename} cannot be read: {error.strerror}") from error
+        raise CertificateError(
+            f"{error.filename} cannot be read: {error.strerror}; see tocsin certs --help"
+        ) from error
 
 
 def load(files: TlsFiles, name: NodeName, *, for_api: bool) -> Loaded:
