@@ -121,8 +121,9 @@ async def test_a_poll_returns_early_only_if_another_attempt_can_resume_it(site, 
         await until(lambda: len(worker._session.running()) == 3)
         await cluster.advance(1, while_running=True)
         assert set(worker._session.running()) == {runs["last"], runs["refused"], runs["unsaved"]}
-        await serve(None)
+        # In this order, the racing clock cannot outrun the start of a handler's thread.
         await cluster.advance(30, while_running=True)
+        await serve(None)
         for name in ("uncounted", "counted"):
             run = await client.wait_run(runs[name], 30)
             assert (run.state, run.attempts[0].error.kind) == (RunState.SUCCEEDED, "draining")
