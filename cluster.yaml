@@ -4,8 +4,8 @@
 #     tocsin node --node n1 -c cluster.yaml     # start one node
 #
 # See docs/reference/configuration.md for every key. Unknown keys, missing units and duplicate
-# addresses are errors. Environment variables can override data_dir and everything below it, for
-# example TOCSIN_RAFT__PROFILE=wan or TOCSIN_DATA_DIR=/var/lib/tocsin.
+# addresses are errors. Environment variables can override every key here except version, cluster_id
+# and nodes, for example TOCSIN_RAFT__PROFILE=wan or TOCSIN_DATA_DIR=/var/lib/tocsin.
 
 version: 1                  # file format version
 cluster_id: local           # nodes reject peers and data directories with a different id
@@ -30,12 +30,13 @@ data_dir: ./data
 archive:
   enabled: true             # the default is false
   retention: 90d
-  size: 20GiB
+  size: 20GiB               # of records on each node; the write-ahead log is extra
 
 # The values below are the defaults, except the examples for certs, first_index and attempt_timeout.
 raft:
-  # The profile sets how quickly a failed leader is replaced. lan uses the two timings shown;
-  # wan uses [2s, 4s] and 400ms, for nodes in different regions.
+  # The profile sets how quickly a silent leader is replaced. lan uses the two timings shown;
+  # wan uses [2s, 4s] and 400ms, for nodes in different regions. If the leader's connections close,
+  # an election starts without that wait.
   profile: lan
   # election_timeout: [500ms, 1s]
   # heartbeat_interval: 100ms
@@ -48,8 +49,8 @@ raft:
   snapshot_every: 64MiB     # this much log, 100,000 entries or the end of a burst starts a snapshot
   disk_reserve: 32MiB       # reserved for the cluster's own writes when the disk is full
   disk_min_free: 256MiB     # user writes stop below this, and resume at this + 2 x disk_reserve
-  batch_operations: 4096    # maximum operations in one log entry
-  batch: 96KiB              # maximum size of the operations batched into one log entry
+  batch_operations: 4096    # maximum operations in one log entry; a bulk request can count as one
+  batch: 96KiB              # operations share a log entry up to this size; a larger one gets its own
   # Fencing tokens are log indexes. If your targets have seen tokens from an earlier cluster, start
   # the log above them. Read only when a data directory is created.
   # first_index: 1900000000000000
@@ -60,7 +61,8 @@ scheduler:
   # After an outage: latest (one late run covers the rest), skip, or all (a run for each of the
   # newest 100 times, if overlap is queue_all or allow).
   misfire: latest
-  overlap: queue_one        # while a run is active: queue_one, queue_all, skip, allow, cancel_running
+  # For a scheduled time while a run is active: queue_one, queue_all, skip, allow or cancel_running.
+  overlap: queue_one
   # attempt_timeout: 1h     # for new jobs that set none, instead of 24h
 
 leases:
@@ -87,6 +89,7 @@ limits:
   run_retention: 30d        # how long finished runs stay in memory, except each job's newest
   finished_runs: 1000000    # finished runs in memory in total
   fences: 100000            # resources whose highest fencing token is stored
+  # A new cluster starts with these totals. Removing one of the keys keeps its last value.
   # total_outputs: 128MiB   # results and errors; the oldest are dropped (docs/operations/sizing.md)
   # total_payloads: 1GiB
   # total_checkpoints: 128MiB

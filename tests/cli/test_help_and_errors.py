@@ -79,6 +79,16 @@ def test_a_variable_with_one_underscore_gets_a_warning(tocsin, tmp_path, monkeyp
     assert ("debug" in result.stdout, result.stderr) == (True, "")
 
 
+def test_a_variable_for_a_key_that_only_the_file_sets_gets_a_warning(tocsin, tmp_path, monkeypatch):
+    (path := tmp_path / "cluster.yaml").write_text(config_text(1))
+    for name in "TOCSIN_CLUSTER_ID", "TOCSIN_NODES", "TOCSIN_VERSION":
+        monkeypatch.setenv(name, "other")
+    assert tocsin("config", "show", str(path)).stderr.splitlines() == [
+        "warning: TOCSIN_CLUSTER_ID is ignored; set cluster_id in the cluster file",
+        "warning: TOCSIN_NODES is ignored; set nodes in the cluster file",
+    ]
+
+
 def test_both_spellings_of_the_crontab_import_give_one_plan(tocsin: Tocsin, tmp_path: Path) -> None:
     (tmp_path / "tab").write_text("0 3 * * * echo hi\n")
     arguments = (str(tmp_path / "tab"), "--dry-run", "--offline", "--tz", "UTC")

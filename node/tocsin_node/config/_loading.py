@@ -182,16 +182,21 @@ def _error(
 
 
 def ignored_variables(env: Mapping[str, str] = os.environ) -> list[str]:
-    """Warnings for the variables that would be overrides with two underscores after the section."""
+    """Warnings for the variables that look like overrides, but are not."""
     meant = (
         f"{ENVIRONMENT_PREFIX}{section}__{field.alias or name}".upper()
         for section, model in SECTIONS.items()
         for name, field in model.model_fields.items()
     )
-    return [
+    misspelled = [
         f"{given} is ignored; did you mean {variable}?"
         for variable in meant
         if (given := variable.replace("__", "_")) in env and variable not in env
+    ]
+    return misspelled + [
+        f"{given} is ignored; set {key} in the cluster file"
+        for key in ("cluster_id", "nodes")  # TOCSIN_VERSION usually names a release.
+        if (given := ENVIRONMENT_PREFIX + key.upper()) in env
     ]
 
 

@@ -174,7 +174,7 @@ class RaftConfig(Section):
     )
     election_timeout_ms: Annotated[tuple[int, int], BeforeValidator(read_duration_pair)] = Field(
         alias="election_timeout",
-        description="Minimum and maximum time without a leader before an election, each 50ms "
+        description="Minimum and maximum wait for a silent leader before an election, each 50ms "
         "to 60s.",
     )
     heartbeat_interval_ms: Annotated[int, BeforeValidator(Bounded(duration_ms, "10ms", "30s"))] = (
@@ -225,12 +225,13 @@ class RaftConfig(Section):
         )
     )
     batch_operations: Annotated[int, BeforeValidator(Bounded(whole_number, "1", "65536"))] = Field(
-        default=4096, description="Maximum operations in one log entry."
+        default=4096,
+        description="Maximum operations in one log entry. A bulk request can count as one.",
     )
     batch_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "4KiB", "1MiB"))] = Field(
         default=96 * 1024,
         alias="batch",
-        description="Maximum size of the operations batched into one log entry.",
+        description="Operations share a log entry up to this size. A larger one gets its own.",
     )
     first_index: Annotated[int, BeforeValidator(read_log_index)] = Field(
         default=1,
