@@ -37,14 +37,14 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
     async with cluster.client() as client:
         await cluster.leader(client)
         await _access.onboard(cluster.scratch, client, "herd")
+        for _ in range(options.workers):
+            cluster.start_worker(options.slots)
+        await cluster.until_workers(client, options.workers)
         due_s = _load.instant_for(options.jobs * (3 if cluster.has_archive else 1))
         make = _load.one_off_jobs if options.one_off else _load.herd_jobs
         jobs = make(options.jobs, due_s)
         stored_s = await _load.store(client, jobs)
         gc.freeze()  # looking through the jobs here would take time from the cluster
-        for _ in range(options.workers):
-            cluster.start_worker(options.slots)
-        await cluster.until_workers(client, options.workers)
         await cluster.until_archived(client)
         if time.time() > due_s - 1:
             raise RuntimeError(f"storing {options.jobs} jobs took too long; they are due already")

@@ -18,7 +18,10 @@ from tocsin_node.runtime import handshakes, open_files
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, {LIMIT}))
 open_files.COUNT_EVERY_S = 0.1
 flood = sys.argv.pop()
-handshakes.Handshakes.sinks_wanted = lambda *_: 127 if os.path.exists(flood) else 0
+def sinks_wanted(self, *_):
+    self._ahead = 1  # As in a real flood, so that the node asks again without a new handshake.
+    return 127 if os.path.exists(flood) else 0
+handshakes.Handshakes.sinks_wanted = sinks_wanted
 main()
 """
 

@@ -6,8 +6,9 @@ from pathlib import Path
 
 
 def steps(folder):
-    Path(folder, "started").touch()
-    while not Path(folder, "over").exists():
+    (started := Path(folder, "started")).touch()
+    # pytest may delete the folder before a handler has seen `over`.
+    while started.exists() and not Path(folder, "over").exists():
         yield 0.01
 
 
