@@ -218,6 +218,24 @@ def learner_times_out():
         assert s.engine(B).term == 1, "a learner stood"
 
 
+def new_term_could_reach_only_the_learner():
+    with led_by_a(3) as s:
+        s.log_reaches(since=lambda: D in s.voters(A))
+        s.join(A, D)
+        assert (s.voters(A), s.voters(D)) == ((A, B, C, D), (A, B, C))
+        s.log_reaches(D)
+        s.crash(A)
+        s.stand(B)
+        assert s.engine(B)._core.is_leader()
+        s.crash(B)
+        s.cluster.start(A)
+        s.deliver()
+        s.wait()
+        for node in C, D, A:
+            s.stand(node)
+        assert s.cluster.leader(), "no leader"
+
+
 def vote_from_a_learner():
     with led_by_a(3) as s:
         s.add(A, D)
@@ -406,6 +424,7 @@ RULES = [
         "no leader",
     ),
     (learner_times_out, RaftCore, "_SyncObj__connectedToAnyone", stand_when_asked, "learner stood"),
+    (new_term_could_reach_only_the_learner, RaftCore, "_may_send_to", always, "no leader"),
     (vote_from_a_learner, RaftCore, "_is_from_outsider", nothing, "completeness"),
     (leader_is_unknown_to_a_voter, RaftCore, "_is_from_outsider", unknown_is_ignored, "no leader"),
     (

@@ -679,8 +679,16 @@ class RaftCore(_syncobj.SyncObj):  # type: ignore[misc]
         common = {} if clock is None else {"clock": clock}
         common |= {"term": self.current_term(), "commit_index": self.commit_index()}
         for node in self.members.peers:
-            if self.is_connected(node):
+            if self.is_connected(node) and self._may_send_to(node):
                 self._send_entries(node, common)
+
+    def _may_send_to(self, node: PeerNode) -> bool:
+        """A learner waits until this term has a committed entry.
+
+        If this leader failed and only the learner held its entries, the learner could not stand,
+        and would refuse its vote to an earlier leader that had begun to promote it.
+        """
+        return node.id != self.members.configuration.learner or self.own_term_applied()
 
     def _send_entries(self, node: PeerNode, common: Message) -> None:
         """Sends a peer the entries that it lacks, as far as its buffer allows, or a heartbeat."""
