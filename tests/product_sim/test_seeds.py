@@ -11,6 +11,10 @@ def test_the_product_does_what_the_manual_promises(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", [1242, 1640], ids=["100 held runs", "a retried covering child"])
+@pytest.mark.parametrize(
+    "number",
+    [1242, 1406, 1640],
+    ids=["100 held runs", "a time after an override", "a retried covering child"],
+)
 def test_the_checks_accept_rare_histories(number):
     play(number)

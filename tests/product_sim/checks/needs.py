@@ -50,21 +50,25 @@ class Needs(Check):
         super().__init__(sim)
         self._ticks = Counter()
         self._released = set()
+        self._waived = {}  # the times that each run covered when its needs were overridden
 
     def released(self, run):
         self._released.add(run)
-        if not self._is_overridden(run):
+        if self._is_overridden(run):
+            self._waived[run] = set(run.times)
+        else:
             unmet = self._unmet(run, set.intersection)
             assert not unmet, f"{run} was released, but {unmet}"
 
     def backfilled(self, run):
         self._released.discard(run)
+        self._waived.pop(run, None)
 
     def retried(self, run, before, previous_definition):
         if before.end_index:
-            self._released.discard(run)
+            self.backfilled(run)
         if not run.shown.awaits_needs and self._is_overridden(run):
-            self._released.add(run)
+            self.released(run)
 
     def assigned(self, run):
         if run.times and run.definition.needs:
@@ -102,12 +106,13 @@ class Needs(Check):
     def _unmet(self, run, combine):
         """Describes the unmet needs: the certain ones, or with `set.union` all possible ones."""
         found = []
+        times = set(run.times) - self._waived.get(run, set()) or run.times
         for need in run.life.definition.needs:
             upstream = self.history.jobs.get(need.job)
             if upstream is None or not upstream.definition.schedules:
                 found.append(f"{need.job} is deleted or has no schedule")
                 continue
-            for time_ms in sorted(combine(*needed_times(run.life, run.times, need, upstream))):
+            for time_ms in sorted(combine(*needed_times(run.life, times, need, upstream))):
                 is_strict = combine is set.union
                 is_met = _is_met_in_backfill(run.request, upstream, time_ms, is_strict=is_strict)
                 if is_met is None:
