@@ -47,6 +47,15 @@ def refused(code: grpc.StatusCode, reason: str, *, retry_after_ms: int = 0, **fa
     return Result(status=status)
 
 
+async def refuse_stream(kit, requests, context, code, reason, **facts):
+    """Reads first, because gRPC can lose the status of a refusal that overtakes a write.
+
+    The client would then retry with single calls, as after any broken stream.
+    """
+    await anext(requests)
+    await kit.refuse(context, code, reason, **facts)
+
+
 class Script:
     """A node's answers to triggers, by either way, and what came."""
 
@@ -122,7 +131,9 @@ async def test_triggers_go_as_calls_while_the_node_has_no_room_for_a_stream(kit)
     script = Script(node)
 
     async def full(requests, context):
-        await kit.refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED")
+        await refuse_stream(
+            kit, requests, context, grpc.StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED"
+        )
         yield
 
     node.triggers = full
@@ -138,7 +149,9 @@ async def test_a_follower_s_stream_leads_to_the_leader_s(kit: Any) -> None:
 
     async def not_here(requests: Any, context: Any) -> AsyncIterator[Any]:
         facts = {"leader_id": "n2", "leader_address": leader.address}
-        await kit.refuse(context, grpc.StatusCode.UNAVAILABLE, "NOT_LEADER", **facts)
+        await refuse_stream(
+            kit, requests, context, grpc.StatusCode.UNAVAILABLE, "NOT_LEADER", **facts
+        )
         yield
 
     follower.triggers = not_here
@@ -256,7 +269,7 @@ async def test_time_that_runs_out_on_the_stream_is_told_with_what_it_met(
 
     async def nobody(requests: Any, context: Any) -> AsyncIterator[Any]:
         opened.append(1)
-        await kit.refuse(context, grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
+        await refuse_stream(kit, requests, context, grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
         yield
 
     node.triggers = nobody
@@ -280,7 +293,7 @@ async def test_what_was_sent_and_not_answered_in_time_may_have_been_done(kit: An
     async def refuses_then_takes(requests: Any, context: Any) -> AsyncIterator[Any]:
         opened.append(1)
         if len(opened) == 1:
-            await kit.refuse(context, grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
+            await refuse_stream(kit, requests, context, grpc.StatusCode.UNAVAILABLE, "NO_LEADER")
         async for request in requests:
             script.streamed.append([each.request_id for each in request.triggers])
             await asyncio.Event().wait()
