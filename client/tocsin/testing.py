@@ -328,8 +328,8 @@ class Cluster:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for worker, session, _ in self._served:
-            session.abort()
+        self._abort_workers()
+        for worker, _, _ in self._served:
             worker._session = None
             worker._use_client(None)
         if error is not None and self.handler_errors:
@@ -352,13 +352,19 @@ class Cluster:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for _, session, _ in self._served:
-            session.abort()
+        self._abort_workers()
         # Wait without blocking the loop, so that async handlers can stop.
         futures = [asyncio.wrap_future(future) for _, _, future in self._served]
         if futures:
             await asyncio.wait(futures, timeout=CLOSE_WITHIN)
         self.__exit__(kind, error, trace)
+
+    def _abort_workers(self) -> None:
+        """Drains all first, so that none starts a run that another has just stopped."""
+        for _, session, _ in self._served:
+            session.drain("aborted")
+        for _, session, _ in self._served:
+            session.abort()
 
     # Time
 

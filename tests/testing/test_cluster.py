@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import subprocess
 import sys
@@ -15,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.async_waiting import until
 from tocsin import (
     AfterCondition,
     AlreadyExists,
@@ -528,3 +530,36 @@ async def test_a_job_with_very_many_jittered_times_can_be_edited() -> None:
         await c.advance(timedelta(seconds=1_500))
         many = await c.client.apply_jobs([replace(job, labels={"edited": "again"})])
         assert [result.changed for result in many] == [True]
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+async def test_closing_starts_no_attempt_on_another_worker(is_async):
+    attempts, repeated = [], threading.Event()
+
+    def work(ctx):
+        stopped = threading.Event()
+        ctx.on_stop(lambda _: stopped.set())
+        attempts.append(ctx.attempt)
+        if ctx.attempt > 1:
+            repeated.set()
+        stopped.wait()
+        ctx.check()
+
+    first, second = Worker(), Worker()
+    for worker in (first, second):
+        worker.add_handler("work", work)
+    async with contextlib.AsyncExitStack() as stack:
+        cluster = Cluster.embedded()
+        if is_async:
+            await stack.enter_async_context(cluster)
+        else:
+            stack.enter_context(cluster)
+        await cluster.client.apply_job(Job(name="work", handler="work", uncounted_drains=1))
+        await cluster.serve(first)
+        await cluster.client.trigger("work")
+        await until(lambda: attempts)
+        await cluster.serve(second)
+        abort = first._session.abort
+        # The closing thread is preempted between the two workers.
+        first._session.abort = lambda: abort() or repeated.wait(0.3)
+    assert attempts == [1]
