@@ -45,10 +45,10 @@ raft:
   # Nodes always use mutual TLS. By default, certificates are created in data_dir/certs on first
   # start. See docs/operations/certificates.md.
   # certs: ./certs          # a folder that already holds them
-  segment: 16MiB            # size of a log file; old files are deleted once a snapshot covers them
+  segment: 16MiB            # size of a log file; old files are deleted once two snapshots cover them
   snapshot_every: 64MiB     # this much log, 100,000 entries or the end of a burst starts a snapshot
   disk_reserve: 32MiB       # reserved for the cluster's own writes when the disk is full
-  disk_min_free: 256MiB     # user writes stop below this, and resume at this + 2 x disk_reserve
+  disk_min_free: 256MiB     # user writes and waiting runs stop below this, until this + 2 x disk_reserve is free
   batch_operations: 4096    # maximum operations in one log entry; a bulk request can count as one
   batch: 96KiB              # operations share a log entry up to this size; a larger one gets its own
   # Fencing tokens are log indexes. If your targets have seen tokens from an earlier cluster, start

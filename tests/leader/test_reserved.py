@@ -43,3 +43,21 @@ async def test_with_a_full_disk_runs_fire_end_expire_and_are_given_back() -> Non
         assert fired
         assert await holder.succeed(held.lease) == worker_pb2.COMPLETION_OUTCOME_APPLIED
         assert node.run(held.lease.run).state is RunState.SUCCEEDED
+
+
+@virtual
+async def test_a_run_that_waits_for_disk_space_does_not_blame_its_idle_worker(caplog):
+    caplog.set_level("INFO", "tocsin_node.leader.dispatch.dispatcher")
+    async with Node() as node:
+        await node.create("default/job")
+        name = await node.trigger("default/job")
+        node.engine.disk_low = True
+        worker = node.worker(slots=1)
+        await worker.greet()
+        await asyncio.sleep(1)
+        assert node.dispatcher.explain(node.run(name)) == (
+            "the leader, n1, is low on disk space (see raft.disk_min_free)"
+        )
+        assert "grants" not in caplog.text
+        node.engine.disk_low = False
+        assert [item.lease.run for item in await worker.take()] == [name]

@@ -199,13 +199,14 @@ class RaftConfig(Section):
     segment_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "4MiB", "1GiB"))] = Field(
         default=16 * 1024**2,
         alias="segment",
-        description="Size of a log file. Old files are deleted once a snapshot covers them.",
+        description="Size of a log file. Old files are deleted once two snapshots cover them.",
     )
     snapshot_every_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1MiB", "16GiB"))] = (
         Field(
             default=64 * 1024**2,
             alias="snapshot_every",
-            description="Amount of log that starts a snapshot, as do 100,000 entries.",
+            description="Amount of log that starts a snapshot, as do 100,000 entries and the end"
+            " of a burst.",
         )
     )
     disk_reserve_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "1MiB", "16GiB"))] = (
@@ -220,8 +221,8 @@ class RaftConfig(Section):
         Field(
             default=256 * 1024**2,
             alias="disk_min_free",
-            description="User writes stop when the data disk has less free space than this. They"
-            " resume at this plus twice `disk_reserve`.",
+            description="Below this much free space on the data disk, user writes stop and waiting"
+            " runs do not start. Both resume at this plus twice `disk_reserve`.",
         )
     )
     batch_operations: Annotated[int, BeforeValidator(Bounded(whole_number, "1", "65536"))] = Field(

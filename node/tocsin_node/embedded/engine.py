@@ -72,6 +72,8 @@ class Log:
 class EmbeddedEngine:
     """The subset of `Engine` that the rest of a node uses, backed by the shared `Log`."""
 
+    disk_low = False
+
     def __init__(self, log: Log, node_id: str, replica: Replica) -> None:
         self.node_id = node_id
         self.replica = replica

@@ -42,7 +42,7 @@ from tocsin_node.leader.dispatch.standbys import Standbys
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning.causes import Causes, Sees, within_namespace
-from tocsin_node.raft.errors import RaftError
+from tocsin_node.raft.errors import DiskFull, RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
 from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
@@ -176,6 +176,8 @@ class Dispatcher(LeaderLoop):
             return "its children are about to be created"
         if blocked and run.name in state.successes.unsent:
             return "a success waits for the subscription's other deliveries"
+        if (engine := self._replica.engine).disk_low:
+            return f"the leader, {engine.node_id}, is low on disk space (see raft.disk_min_free)"
         offering = self.sessions.serving(spec.queue, spec.handler)
         required = features.required_by(run, state.payload_of(run))
         is_early = self.sessions.returns.awaits_fleet()
@@ -309,6 +311,8 @@ class Dispatcher(LeaderLoop):
                 batch = [unsettled.popleft()]
                 self._settle(placement, batch)
                 self._assign_all(batch, results)
+        except DiskFull:  # An alarm reports it. Logging every try would fill the disk further.
+            await asyncio.sleep(RETRY_MS / 1_000)
         except RaftError as error:
             # The grants may still be applied later. Their workers are then never sent them, so the
             # leases go unacknowledged and are released.
