@@ -12,7 +12,9 @@ def result_of(output):
 def check_entry(state):
     """Each success reaches each subscription once or is counted as dropped. Returns how many."""
     sent = [(each.subscription, each.event) for each in state.relay.outbox if each.event]
-    for run in filter(None, state.changed_runs.values()):
+    # One entry can add an event to a delivery, cancel that delivery and evict it.
+    evicted = {run.name: run for run in state.ended if run.name not in state.runs}
+    for run in filter(None, (state.changed_runs | evicted).values()):
         events = (run.event.events or [run.event]) if run.event else ()
         assert len({each.kind is EventKind.SUCCEEDED for each in events}) < 2, f"{run} is mixed"
         sent += [(run.job, each) for each in events]
