@@ -143,6 +143,24 @@ def test_the_last_end_wins_and_a_run_from_memory_never_replaces_a_whole_one(m):
         assert runs(file) == [whole]
 
 
+@pytest.mark.parametrize("history", ["retried", "restored", "restored and retried"])
+def test_an_import_replaces_only_an_end_that_it_continues(m, history):
+    """The file has no span of the time between the two ends, and the import follows a restore."""
+    create(m)
+    name = m.trigger().name
+    first = m.fail(name, m.grant(name), retryable=False)
+    m.now_ms += 1_000
+    m.done(c.RetryRuns(m.request(), (name,)))
+    last = m.done(c.Complete(name, m.grant(name), AttemptOutcome.SUCCEEDED))
+    if "restored" in history:
+        retries = int("retried" in history)
+        stage = replace(last.stage, attempts=last.attempts[1:], hand_retry_count=retries)
+        last = replace(last, stage=stage)
+    imported = of_runs([last], Source(restore_ms=m.now_ms + 1_000, is_imported=True))
+    for file in in_every_order(of_runs([first]), imported):
+        assert runs(file) == ([first, last] if "restored" in history else [last])
+
+
 def test_a_run_that_ends_again_after_a_restore_keeps_both_ends(m):
     create(m)
     before = succeed(m)

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from tocsin._platform.files import lock
-from tocsin_node.archive.records import TimedOut, Unavailable
+from tocsin_node.archive.records import TimedOut, Unavailable, continues
 
 FORMAT = 1
 LOCK_WAIT_S = 20.0
@@ -208,6 +208,7 @@ class Database:
             path = str(self._path(self._number))
         sql = sqlite3.connect(path, timeout=LOCK_WAIT_S, isolation_level=None)
         try:
+            sql.create_function("continues", 2, continues)
             with self._lock("open.lock"):  # so that only one process creates the tables
                 (version,) = sql.execute("PRAGMA user_version").fetchone()
                 if version > FORMAT:

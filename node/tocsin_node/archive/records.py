@@ -41,6 +41,14 @@ def decoded(decode: Callable[[bytes], _T], record: bytes) -> _T | None:
         return None
 
 
+def continues(later: bytes, earlier: bytes) -> bool:
+    """Whether one record of a run is a retry of another, and still has its last attempt."""
+    new, old = decoded(decode_run, later), decoded(decode_run, earlier)
+    if new is None or old is None or new.hand_retry_count <= old.hand_retry_count:
+        return False
+    return not old.attempts or any(each.token == old.attempts[-1].token for each in new.attempts)
+
+
 class Rows(NamedTuple):
     rows: list[tuple[Any, ...]]
     is_cut: bool = False  # they reached `BATCH_BYTES`, so more may match

@@ -153,7 +153,8 @@ def _insert_runs(sql: sqlite3.Connection, values: list[object]) -> None:
 
 # A later end of a run replaces an earlier one, unless a restore lies between them. Of two rows for
 # the same end, the last from an entry wins, or else the first from memory, which has lost least.
-# A row imported after a later restore does not show what lay between the ends, but the spans do.
+# A row imported after a later restore does not show what lay between the ends. The spans do, unless
+# the node missed that time, so the later record must also continue the earlier one.
 _DROP_REPEATS = """
 DELETE FROM runs WHERE name = ? AND EXISTS (
     SELECT 1 FROM runs AS other
@@ -161,7 +162,7 @@ DELETE FROM runs WHERE name = ? AND EXISTS (
         WHEN other.end_index != runs.end_index
             THEN other.end_index > runs.end_index
                 AND (other.restore_ms <= runs.end_ms OR other.restore_ms > other.end_ms
-                AND NOT EXISTS (
+                AND continues(other.record, runs.record) AND NOT EXISTS (
                     SELECT 1 FROM spans WHERE from_ms > runs.end_ms AND from_ms <= other.end_ms
                     AND from_index = 0 AND shard = other.shard))
         WHEN other.is_imported THEN runs.is_imported AND other.rowid < runs.rowid
