@@ -67,5 +67,8 @@ class After(Check):
     def called(self, run, call):
         if run.root.cause == "AFTER":
             got = call.context.upstream_run, period_of(call.context)
-            expected = run.root.shown.upstream, self._periods[run.root]
+            period, covered = self._periods[run.root], self._covered[run.root]
+            if covered and not period[0]:  # Without nominal times, it counts the merged runs.
+                period = None, None, None, 1 + covered
+            expected = run.root.shown.upstream, period
             assert got == expected, f"{run} ran for {got}, not {expected}"

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 
 from tocsin.errors import FailedPrecondition
 
@@ -31,7 +32,9 @@ class Operator:
             shard = await self._client.add_shard(port_offset=self._port_offset)
         except FailedPrecondition as error:
             self._sim.note(f"operator: refused: {error.message}")
-            if self._sim.has_had_faults and "needs every member" in error.message:
+            # A member that has only just died still looks connected, but does not answer.
+            is_down = re.search(r"needs every member|^node \w+ does not answer$", error.message)
+            if self._sim.has_had_faults and is_down:
                 return
             raise
         self._sim.note(f"operator: added shard {shard.id}")
