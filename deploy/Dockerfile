@@ -2,14 +2,6 @@
 # BASE can be any Debian or Ubuntu image with Python 3.11 or later and its venv module.
 ARG BASE=python:3.11-slim-bookworm
 
-FROM $BASE AS build
-WORKDIR /src
-COPY pyproject.toml requirements.lock README.md LICENSE ./
-COPY client client
-COPY node node
-RUN python3 -m venv /opt/tocsin \
- && /opt/tocsin/bin/pip install --no-cache-dir --constraint requirements.lock '.[node,sso,notify,otel,kubernetes]'
-
 FROM $BASE
 # Group 0 owns the data directory, so that the container can run with any user id.
 RUN apt-get update \
@@ -17,7 +9,14 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/* \
  && useradd --uid 10001 --create-home tocsin \
  && install -d -o tocsin -g 0 -m 0770 /var/lib/tocsin
-COPY --from=build /opt/tocsin /opt/tocsin
+# A separate build stage would save 9 MB, but podman would read all of /opt/tocsin in every build.
+COPY pyproject.toml requirements.lock README.md LICENSE /src/
+COPY client /src/client
+COPY node /src/node
+RUN cd /src \
+ && python3 -m venv /opt/tocsin \
+ && /opt/tocsin/bin/pip install --no-cache-dir --constraint requirements.lock '.[node,sso,notify,otel,kubernetes]' \
+ && rm -r /src
 # Docker gives a user id no name, and ssh refuses to run without one.
 ARG TOCSIN_UID=10001
 RUN getent passwd "$TOCSIN_UID" \
