@@ -122,10 +122,10 @@ OLDEST_TESTS := leader/test_metrics.py inputs/test_ics.py config/test_config.py 
 check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.installed .tools/oldest-pydantic/.installed
 	rm -rf build/oldest
 	$(BIN)/python -m hatchling build --target wheel --directory build/oldest
-	.tools/oldest/bin/python $(PIP_INSTALL) --force-reinstall build/oldest/*.whl
-	.tools/oldest/bin/python -m pip check
+	PIP_PYTHON=.tools/oldest $(BIN)/python $(PIP_INSTALL) --force-reinstall build/oldest/*.whl
+	PIP_PYTHON=.tools/oldest $(BIN)/python -m pip check
 	$(BIN)/python -m scripts.check_oldest .tools/oldest/bin/python
-	.tools/oldest-node/bin/python -m pip check
+	PIP_PYTHON=.tools/oldest-node $(BIN)/python -m pip check
 	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-node/lib/*/site-packages)" \
 	  $(BIN)/python -m pytest -q -W ignore::DeprecationWarning:dateutil.tz.tz $(addprefix tests/,$(OLDEST_TESTS))
 	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-pydantic/lib/*/site-packages)" \
@@ -269,8 +269,8 @@ $(BIN)/pip:
 .tools/oldest-node/.installed: proto/oldest-node.lock proto/oldest.lock
 .tools/oldest-pydantic/.installed: proto/oldest-pydantic.lock
 .tools/zensical/.installed: scripts/site/requirements.lock
-.tools/%/.installed:
+.tools/%/.installed: | $(BIN)/pip
 	rm -rf $(@D)
-	$(PYTHON) -m venv $(@D)
-	$(@D)/bin/python $(PIP_INSTALL) $(addprefix -r ,$^)
+	$(PYTHON) -m venv --without-pip $(@D)
+	PIP_PYTHON=$(@D) $(BIN)/python $(PIP_INSTALL) $(addprefix -r ,$^)
 	@touch $@
