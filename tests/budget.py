@@ -24,8 +24,8 @@ FAULTS_ON_REAL_PROCESSES = (
     "cluster/test_snapshots.py",
     "cluster/test_survival.py",
     "promises/",
-    "system/test_shard_scenarios.py",
-    "system/test_small_volume.py::test_two_shards_and_another_program_fill_a_small_volume",
+    "system/test_shard_scenarios.py::test_a_cluster_grows_and_moves_every_namespace_under_leader_kills",
+    "system/test_small_volume.py::test_a_node_that_has_run_out_starts_again",
 )
 UPGRADE = (
     "release/test_held_upgrade.py",
