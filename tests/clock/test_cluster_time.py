@@ -298,3 +298,25 @@ def test_a_claim_is_judged_where_nothing_was_measured() -> None:
     assert node.time.is_outlier("n3", *node.own, claims_ms=node.true_ms + HOUR_MS)
     assert not node.time.is_outlier("n3", *node.own, claims_ms=node.true_ms + 1_900)
     assert not node.time.is_outlier("n3", *node.own)
+
+
+@pytest.mark.parametrize("lag_ms", [0, SKEW_MS, SKEW_MS + 200, HOUR_MS])
+def test_a_step_is_expected_only_while_the_lag_exceeds_the_skew(lag_ms):
+    node = Node({"n1": 0, "n2": 0, "n3": HOUR_MS})
+    node.time.heard(T0 - lag_ms, 0)
+    node.measure()
+    assert node.time.step_target_ms(*node.own) is None
+    node.lead()
+    assert node.time.step_target_ms(*node.own) == (T0 if lag_ms > SKEW_MS else None)
+    node.run(5)
+    assert node.time.step_target_ms(*node.own) is None
+
+
+@pytest.mark.parametrize(
+    "off", [{"n1": 0}, {"n1": -HOUR_MS, "n2": 0}, {"n1": HOUR_MS, "n2": 0, "n3": -HOUR_MS}]
+)
+def test_an_unknown_time_is_expected_to_step_to_the_upper_median(off):
+    node = Node(off)
+    node.measure()
+    assert node.lead() is Source.NONE
+    assert node.time.step_target_ms(*node.own) == T0

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import timedelta
 from pathlib import Path
 
 from tests.support.api import ServerCluster, Stubs, config, refusal, running, until
-from tocsin.v1 import cluster_pb2, job_pb2
+from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
 from tocsin_node.schedule import tzdata_version
@@ -114,3 +115,34 @@ async def test_while_the_time_is_not_known_jobs_cannot_be_planned_and_the_rest_g
         await stubs.jobs.CreateJob(create)
         told = await stubs.cluster.GetStatus(cluster_pb2.GetStatusRequest())
         assert (told.clock_source, told.trusted_node) == ("trusted", leader)
+
+
+async def test_an_outage_does_not_shorten_a_delay_that_is_set_while_the_time_is_unknown(tmp_path):
+    parsed, name, delay = config(tmp_path, 3), "default/j", timedelta(hours=1)
+    async with running(parsed) as cluster:
+        stubs = cluster.stubs[await cluster.leader()]
+        job = job_pb2.Job(name=name, handler="h")
+        await stubs.jobs.CreateJob(job_pb2.CreateJobRequest(job=job, request_id="create"))
+    outage_ms = 6 * HOUR_MS
+    offsets_ms = {"n1": outage_ms - HOUR_MS, "n2": outage_ms, "n3": outage_ms + HOUR_MS}
+    async with running_with(parsed, offsets_ms) as cluster:
+        leader = await cluster.leader()
+        stubs, clock = cluster.stubs[leader], cluster.servers[leader].group.replica.clock
+        await until(lambda: None not in map(clock.skew_ms, offsets_ms))
+        expected_ms = HostClock().wall_ms() + outage_ms + HOUR_MS
+
+        single = job_pb2.TriggerJobLaterRequest(name=name, request_id="single", delay=delay)
+        batch = job_pb2.TriggerJobsRequest(request_id="batch")
+        batch.triggers.add(name=name, key="k", delay=delay)
+        batch.triggers.add(name=name, delay=timedelta())
+        first = (await stubs.jobs.TriggerJobLater(single)).run
+        keyed, at_once = (each.run for each in (await stubs.jobs.TriggerJobs(batch)).results)
+        assert at_once.due_time == at_once.create_time
+        move = run_pb2.RescheduleRunRequest(name=at_once.name, request_id="move", delay=delay)
+        moved = (await stubs.runs.RescheduleRun(move)).run
+        errors_ms = [run.due_time.ToMilliseconds() - expected_ms for run in (first, keyed, moved)]
+        assert [round(each / 60_000) for each in errors_ms] == [0, 0, 0]
+
+        await stubs.cluster.TrustClock(cluster_pb2.TrustClockRequest(node_id="n2"))
+        assert (await stubs.jobs.TriggerJobLater(single)).run.due_time == first.due_time
+        assert (await stubs.runs.RescheduleRun(move)).run.due_time == moved.due_time

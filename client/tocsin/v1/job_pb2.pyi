@@ -2816,7 +2816,9 @@ class TriggerJobLaterRequest(_message.Message):
 
     @_builtins.property
     def delay(self) -> _duration_pb2.Duration:
-        """The run is due this long after its creation. Whole milliseconds, and not negative."""
+        """The run is due this long after its creation. Whole milliseconds, and not negative. While
+        cluster time is unknown or far behind, it counts from the median of the nodes' wall clocks.
+        """
 
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:

@@ -17,7 +17,7 @@ _Request = (
 
 
 def when(request: _Request, faults: Violations, *, now_ms: int, field: str = "") -> tuple[int, int]:
-    """A command's `delay_ms` and `at_time_ms`, which are the same in a repeated request."""
+    """The requested `delay_ms` and `at_time_ms`, which are the same in a repeated request."""
     if request.HasField("delay"):
         return duration_ms(request.delay, f"{field}delay", faults, least=0, most=AHEAD_MS_MAX), 0
     if not request.HasField("due_time"):

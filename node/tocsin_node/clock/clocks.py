@@ -96,6 +96,11 @@ class ClusterClock:
         """By how much cluster time is ahead of the majority, or 0."""
         return self._time.ahead_ms(*self._read())
 
+    def delay_end_ms(self, delay_ms: int) -> int:
+        """When a delay that starts now ends, if a step of cluster time would shorten it; else 0."""
+        start_ms = self._time.step_target_ms(*self._read()) if delay_ms else None
+        return 0 if start_ms is None else start_ms + delay_ms
+
     def skew_ms(self, node_id: str) -> int | None:
         """A member's wall time minus cluster time; None if it is not known."""
         return self._time.skew_ms(node_id, *self._read())

@@ -27,6 +27,7 @@ import enum
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from operator import sub
+from statistics import median_high
 
 # How long a measurement, or a majority based on it, stays valid.
 FRESH_MS = 10_000
@@ -220,6 +221,16 @@ class ClusterTime:
         if majority is None:
             return 0
         return max(0, self.now(at_ms, wall_ms) - majority.offset_ms - at_ms)
+
+    def step_target_ms(self, at_ms: int, wall_ms: int) -> int | None:
+        """Estimates the true time while a leader's is unknown or over `max_skew_ms` behind.
+
+        It is the upper median of the wall clocks, so that one slow clock cannot lower it.
+        """
+        self.now(at_ms, wall_ms)
+        if not self._leads or (self.is_known and self._behind_since_ms is None):
+            return None
+        return median_high(self._offsets(at_ms, wall_ms).values()) + at_ms
 
     def is_outlier(
         self, node_id: str, at_ms: int, wall_ms: int, *, claims_ms: int | None = None

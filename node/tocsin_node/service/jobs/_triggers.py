@@ -359,6 +359,7 @@ class Triggers(ServiceBase):
             schema = schemas.PARTIAL_RUNS if trigger.only else schemas.TRIGGER_INPUT
             self._require_schema(schemas.TIMERS if is_timer else schema)
         delay_ms, at_time_ms = when or (0, 0)
+        at_time_ms = at_time_ms or self._replica.clock.delay_end_ms(delay_ms)
         command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
         if has_input and trigger.key:
             command = replace(command, key=trigger.key, keep_existing=trigger.keep_existing)

@@ -148,15 +148,16 @@ class RunChanges(ServiceBase):
     ) -> run_pb2.RescheduleRunResponse:
         faults, now_ms = Violations(), self._replica.clock.now_ms()
         name = admission.run_name(request.name, "name", faults)
-        when = due.when(request, faults, now_ms=now_ms)
+        delay_ms, at_time_ms = due.when(request, faults, now_ms=now_ms)
         admission.request_id(request.request_id, faults)
         faults.refuse_if_any()
-        body = digest("RescheduleRun", name, *when)
+        body = digest("RescheduleRun", name, delay_ms, at_time_ms)
         key = self._request_key(context, request.request_id, body, namespace_of(name))
         self._replica.require_schema(commands.RescheduleRun.schema)
         if self._is_hidden(name, context):
             raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
-        await self._execute(commands.RescheduleRun(key, name, *when), context)
+        at_time_ms = at_time_ms or self._replica.clock.delay_end_ms(delay_ms)
+        await self._execute(commands.RescheduleRun(key, name, delay_ms, at_time_ms), context)
         if (run := self._replica.state.runs.get(name)) is None:
             raise RequestError(
                 "RUN_NOT_FOUND", f"run {name} is no longer kept", detail={"run": name}
