@@ -4,7 +4,9 @@ from datetime import timedelta
 from itertools import pairwise
 from pathlib import Path
 
+from tests.support.load_program import TIMER_S
 from tocsin import Every, Job
+from tocsin_node.clock.clocks import MAX_SKEW_MS
 
 PROGRAM = Path(__file__).with_name("load_program.py")
 
@@ -74,14 +76,25 @@ class Load:
         names, acked = sorted(run.name for run in runs), dict(map(str.split, self.lines("acked")))
         assert [name for name in names if "/load/" in name] == sorted(acked)
         assert sorted(self.lines("started")) == names
-        earliest = dict(map(str.split, self.lines("timers")))
-        start_times = dict(map(str.split, self.lines("start-times")))
-        assert [name for name in names if "/timer/" in name] == sorted(earliest)
-        early = [name for name, due in earliest.items() if float(start_times[name]) < float(due)]
-        assert not early
+        self.audit_timers([run for run in runs if "/timer/" in run.name])
         audits = {each.name: each for each in await self.client.audit_jobs()}
         assert audits["default/tick"].fault_count == 0
         ticks = [name for name in names if "/tick/" in name]
         assert audits["default/tick"].occurrence_count >= len(ticks) > 0
         gap = max(after - before for before, after in pairwise(map(float, acked.values())))
         print(f"{len(acked)} writes, {len(names)} runs, longest write gap {gap:.2f} s")
+
+    def audit_timers(self, runs):
+        """Checks that each timer got its whole delay, and did not start before it was due.
+
+        A delay counts in cluster time. A new leader's is behind the wall clock by as long as its
+        last heartbeat took, and catches up during the delay.
+        """
+        moves = dict(map(str.split, self.lines("timers")))
+        starts = dict(map(str.split, self.lines("start-times")))
+        assert sorted(run.name for run in runs) == sorted(moves)
+        for run in runs:
+            due = run.due_time.timestamp()
+            assert run.due_time - run.create_time >= timedelta(seconds=TIMER_S), run.name
+            assert due - float(moves[run.name]) >= TIMER_S - MAX_SKEW_MS / 1_000, run.name
+            assert float(starts[run.name]) >= due, run.name

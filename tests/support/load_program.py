@@ -22,13 +22,13 @@ def client(folder):
 
 
 def timers(folder):
-    """Sets timers concurrently, and moves each. Notes the earliest time at which it may start."""
+    """Sets timers concurrently, and moves each. Notes the wall time before the move."""
 
     async def set_timer(api, key, noted):
         await api.trigger("timer", key=key, delay="1d")
-        earliest = time.time() + TIMER_S
+        moved = time.time()
         run = await api.trigger("timer", key=key, delay=TIMER_S)
-        noted.write(f"{run.name} {earliest}\n")
+        noted.write(f"{run.name} {moved}\n")
 
     async def set_timers(noted):
         keys = map(str, itertools.count())
