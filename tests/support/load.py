@@ -1,6 +1,6 @@
 """One client and one worker process that run through a procedure, and the audit afterwards."""
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
 
@@ -90,11 +90,13 @@ class Load:
         A delay counts in cluster time. A new leader's is behind the wall clock by as long as its
         last heartbeat took, and catches up during the delay.
         """
-        moves = dict(map(str.split, self.lines("timers")))
+        moves = {name: times for name, *times in map(str.split, self.lines("timers"))}
         starts = dict(map(str.split, self.lines("start-times")))
         assert sorted(run.name for run in runs) == sorted(moves)
         for run in runs:
             due = run.due_time.timestamp()
-            assert run.due_time - run.create_time >= timedelta(seconds=TIMER_S), run.name
-            assert due - float(moves[run.name]) >= TIMER_S - MAX_SKEW_MS / 1_000, run.name
+            cluster_time, wall_time = moves[run.name]
+            delay = run.due_time - datetime.fromisoformat(cluster_time)
+            assert delay >= timedelta(seconds=TIMER_S), run.name
+            assert due - float(wall_time) >= TIMER_S - MAX_SKEW_MS / 1_000, run.name
             assert float(starts[run.name]) >= due, run.name

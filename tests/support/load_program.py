@@ -7,6 +7,7 @@ import asyncio
 import itertools
 import sys
 import time
+from datetime import timedelta
 from pathlib import Path
 
 import tocsin
@@ -22,13 +23,14 @@ def client(folder):
 
 
 def timers(folder):
-    """Sets timers concurrently, and moves each. Notes the wall time before the move."""
+    """Sets timers concurrently, and moves each. Notes both clocks before the last move."""
 
     async def set_timer(api, key, noted):
         await api.trigger("timer", key=key, delay="1d")
-        moved = time.time()
+        run = await api.trigger("timer", key=key, delay="1d")
+        cluster_time, wall_time = run.due_time - timedelta(days=1), time.time()
         run = await api.trigger("timer", key=key, delay=TIMER_S)
-        noted.write(f"{run.name} {moved}\n")
+        noted.write(f"{run.name} {cluster_time.isoformat()} {wall_time}\n")
 
     async def set_timers(noted):
         keys = map(str, itertools.count())
