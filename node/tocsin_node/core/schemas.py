@@ -233,3 +233,5 @@ LOG_DATABASE = 10
 RELAYED_LOGS = 10
 # A node that supports this schema serves standbys, whichever schema is in use.
 STANDBYS = 10
+
+# Release 0.8.0
