@@ -194,6 +194,11 @@ class History:
             await self.turns_and_snoozes()
             await self.fixed_delays()
             await self.removals()
+        if c.SCHEMA >= 10:
+            await self.releases()
+            await self.failing_keys()
+            await self.team_pauses()
+            await self.returning_grants()
 
     async def calendars(self, tzdata: str) -> None:
         before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
@@ -786,6 +791,50 @@ class History:
         name = f"{self.namespace}-offboarded"
         policy = access.NamespacePolicy(name, (name,))
         await self.do(c.ApplyAccess(self.key(), namespaces=(policy,), release_runs=True))
+
+    async def releases(self) -> None:
+        """From its fourth release, a run uses attempts. The last of these runs has none left."""
+        job = await self.create("released", overlap=m.Overlap.ALLOW, retry=m.RetryPolicy(3, 1_000))
+        for count in 3, 4, 6:
+            run = await self.trigger(job)
+            for _ in range(count):
+                await self.do(c.Release(*await self.grant(run), "busy"))
+
+    async def failing_keys(self) -> None:
+        job = await self.create("failing", overlap=m.Overlap.PER_KEY, retry=m.RetryPolicy(3))
+        await self.create("failing-keys", notify=m.Notify((m.EventKind.DEAD_LETTER,), (job,)))
+        for _ in range(4):
+            run = await self.do(c.TriggerJob(self.key(), job, b"1", key="k"))
+            await self.fail(run.name, retryable=True)
+
+    async def team_pauses(self) -> None:
+        scope = m.ScopeKind.NAMESPACE, f"{self.namespace}-team"
+        await self.do(c.PauseGate(self.key(), *scope, True, "migration", by_team=True))
+        await self.do(c.PauseGate(self.key(), *scope, True, "incident"))
+
+    async def returning_grants(self) -> None:
+        """One grant returns to the same team, and one to a team that has another token."""
+        outer = self.namespace
+        for kind in "same", "new":
+            name = self.namespace = f"{outer}-{kind}"
+            granted = access.NamespacePolicy(name, ("default",))
+            await self.do(c.ApplyAccess(self.key(), namespaces=(granted,)))
+            await self.add_editor(name)
+            job = await self.create("delayed", fixed_delay_ms=m.DAY_MS, retry=m.RetryPolicy(3))
+            run = self.state.chains[job].run
+            await self.fail(run, retryable=True)
+            await self.do(c.ApplyAccess(self.key(), namespaces=(access.NamespacePolicy(name),)))
+            if kind == "new":
+                await self.add_editor(name)
+            await self.do(c.ApplyAccess(self.key(), namespaces=(granted,)))
+            await self.do(c.SetAside(run))
+            await self.do(c.RenewChain(job))
+        self.namespace = outer
+
+    async def add_editor(self, namespace: str) -> None:
+        editor = access.Principal(f"{namespace}-editor", (f"editor:{namespace}",))
+        token = access.Token(c.digest(self.now_ms).hex().ljust(64, "0"), editor.name)
+        await self.do(c.ApplyAccess(self.key(), (editor,), tokens=(token,)))
 
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""

@@ -13,7 +13,7 @@ import pytest
 from tests.properties import test_groups, test_histories
 from tests.release import replay
 from tests.support.log import single_commands
-from tests.support.released import V0_3, V0_4, V0_5, V0_6, each_release, python
+from tests.support.released import V0_3, V0_4, V0_5, V0_6, V0_7, each_release, python
 from tocsin_node.core import command
 
 HISTORIES = int(os.environ.get("TOCSIN_HISTORIES", "1"))
@@ -22,6 +22,7 @@ WRITERS = {
     V0_4: "repair_history.py",
     V0_5: "timer_history.py",
     V0_6: "turn_history.py",
+    V0_7: "team_history.py",
 }
 
 
