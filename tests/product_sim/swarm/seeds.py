@@ -11,7 +11,8 @@ from tests.product_sim import actions, checks, definitions, simulation, site, sn
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
-from tests.product_sim.swarm import handlers, long, oracles, watched
+from tests.product_sim.swarm import handlers, long, oracles, twins, watched
+from tests.product_sim.swarm.low_bounds import LowBounds
 from tests.product_sim.swarm.oracles import BYSTANDER
 from tests.scheduler_sim.pacing import paced
 from tocsin import Calendar
@@ -38,13 +39,16 @@ LINKS = {"after", "needs", "across_teams"}
 # Each job and slot can add a run beyond the limit on pending runs. Below this limit, those few
 # would use up the quarter that is reserved for small teams.
 SHARED_LIMIT = 40
+VARIATIONS = (LowBounds,)  # of twin seeds
 
 
 def play(seed, *, verbose=False):
     """One seed in eight has shards, one in 16 reports blocked jobs, and one in 64 has 400 days.
 
-    In one of five, the workers are paced and hold standbys.
+    In one of five, the workers are paced and hold standbys. One in eight plays twins.
     """
+    if seed % 8 == 1:
+        return twins.play(seed, VARIATIONS[seed // 8 % len(VARIATIONS)], verbose=verbose)
     if seed % 64 == 14:
         return long.play(seed, verbose=verbose)
     kind = Sharded if seed % 8 == 7 else Watched if seed % 16 == 3 else Swarm
