@@ -11,7 +11,9 @@ from tocsin_node.core.rules import lease, stops
 @virtual
 async def test_a_new_stop_needs_no_other_edit(monkeypatch):
     frozen = {JOB}
-    stop = stops.Stop(lambda _, run: run.job in frozen, lambda *_: "changes are frozen")
+    stop = stops.Stop(
+        lambda _, run: run.job in frozen, lambda *_: "changes are frozen", needs_person=True
+    )
     monkeypatch.setattr(stops, "STOPS", (*stops.STOPS, stop))
     async with Node() as node:
         await node.create()

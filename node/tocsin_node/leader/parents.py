@@ -19,6 +19,7 @@ from tocsin_node.core.rules.by_request import turns
 from tocsin_node.core.rules.fan_out import parents
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources.capacity import fixed_delay_refusal
+from tocsin_node.core.rules.waiting_keys import POLLED
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.ready import sequence_number
 from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
@@ -219,7 +220,7 @@ class Parents(LeaderLoop):
                     self._due[job] = min(at_ms, self._due.get(job, at_ms))
                     break
                 stop = stops.first(state, run)
-                if (stop and stop.scope(run) is stops.POLLED) or fixed_delay_refusal(state, run):
+                if (stop and stop.scope(run) is POLLED) or fixed_delay_refusal(state, run):
                     at_ms = now_ms + SLEEP_MS_MAX
                     self._due[job] = min(at_ms, self._due.get(job, at_ms))
                     continue

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Generator, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -34,6 +35,7 @@ from tocsin_node.core.model import (
     utc_name,
     utc_text,
 )
+from tocsin_node.core.rules import stops
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import dependants
@@ -58,6 +60,7 @@ _PENDING = (Why.UNFINISHED, Why.NOT_DUE)
 _BY_POLICY = ("misfire", "overlap", DEADLINE)
 _RAN = (Outcome.RUN, Outcome.COALESCED)
 _Start = tuple[str, str, Period | None]  # as in `SkipHandled.starts`
+_Rest = tuple[str, int, int]  # as in `SkipHandled.shortened`
 _Spans = dict[Range, list[tuple[int, int]]]  # the handled intervals of each range, ends inclusive
 
 
@@ -68,6 +71,16 @@ class Step(NamedTuple):
     times: Sequence[Range | Behind]
     dropped_count: int = 0
     timer_count: int = 0  # among the runs that it cancels
+
+
+@dataclass(slots=True)
+class _Choices:
+    """What one step does with a job's waiting runs."""
+
+    skipped: list[str] = field(default_factory=list)
+    shortened: list[_Rest] = field(default_factory=list)
+    starts: list[_Start] = field(default_factory=list)
+    owners: set[str] = field(default_factory=set)  # the skipped and shortened runs, but no children
 
 
 class Handled:
@@ -154,7 +167,7 @@ class Handled:
                 return _SNOOZED.format(run.name)
             if is_ahead and run.ready_time_ms > self._until_ms:
                 return f"{run.name} waited for a later retry"
-        return ""
+        return stops.of_next_run(state, job)
 
     def _retries(self, name: str) -> Iterator[Run]:
         """A job's active runs and children that had snoozed or failed an attempt in the backup."""
@@ -179,7 +192,10 @@ class Handled:
             return f"a part of {run.name} had failed"
         if (self._has_failed(run) or run.hand_retry_count) and run.ready_time_ms > self._until_ms:
             return f"{run.name} waited for a later retry"
-        return self._stop(job) or self._queue_stop(run.template.queue)
+        if reason := self._stop(job) or self._queue_stop(run.template.queue):
+            return reason
+        stop = stops.first(self._state, run)
+        return f"{run.name} waited: {stop.message(self._state, run)}" if stop else ""
 
     def _lateness(self, run: Run, cut_ms: int) -> str:
         if run.cause not in SCHEDULED_CAUSES or (run.covers_to_ms or 0) <= cut_ms:
@@ -287,47 +303,80 @@ class Handled:
         state = self._state
         if (job := state.job(name)) is None:
             return None
-        skipped, shortened, owners, starts = [], [], set[str](), list[_Start]()
-        spans: _Spans = defaultdict(list)
+        choices = _Choices()
         for run in filter(is_waiting, filter(None, map(state.runs.get, names))):
-            whole = state.runs.get(run.origin.child.parent, run) if run.origin.child else run
-            time_ms, done, rest = run.nominal_time_ms or 0, run, None
-            if (run.covers_from_ms or run.due_time_ms) > self._until_ms and run is whole:
-                continue
-            if (run.covers_from_ms or 0) <= cut_ms < time_ms:
-                from_ms, count = self._rest(job, cut_ms, run.covers_to_ms or time_ms)
-                rest = run.name, from_ms or time_ms, count or 1
-                done = _until(run, windows.decided_before(state, job, cut_ms) or 0, rest[2])
-            if run is not whole:
-                if whole.stage.is_handled:
-                    skipped.append(run.name)
-                elif rest and (whole.covers_from_ms or 0) > cut_ms and not self._doubt(job, whole):
-                    shortened.append(rest)
-                continue
-            reason = self._doubt(job, run) or self._lateness(done, cut_ms)
-            passed = self._passed_on(done) if below and not reason else []
-            if reason or passed is None:
-                self.left.setdefault(name, reason or _STOPPED_BELOW.format(below))
-                continue
-            starts += passed
-            owners.add(run.name)
-            if rest:
-                shortened.append(rest)
-                continue
-            skipped.append(run.name)
-            if (kept := state.ledger[name].range_at(time_ms)) and kept.outcome is Outcome.RUN:
-                spans[kept].append((time_ms, time_ms))
-        if not (skipped or shortened):
+            parent = state.runs.get(run.origin.child.parent) if run.origin.child else None
+            if parent is not None:
+                self._choose_for_child(choices, job, run, parent, cut_ms)
+            elif (run.covers_from_ms or run.due_time_ms) <= self._until_ms:
+                self._choose_for_run(choices, job, run, cut_ms, below)
+        if not (choices.skipped or choices.shortened):
             return None
-        for kept in state.ledger[name].ranges:
-            if kept.outcome is Outcome.COALESCED and kept.run in owners and kept.from_ms <= cut_ms:
-                spans[kept].append((kept.from_ms, min(kept.to_ms, cut_ms)))
-        command, times, *_ = self._step(job, spans)
-        command = replace(command, runs=tuple(skipped), shortened=tuple(shortened))
+        return self._step_of_choices(job, choices, cut_ms)
+
+    def _choose_for_child(
+        self, choices: _Choices, job: Job, child: Run, parent: Run, cut_ms: int
+    ) -> None:
+        """A child follows what an earlier step did with its parent."""
+        if parent.stage.is_handled:
+            choices.skipped.append(child.name)
+            return
+        _, rest = self._split(job, child, cut_ms)
+        if rest and (parent.covers_from_ms or 0) > cut_ms and not self._doubt(job, parent):
+            choices.shortened.append(rest)
+
+    def _choose_for_run(
+        self, choices: _Choices, job: Job, run: Run, cut_ms: int, below: str
+    ) -> None:
+        done, rest = self._split(job, run, cut_ms)
+        reason = self._doubt(job, run) or self._lateness(done, cut_ms)
+        passed = self._passed_on(done) if below and not reason else []
+        if reason or passed is None:
+            self.left.setdefault(job.name, reason or _STOPPED_BELOW.format(below))
+            return
+        choices.starts += passed
+        choices.owners.add(run.name)
+        if rest:
+            choices.shortened.append(rest)
+        else:
+            choices.skipped.append(run.name)
+
+    def _split(self, job: Job, run: Run, cut_ms: int) -> tuple[Run, _Rest | None]:
+        """Divides a run that covers times on both sides of the cut. Any other stays whole."""
+        time_ms = run.nominal_time_ms or 0
+        if not (run.covers_from_ms or 0) <= cut_ms < time_ms:
+            return run, None
+        from_ms, count = self._rest(job, cut_ms, run.covers_to_ms or time_ms)
+        count = count or 1
+        done = _until(run, windows.decided_before(self._state, job, cut_ms) or 0, count)
+        return done, (run.name, from_ms or time_ms, count)
+
+    def _step_of_choices(self, job: Job, choices: _Choices, cut_ms: int) -> Step:
+        state = self._state
+        command, times, *_ = self._step(job, self._handled_spans(job, choices, cut_ms))
+        command = replace(
+            command,
+            runs=tuple(choices.skipped),
+            shortened=tuple(choices.shortened),
+            starts=tuple(choices.starts),
+        )
         if state.schema >= schemas.RECOVERS_FIXED_DELAYS:
             command = replace(command, until_ms=self._until_ms)
-        timers = sum(state.runs[each].origin.is_deferred for each in skipped)
-        return Step(replace(command, starts=tuple(starts)), times, timer_count=timers)
+        timers = sum(state.runs[each].origin.is_deferred for each in choices.skipped)
+        return Step(command, times, timer_count=timers)
+
+    def _handled_spans(self, job: Job, choices: _Choices, cut_ms: int) -> _Spans:
+        """The skipped runs' own times, and the times up to the cut that the chosen runs cover."""
+        ledger, owners = self._state.ledger[job.name], choices.owners
+        spans: _Spans = defaultdict(list)
+        for name in filter(owners.__contains__, choices.skipped):
+            time_ms = self._state.runs[name].nominal_time_ms or 0
+            if (kept := ledger.range_at(time_ms)) and kept.outcome is Outcome.RUN:
+                spans[kept].append((time_ms, time_ms))
+        for kept in ledger.ranges:
+            if kept.outcome is Outcome.COALESCED and kept.run in owners and kept.from_ms <= cut_ms:
+                spans[kept].append((kept.from_ms, min(kept.to_ms, cut_ms)))
+        return spans
 
     def _of_dropped(self, name: str, ranges: list[Range], cut_ms: int) -> Step | None:
         if (job := self._state.job(name)) is None:

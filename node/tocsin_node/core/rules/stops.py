@@ -1,22 +1,22 @@
 """The conditions that keep a run from starting, whatever its due time and the concurrency limits.
 
-The grant rule, the dispatcher and `run get` all read `STOPS`, so a new condition needs only a row.
+The grant rule, the dispatcher, `run get`, the stalls and `cluster resume --skip-until` all read
+`STOPS`, so a new condition needs only a row.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from tocsin_node.core.model import Run, Scope, ScopeKind, namespace_of
+from tocsin_node.core.model import Cause, Job, Origin, Run, Scope, ScopeKind, namespace_of, new_run
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.rules.waiting_keys import POLLED, grant_scope, hold_scope, withheld_scope
 from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.state import State
-
-POLLED: Scope = ScopeKind.QUEUE, "/polled"
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,14 +25,17 @@ class Stop:
 
     Attributes:
         applies: whether it stops a waiting run. Every grant calls this, so it must be cheap.
+            `of_next_run` calls it with a run that is not stored.
         message: the reason that users see.
         scope: the key under which the dispatcher files the run until `Placement.limits_changed`
             rechecks that key. By default, the leader instead tests the run again every 2 seconds.
+        needs_person: whether it lasts until someone acts. The job then counts as blocked at once.
     """
 
     applies: Callable[[State, Run], bool]
     message: Callable[[State, Run], str]
     scope: Callable[[Run], Scope] = lambda _: POLLED
+    needs_person: bool = field(kw_only=True)
 
     def refusal(self, state: State, run: Run) -> Rejected:
         if self is DELETED:
@@ -44,23 +47,27 @@ DELETED = Stop(
     lambda state, run: run.job in state.tombstones,
     lambda *_: "its job was deleted, and it is about to be cancelled",
     lambda run: (ScopeKind.JOB, run.job),
+    needs_person=False,
 )
 HELD = Stop(
     holds.is_held,
     lambda state, run: holds.reason(state, run.job),
     lambda run: hold_scope(run.job),
+    needs_person=True,
 )
 UNGRANTED = Stop(
     lambda state, run: (
         state.access.enabled and state.access.lacks_grant(run.template.queue, run.job)
     ),
     lambda _, run: missing_grant(run.template.queue, run.job),
-    lambda run: (ScopeKind.QUEUE, f"{namespace_of(run.job)}/{run.template.queue}"),
+    grant_scope,
+    needs_person=True,
 )
 WITHHELD = Stop(
     offboarding.is_withheld,
     lambda _, run: offboarding.reason(run.job),
-    lambda run: (ScopeKind.QUEUE, f"{namespace_of(run.job)}//earlier"),
+    withheld_scope,
+    needs_person=True,
 )
 CROWDED = Stop(
     capacity.waits_for_snoozes,
@@ -68,6 +75,7 @@ CROWDED = Stop(
         f"namespace {namespace_of(run.job)} has too many pending runs, and earlier runs of "
         "this job are snoozing; it covers later times until there is room"
     ),
+    needs_person=False,
 )
 STOPS = DELETED, HELD, UNGRANTED, WITHHELD, CROWDED
 
@@ -79,6 +87,16 @@ def first(state: State, run: Run) -> Stop | None:
     return None
 
 
-def hold_scope(job: str) -> Scope:
-    """Where held runs wait, so that a run triggered during the hold is not queued behind them."""
-    return ScopeKind.QUEUE, f"{job}/hold"
+def of_next_run(state: State, job: Job) -> str:
+    """Why a run that the job's schedule or `after` created now could not start; "" if it could."""
+    spec, time_ms = job.template, state.time_ms + 1
+    origins = []
+    if spec.schedules:
+        origins.append(Origin(Cause.SCHEDULE, time_ms, time_ms, time_ms, state.index))
+    if spec.after:
+        origins.append(Origin(Cause.AFTER, None, time_ms, time_ms, state.index))
+    for origin in origins:
+        run = new_run(job, f"{job.name}/next", origin)
+        if stop := first(state, run):
+            return stop.message(state, run)
+    return ""

@@ -5,14 +5,12 @@ The state machine enforces the limits. A wrong prediction only costs a rejected 
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 
 from tocsin_node.core.model import (
     CHILD_MARK,
     CONCURRENT,
-    JobSpec,
     Overlap,
     RunState,
     Scope,
@@ -24,8 +22,16 @@ from tocsin_node.core.rules.fan_out.children import awaiting, passed_by
 from tocsin_node.core.rules.fan_out.parents import is_ending
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import limits
-from tocsin_node.leader.dispatch.features import Features
-from tocsin_node.leader.dispatch.ready import QUEUE, SUCCESS_PRIORITY, UNLIMITED, Ticket
+from tocsin_node.core.rules.waiting_keys import (
+    child_scopes,
+    key_scope,
+    keyless_scope,
+    lane_scope,
+    move_scope,
+    passed_scope,
+    turn_scope,
+)
+from tocsin_node.leader.dispatch.ready import SUCCESS_PRIORITY, UNLIMITED, Ticket
 from tocsin_node.replica import Replica
 
 JOB, _KEY, _ALLOW = ScopeKind.JOB, ScopeKind.KEY, Overlap.ALLOW
@@ -92,7 +98,7 @@ class Capacity:
         if state.moves.halted and ticket.namespace in state.moves.halted:
             # The namespace is being moved to another shard. `Resumer` requeues its runs when they
             # may start again.
-            return QUEUE, f"{ticket.namespace}/"
+            return move_scope(ticket.namespace)
         run = state.runs[ticket.run]
         if (stop := stops.first(state, run)) is not None:
             return stop.scope(run)
@@ -135,7 +141,7 @@ class Capacity:
         if passed_by(state, run):
             return passed_scope(child.parent)
         if child.host and (
-            rules.excluded_by(state, run) or _lane_scope(job, ticket.features) in self._reserved
+            rules.excluded_by(state, run) or lane_scope(job, ticket.features) in self._reserved
         ):
             # The child must wait for another child of this job on the same host. Children that have
             # not started yet wait under the key `lanes`, and those that are being retried wait
@@ -176,7 +182,7 @@ class Capacity:
         if spec.fan_out is not None:
             self.reserve(child_scopes(ticket.job)[0], 1, reserved)
             if spec.is_each_host and spec.overlap is not _ALLOW:
-                self.reserve(_lane_scope(ticket.job, ticket.features), 1, reserved)
+                self.reserve(lane_scope(ticket.job, ticket.features), 1, reserved)
         else:
             self._granting.add(ticket.job)
             if spec.overlap in CONCURRENT:
@@ -198,45 +204,3 @@ class Capacity:
                 self._reserved[scope] = left
                 if scope[0] is JOB:
                     self._granting.add(scope[1])
-
-
-def key_scope(namespace: str, spec: JobSpec) -> Scope:
-    return _KEY, f"{namespace}/{spec.concurrency_key}"
-
-
-@functools.lru_cache(maxsize=1_024)
-def child_scopes(job: str) -> tuple[Scope, Scope]:
-    """Returns the two dictionary keys under which the dispatcher files a job's blocked child runs.
-
-    The first is for children that wait for room under `max_parallel`. The second is for children
-    that wait for another child of the job on the same host.
-    """
-    return (_KEY, job + CHILD_MARK), (_KEY, job + 2 * CHILD_MARK)
-
-
-def passed_scope(parent: str) -> Scope:
-    """Returns the key under which the dispatcher files the children of an overtaken parent run.
-
-    While a pause holds back a parent, a triggered run of the job may start ahead of it. The
-    parent's children must then wait for that run to end. Each parent has its own key, so that its
-    children do not block those of other parents.
-    """
-    return _KEY, parent + CHILD_MARK
-
-
-def _lane_scope(job: str, features: Features) -> Scope:
-    """Returns the key under which proposed grants of a job's child runs on one host are counted.
-
-    The last item of `features` names that host.
-    """
-    return _KEY, job + CHILD_MARK + features[-1]
-
-
-def turn_scope(run: str) -> Scope:
-    """Where runs wait for this active run, which has the same trigger key, under `per_key`."""
-    return QUEUE, run
-
-
-def keyless_scope(job: str) -> Scope:
-    """Where a job's runs without a trigger key wait for their turn, under `per_key`."""
-    return QUEUE, f"{job}/keyless"

@@ -24,18 +24,18 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.resources.capacity import fixed_delay_refusal
-from tocsin_node.core.rules.stops import POLLED, hold_scope
-from tocsin_node.core.store.pruned_heap import PrunedHeap
-from tocsin_node.leader.dispatch import features, prefetch
-from tocsin_node.leader.dispatch.capacity import (
-    JOB,
-    Capacity,
+from tocsin_node.core.rules.waiting_keys import (
+    POLLED,
     child_scopes,
+    hold_scope,
     key_scope,
     keyless_scope,
     passed_scope,
     turn_scope,
 )
+from tocsin_node.core.store.pruned_heap import PrunedHeap
+from tocsin_node.leader.dispatch import features, prefetch
+from tocsin_node.leader.dispatch.capacity import JOB, Capacity
 from tocsin_node.leader.dispatch.prompts import Prompts
 from tocsin_node.leader.dispatch.ready import (
     BLOCKED,

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
 from tocsin_node.core.model import Job, JobSpec, PauseCause, RunState, ScopeKind, namespace_of
+from tocsin_node.core.rules import stops
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.pauses import holds
@@ -32,6 +33,7 @@ from tocsin_node.planning.causes import Causes
 _UPSTREAM_KINDS = {
     kind.name: kind for kind in (kinds.NEEDS_UNMET, kinds.UPSTREAM_FAILED, kinds.UPSTREAM_DELETED)
 }
+_STOPS_WITH_KIND = stops.HELD, stops.UNGRANTED, stops.WITHHELD
 
 # A function that returns the worker sessions that serve a queue and handler. It returns None on a
 # node that is not the leader.
@@ -58,6 +60,9 @@ class Diagnosis:
         self._state, self._now_ms, self._serving = state, now_ms, serving
         self._unserved: dict[Route, Stall | None] = {}
         self._upstream = BlockedJobs(Causes(state), sees)
+        self._stops = [
+            stop for stop in stops.STOPS if stop.needs_person and stop not in _STOPS_WITH_KIND
+        ]
         self.progress = Progress(state, now_ms)
 
     @property
@@ -70,6 +75,7 @@ class Diagnosis:
         return [
             *self._of_hold(job),
             *self._of_offboarding(job),
+            *self._of_stops(job),
             *self._of_runs(job, spec),
             *filter(None, [self.progress.of(job)]),
             *map(_upstream_stall, self._upstream.of(job, spec)),
@@ -130,6 +136,25 @@ class Diagnosis:
             first_ms, message = min(run.due_time_ms for run in runs), offboarding.reason(job.name)
             since_ms = first_ms if first_ms <= self._now_ms else None
             yield Stall(kinds.WITHHELD, namespace_of(job.name), message, len(runs), names, since_ms)
+
+    def _of_stops(self, job: Job) -> Iterator[Stall]:
+        """Yields a `Stall` for each other row of `STOPS` that needs a person and stops due runs."""
+        state, own = self._state, self._state.run_indexes.get(job.name)
+        if own is None or not self._stops:
+            return
+        names = islice(chain(own.active, own.untriggered, own.pending), RUNS_MAX)
+        waiting = [state.runs[name] for name in dict.fromkeys(names) if name in state.waiting]
+        due = [run for run in waiting if run.due_time_ms <= self._now_ms]
+        for stop in self._stops:
+            if runs := [run for run in due if stop.applies(state, run)]:
+                yield Stall(
+                    kinds.BLOCKED,
+                    job.name,
+                    stop.message(state, runs[0]),
+                    len(runs),
+                    tuple(run.name for run in runs[:EXAMPLES]),
+                    min(run.due_time_ms for run in runs),
+                )
 
     def _of_runs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
         current = spec.queue, spec.handler, ()

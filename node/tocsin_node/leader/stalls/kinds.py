@@ -56,6 +56,13 @@ HELD_UP = Kind(
     "cancel the run that tocsin job get {job} names",
     about_job=True,
 )
+# Any cause that has no kind of its own.
+BLOCKED = Kind(
+    "blocked",
+    "a job's due work is not getting done",
+    "tocsin job get {job}",
+    about_job=True,
+)
 NOT_GRANTED = Kind(
     "not_granted",
     "queue {subject} is not granted to the namespace of some jobs",

@@ -23,10 +23,11 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rules import lease
 from tocsin_node.core.rules.resources import limits
+from tocsin_node.core.rules.waiting_keys import keyless_scope
 from tocsin_node.core.store.counters import key_scope
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.dispatch.capacity import Capacity, keyless_scope
+from tocsin_node.leader.dispatch.capacity import Capacity
 from tocsin_node.leader.dispatch.ready import UNLIMITED
 from tocsin_node.planning.forecast import MINUTE_MS, OccurrenceCounter
 from tocsin_node.replica import Replica

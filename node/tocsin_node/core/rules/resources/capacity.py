@@ -369,8 +369,12 @@ def waits_for_snoozes(state: State, run: Run) -> bool:
     """Whether `has_too_many_snoozes` keeps a run unstarted. Other policies have their own bound."""
     if run.template.overlap is not _ALLOW:
         return False
-    own = state.run_indexes[run.job]
-    return has_too_many_snoozes(state, own) and run.name in own.scheduled and not run.is_rerun
+    own = state.run_indexes.get(run.job)
+    if own is None or not has_too_many_snoozes(state, own):
+        return False
+    if run.name not in state.runs:  # See `stops.of_next_run`.
+        return run.nominal_time_ms is not None
+    return run.name in own.scheduled and not run.is_rerun
 
 
 def is_near_ceiling(state: State) -> bool:

@@ -1,0 +1,122 @@
+"""Every row of `STOPS`, and an invented one, reaches each place that must know of it."""
+
+import pytest
+
+from tests.support.machine import NAME, Machine
+from tests.support.recovery_site import at, running
+from tocsin_node.core import command as c
+from tocsin_node.core.access import NamespacePolicy, Offboarding
+from tocsin_node.core.model import AttemptOutcome, Overlap
+from tocsin_node.core.result import Rejected
+from tocsin_node.core.rules import stops
+from tocsin_node.core.rules.definitions import jobs
+from tocsin_node.leader.dispatch import explain
+from tocsin_node.leader.paused_restore import pause_commands
+from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.planning.causes import Causes
+from tocsin_node.planning.handled import Handled
+
+FROZEN = stops.Stop(lambda _, run: run.job == NAME, lambda *_: "it is frozen", needs_person=True)
+
+
+def delete(m, monkeypatch):
+    monkeypatch.setattr(jobs, "DELETED_RUNS_MAX", 0)
+    m.done(c.DeleteJob(m.request(), NAME, 0, True))
+
+
+def hold(m, _):
+    fire = m.fire()
+    seen = NAME, fire.uid, fire.version, fire.mark_time_ms
+    m.done(c.PauseJob(m.request(), *seen, "", (), fire.plan, hold=True))
+
+
+def withdraw_grant(m, _):
+    m.done(c.EnableAuth())
+    m.state.access.put(NamespacePolicy("default", ("other",)))
+
+
+def offboard(m, _):
+    m.done(c.EnableAuth())
+    m.state.access.put(Offboarding("default", m.now_ms))
+
+
+def crowd(m, _):
+    run = m.trigger().name
+    m.done(c.Complete(run, m.grant(run), AttemptOutcome.FAILED, snooze_ms=3_600_000))
+    policy = NamespacePolicy("default", ("default",), max_pending_runs=1)
+    m.done(c.ApplyAccess(m.request(), namespaces=(policy,)))
+
+
+def freeze(_, monkeypatch):
+    monkeypatch.setattr(stops, "STOPS", (*stops.STOPS, FROZEN))
+
+
+# How each row comes about, and the kinds of stall that it causes at once.
+ROWS = {
+    stops.DELETED: (delete, []),
+    stops.HELD: (hold, ["held"]),
+    stops.UNGRANTED: (withdraw_grant, ["not_granted"]),
+    stops.WITHHELD: (offboard, ["withheld"]),
+    stops.CROWDED: (crowd, []),
+    FROZEN: (freeze, ["blocked"]),
+}
+
+
+def with_due_run():
+    m = Machine()
+    m.done(c.UseSchema(c.SCHEMA))
+    m.create(overlap=Overlap.ALLOW)
+    m.due()
+    return m, m.runs()[0]
+
+
+def handled_after_restore(m):
+    """The runs, and the number of times without a run, that `--skip-until` would skip."""
+    m.now_ms += 60_000
+    m.apply(*pause_commands(m.state, ["default"]))
+    m.done(c.BeginIncarnation("", "restored", True))
+    steps = filter(None, Handled(m.state, m.now_ms - 30_000).steps(NAME))
+    commands = [step.command for step in steps]
+    return [run for each in commands for run in each.runs], sum(e.added_count for e in commands)
+
+
+def test_work_that_nothing_stops_is_skipped():
+    m, run = with_due_run()
+    assert handled_after_restore(m) == ([run.name], 3)
+
+
+@pytest.mark.parametrize("stop", [*stops.STOPS, FROZEN], ids=lambda stop: ROWS[stop][0].__name__)
+def test_a_stop_is_obeyed_explained_reported_and_not_skipped(stop, monkeypatch):
+    m, run = with_due_run()
+    arrange, kinds = ROWS[stop]
+    arrange(m, monkeypatch)
+    state, message = m.state, stop.message(m.state, run)
+
+    refusal = m.one(c.Grant(run.name, "w", "w"))
+    assert isinstance(refusal, Rejected)
+    assert refusal == stop.refusal(state, run)
+    assert explain.from_state(Causes(state), run, m.now_ms, lambda _: True) == message
+    stalls = Diagnosis(state, m.now_ms, lambda *_: None, lambda _: True).of(state.jobs[NAME])
+    assert [(each.kind.name, each.message) for each in stalls] == [(k, message) for k in kinds]
+    assert bool(stalls) == stop.needs_person
+    # The next team's own times are not withheld.
+    assert handled_after_restore(m) == ([], 3 if stop is stops.WITHHELD else 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("work", ["timer", "schedule", "after"])
+def test_work_that_an_invented_stop_kept_back_runs_after_a_recovery(work, monkeypatch):
+    freeze(None, monkeypatch)
+    with running() as site:
+        site.job("first", "0 1 * * *")
+        site.job("job", "0 1 * * *" * (work == "schedule"), after=["first"] * (work == "after"))
+        if work == "timer":
+            site.client.trigger("job", at=at(1))
+        site.restore(at(5, 30))
+        site("cluster resume --yes --skip-until 2027-03-01T03:05Z")
+        site.serve()
+        site.advance(5)
+        assert [each.message for each in site.client.get_job("job").stalls] == ["it is frozen"]
+        monkeypatch.undo()
+        site.advance(5)
+        assert (len(site.ran("first")), len(site.ran("job"))) == (0, 1)
