@@ -35,6 +35,8 @@ class TimeBase(Record, frozen=True):
     forward_ms: int  # how far cluster time jumped forward
     index: int
     time_ms: int
+    # While cluster time is provisional, the last time that was not; see recovery/provisional.py.
+    provisional_since_ms: Annotated[int | None, Since(11)] = None
 
 
 class Alarm(Record, frozen=True):

@@ -235,3 +235,6 @@ RELAYED_LOGS = 10
 STANDBYS = 10
 
 # Release 0.8.0
+
+# Unknown cluster time stood still, and its later step shortened the waits that had begun meanwhile.
+PROVISIONAL_TIME = 11

@@ -73,6 +73,8 @@ class ClockBase(Command, frozen=True, tag=38):
     source: str
     node_id: str = ""  # the node whose wall clock an operator declared correct, if any
     forward_ms: int = 0  # how far cluster time jumped forward
+    # If set, provisional time ends with a step to this time; see rules/recovery/provisional.py.
+    agreed_time_ms: Annotated[int, Since(11)] = 0
 
 
 class UseSchema(Command, frozen=True, tag=24):

@@ -69,6 +69,8 @@ class Lease(Record, frozen=True):
     # after the rest of `duration_ms`.
     used_ms: int = 0
     draining: Annotated[bool, Since(9)] = False  # if it expires, that counts as a drain
+    # How far `grant_time_ms` turned out to be behind; see rules/recovery/provisional.py.
+    stepped_ms: Annotated[int, Since(11)] = 0
 
 
 class Attempt(Record, frozen=True):
@@ -140,6 +142,9 @@ class Origin(Record, frozen=True):
     is_for_now: Annotated[bool, Since(9)] = False
     is_restored: Annotated[bool, Since(9)] = False  # `restore-jobs` brought this timer back
     key_streak: Annotated[KeyStreak | None, Since(10)] = None  # of the runs before this one
+    # If the due time was set while cluster time was provisional: that instant plus any delay. It
+    # leaves out a time that the user named. See rules/recovery/provisional.py.
+    provisional_due_ms: Annotated[int, Since(11)] = 0
 
     @property
     def input_bytes(self) -> int:

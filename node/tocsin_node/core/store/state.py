@@ -169,6 +169,11 @@ class State(FeatureState):
         """The newest entry's Raft index, without the offset. Use it to compare with Raft's."""
         return self.index - self.sharding.index_offset
 
+    @property
+    def is_time_provisional(self) -> bool:
+        """Whether cluster time is unknown, and has yet to step; see recovery/provisional.py."""
+        return self.base is not None and self.base.provisional_since_ms is not None
+
     def job(self, name: str) -> Job | None:
         """The job of that name, or None. A deleted job that still has runs gives None too."""
         job = self.jobs.get(name)
