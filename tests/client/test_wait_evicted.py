@@ -8,7 +8,7 @@ import pytest
 
 from tests.client.test_overload import PENDING, run_at, sent
 from tests.support.async_waiting import until
-from tocsin import AsyncClient, Job, NotFound, RunState, WaitTimeout
+from tocsin import AsyncClient, Job, NotFound, RunState, Trigger, WaitTimeout
 from tocsin.client import _waiting
 from tocsin.testing import Cluster
 from tocsin.v1 import run_pb2
@@ -94,3 +94,46 @@ async def test_a_wait_pauses_while_evictions_outpace_its_watch(kit):
             await client.wait_for_runs([PENDING], 0.5)
     pauses = (time.monotonic() - began) / _waiting.PAUSE
     assert len(sent(node, run_pb2.WatchRunsRequest)) <= 2 * (pauses + 1)
+
+
+async def test_a_wait_says_that_an_evicted_run_has_ended(client):
+    runs = [await client.trigger("report") for _ in range(3)]
+    for run in runs:
+        await client.cancel_runs([run.name])
+    with pytest.raises(NotFound, match="may have succeeded") as raised:
+        await runs[0].wait(60)
+    assert raised.value.reason == "RUN_NOT_FOUND"
+
+
+@pytest.mark.parametrize("first", ["incomplete", "an earlier end"])
+async def test_a_wait_outlasts_an_archive_that_is_behind(kit, first):
+    node = await kit.node()
+
+    async def watch(request, context):
+        code = grpc.StatusCode.OUT_OF_RANGE
+        await kit.refuse(context, code, "REVISION_COMPACTED", oldest_revision="9")
+        yield
+
+    async def answer(request, context):
+        if request.with_archived and len(sent(node, run_pb2.GetRunRequest)) > 1:
+            run = run_at(2, "RUN_STATE_SUCCEEDED")
+        elif first == "incomplete":
+            code = grpc.StatusCode.NOT_FOUND
+            await kit.refuse(context, code, "RUN_NOT_FOUND", archive="incomplete")
+        else:
+            run = run_at(0, "RUN_STATE_FAILED")
+        run.archived = True
+        return run_pb2.GetRunResponse(run=run)
+
+    node.watch, node.answer = watch, answer
+    async with AsyncClient([node.address]) as client:
+        (run,) = await client.wait_for_runs([PENDING], 60)
+    assert run.state is RunState.SUCCEEDED
+
+
+@pytest.mark.parametrize("check", [False, True])
+async def test_a_wait_for_a_batch_warns_of_its_refused_triggers(client, caplog, check):
+    runs = await client.trigger_many([Trigger("typo", key="a"), Trigger("typo", key="b")])
+    assert await runs.wait(60, check=check) == []
+    assert "2 of 2 triggers were refused" in caplog.text
+    assert runs.refused[0].message in caplog.text

@@ -42,7 +42,7 @@ def wait_for(settings: Settings, client: Client, name: str, timeout: timedelta |
         if left_s <= 0:
             raise Unavailable(str(error), hint="check tocsin cluster status") from None
     with replace(settings, timeout_s=left_s).client() as quick:
-        return quick.get_run(name)
+        return quick.get_run(name, with_archived=True)
 
 
 def _event_fields(run: Run) -> list[tuple[str, str]]:

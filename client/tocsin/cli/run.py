@@ -470,7 +470,10 @@ def wait(
         began = time.monotonic()
         limit_s = settings.timeout_s if timeout is None else timeout.total_seconds()
         with replace(settings, timeout_s=max(limit_s, READ_WITHIN_S)).client() as client:
-            name = resolve_run(client, name, key=key)
+            try:
+                name = resolve_run(client, name, key=key)
+            except NotFound:
+                name = resolve_run(client, name, key=key, archived=True)
         if timeout is not None:
             timeout = max(timedelta(), timeout - timedelta(seconds=time.monotonic() - began))
     with settings.client() as client:

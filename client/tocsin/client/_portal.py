@@ -10,10 +10,12 @@ import queue
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from tocsin._transport.channel import quiet_poller
 from tocsin._transport.green_threads import require_real_threads
+from tocsin.client._blocked_loop import BLOCKED
 
 _T = TypeVar("_T")
 
@@ -31,15 +33,26 @@ class Portal:
         _portals.add(self)
 
     def run(self, work: Coroutine[Any, Any, _T]) -> _T:
+        token = BLOCKED.set(_current_loop())  # `work` gets a copy of this context
         try:
-            future = asyncio.run_coroutine_threadsafe(work, self._running())
-        except BaseException:
-            work.close()
-            raise
+            future = self._submit(work)
+        finally:
+            BLOCKED.reset(token)
         try:
             return future.result()
         except BaseException:
             future.cancel()  # an interrupt must not leave the call running
+            raise
+
+    async def run_async(self, work: Coroutine[Any, Any, _T]) -> _T:
+        """Like `run`, without blocking the caller's loop. Cancelling it cancels `work`."""
+        return await asyncio.wrap_future(self._submit(work))
+
+    def _submit(self, work: Coroutine[Any, Any, _T]) -> Future[_T]:
+        try:
+            return asyncio.run_coroutine_threadsafe(work, self._running())
+        except BaseException:
+            work.close()
             raise
 
     def iterate(self, items: AsyncIterator[_T]) -> Iterator[_T]:
@@ -107,6 +120,13 @@ class BorrowedPortal(Portal):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(lambda: asyncio.sleep(0))
         self._loop = loop  # With no thread of its own, `close` does not stop it.
+
+
+def _current_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 _portals: weakref.WeakSet[Portal] = weakref.WeakSet()

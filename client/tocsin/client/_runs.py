@@ -13,10 +13,12 @@ from tocsin import _convert
 from tocsin._items import items
 from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client import _later, _waiting
-from tocsin.client._base import PAGE_SIZE, ServiceCalls
+from tocsin.client._base import PAGE_SIZE
 from tocsin.client._filter_warnings import undeclared
 from tocsin.client._history import report_reach
 from tocsin.client._names import to_name
+from tocsin.client._triggered import warn_of_refused
+from tocsin.client._workers import WorkerCalls
 from tocsin.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -32,7 +34,7 @@ Progress = Callable[[WideChange], None]
 EXPORT_POLL_S = 1.0
 
 
-class RunCalls(ServiceCalls):
+class RunCalls(WorkerCalls):
     """Reading, watching, cancelling and retrying runs.
 
     A bulk operation continues in the cluster without its caller. The client polls its progress by
@@ -258,15 +260,17 @@ class RunCalls(ServiceCalls):
         """Waits for several runs to end, and returns them in the same order.
 
         Args:
-            runs: Runs from `trigger`, `get_run` or `list_runs`.
+            runs: Runs from `trigger`, `get_run` or `list_runs`. For the result of `trigger_many`,
+                a warning is logged if some of its triggers were refused.
             timeout: Seconds to wait. Default: no limit.
             check: Raise `RunFailed` unless every run succeeds.
 
         Raises:
             WaitTimeout: Some runs have not ended in time. They are not cancelled.
             RunFailed: `check` is true, and a run failed or was cancelled.
-            NotFound: A run has ended and is no longer retained.
+            NotFound: A run has ended, and neither memory nor the archive has it.
         """
+        warn_of_refused(runs)
         ended = await _waiting.ends(self, runs, timeout)
         if check:
             _waiting.checked(ended)

@@ -18,6 +18,7 @@ from tocsin.client._triggered import (
     TriggeredRun,
     TriggeredRuns,
 )
+from tocsin.types import Run
 
 OPTIONAL_TIMEOUT = 3.0  # seconds
 
@@ -145,6 +146,11 @@ class Client:
             yield
         finally:
             self._async.timeout = timeout
+
+    async def _wait_async(self, run: Run, timeout: float | None, *, check: bool) -> Run:
+        waiting = self._async.wait_for_runs([run], timeout, check=check)
+        (ended,) = await self._portal.run_async(waiting)
+        return ended
 
     def _shard_addresses(self) -> list[str]:
         """The known API addresses of the shards other than home."""

@@ -105,11 +105,17 @@ class AsyncTriggeredRun(_Handle):
             _waiting.checked([run])
         return run
 
+    async def wait_async(self, timeout: float | None = None, *, check: bool = False) -> Run:
+        """The same as `wait`, so that a run from `trigger_async` has it with either client."""
+        return await self.wait(timeout, check=check)
+
 
 class _BlockingClient(Protocol):
     def wait_for_runs(
         self, runs: Iterable[Run], timeout: float | None = None, *, check: bool = False
     ) -> list[Run]: ...
+
+    async def _wait_async(self, run: Run, timeout: float | None, *, check: bool) -> Run: ...
 
 
 class TriggeredRun(_Handle):
@@ -120,7 +126,8 @@ class TriggeredRun(_Handle):
     def wait(self, timeout: float | None = None, *, check: bool = False) -> Run:
         """Waits for the run to end, with any outcome, and returns its final state.
 
-        The wait continues across leader changes and outages.
+        The wait continues across leader changes and outages. It blocks, so in async code use
+        `wait_async`.
 
         Args:
             timeout: Seconds to wait. Default: no limit.
@@ -129,9 +136,14 @@ class TriggeredRun(_Handle):
         Raises:
             WaitTimeout: The run has not ended in time. It is not cancelled.
             RunFailed: `check` is true, and the run failed or was cancelled.
-            NotFound: The run has ended and is no longer retained.
+            NotFound: The run has ended, and neither memory nor the archive has it.
+            RuntimeError: The wait blocks the event loop that the run's async handler needs.
         """
         return self._client.wait_for_runs([self], timeout, check=check)[0]
+
+    async def wait_async(self, timeout: float | None = None, *, check: bool = False) -> Run:
+        """Like `wait`, without blocking the event loop."""
+        return await self._client._wait_async(self, timeout, check=check)
 
 
 class AsyncTriggeredRuns(list[AsyncTriggeredRun]):
@@ -170,6 +182,19 @@ class TriggeredRuns(list[TriggeredRun]):
     def wait(self, timeout: float | None = None, *, check: bool = False) -> list[Run]:
         """Waits for all the runs to end and returns them, like `Client.wait_for_runs`."""
         return self._client.wait_for_runs(self, timeout, check=check)
+
+
+def warn_of_refused(runs: Iterable[Run]) -> None:
+    """Logs a warning if `runs` came from a batch in which some triggers created no run."""
+    if not isinstance(runs, TriggeredRuns | AsyncTriggeredRuns) or not runs.refused:
+        return
+    logging.getLogger("tocsin.client").warning(
+        "warning: %d of %d triggers were refused and will not run, so this wait leaves them out; "
+        "see `refused`. The first: %s",
+        len(runs.refused),
+        len(runs.refused) + len(runs),
+        runs.refused[0].message,
+    )
 
 
 Send = Callable[[job_pb2.TriggerJobsRequest], Awaitable[job_pb2.TriggerJobsResponse]]

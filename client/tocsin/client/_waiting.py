@@ -2,7 +2,7 @@
 
 One watch for each job serves all of its runs that are waited for. While that watch is refused,
 silent or on a node without a leader, the runs are polled. Only the wait's own timeout, or an error
-that a retry cannot help, ends it.
+that a retry cannot help, ends it. A run that has left memory is read from the archive.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Protocol
 
 from tocsin._display import render
 from tocsin._transport.channel import Router
+from tocsin.client import _blocked_loop
 from tocsin.errors import (
     DeadlineExceeded,
     NotFound,
@@ -33,18 +34,21 @@ POLL_PAUSE_MAX_S = 2.0
 STALE_AFTER_S = 5.0  # without a message or a poll, a timeout says that the states may be old
 CHECK_EVERY_S = 10.0  # between checks that a watched run still exists
 EVICTED_AFTER_S = 12.0  # for which a slow watch may still deliver a run that a poll cannot find
+ARCHIVED_WITHIN_S = 30.0  # for which an archive that is behind may still get an evicted run
 
 _UNANSWERED = (DeadlineExceeded, Overloaded, Unavailable)
+_EVICTED = (
+    "the run existed, but is no longer kept: it has ended, or its job was deleted; it may have "
+    "succeeded, so check before you repeat its work"
+)
 
 Progress = Callable[[Run], None] | None
 
 
-class Source(Protocol):
+class Source(_blocked_loop.Source, Protocol):
     """The client methods that waiting needs. All are reads."""
 
     _pool: Router
-
-    async def get_run(self, name: str, *, stale_ok: bool = False) -> Run: ...
 
     def _watch(
         self, parent: str, filter: str, from_revision: int
@@ -76,7 +80,8 @@ async def ends(
 
     Raises:
         WaitTimeout: some have not ended after `timeout` seconds, of which `spent` have passed.
-        NotFound: a run has ended and been evicted.
+        NotFound: a run has ended, and neither memory nor the archive has it.
+        RuntimeError: the wait blocks the event loop that a run needs.
     """
     known = {run.name: run for run in runs}
     names = list(known)
@@ -136,12 +141,18 @@ class _JobWait:
 
     def start(self, group: asyncio.TaskGroup) -> None:
         self._tasks = [group.create_task(work()) for work in (self._watch, self._poll, self._check)]
+        if workers := _blocked_loop.blocked_workers():
+            guard = _blocked_loop.guard(self._source, workers, self._job, self._unfinished)
+            self._tasks.append(group.create_task(guard))
+
+    def _unfinished(self) -> list[Run]:
+        return [self._known[name] for name in sorted(self._waited)]
 
     def is_stale(self) -> bool:
         return bool(self._waited) and time.monotonic() - self._confirmed_at > STALE_AFTER_S
 
     async def _watch(self) -> None:
-        runs = (self._known[name] for name in self._waited)
+        runs = self._unfinished()
         with_children = any(run.parent or (self._progress and run.children) for run in runs)
         wanted = "child=any" if with_children else ""
         oldest = refusals = 0
@@ -160,7 +171,7 @@ class _JobWait:
                 oldest = int(error.metadata.get("oldest_revision", 0))
                 for name in sorted(self._waited):
                     if name in self._waited:
-                        self._note(await _read(self._source, name))
+                        self._note(await self._read_again(name))
                 # The next eviction outdates that revision, so every other try follows at once.
                 refusals += 1
                 if self._waited and refusals % 2 == 0:
@@ -192,7 +203,7 @@ class _JobWait:
 
     async def _poll_one(self, name: str) -> None:
         try:
-            run = await _read(self._source, name)
+            run = await self._read_again(name)
         except NotFound:
             if name in self._waited and time.monotonic() - self._watched_at > EVICTED_AFTER_S:
                 raise
@@ -204,14 +215,39 @@ class _JobWait:
     async def _check(self) -> None:
         """Reads the runs in turn, because a watch omits one that is evicted before it is sent."""
         while self._waited:
+            has_omitted = False  # If the watch has omitted one run, read the rest without a pause.
             for name in filter(self._waited.__contains__, sorted(self._waited)):
-                await asyncio.sleep(CHECK_EVERY_S)
+                if not has_omitted:
+                    await asyncio.sleep(CHECK_EVERY_S)
                 try:
-                    await _read(self._source, name)
+                    run = await self._read_again(name)
                 except NotFound:
                     await asyncio.sleep(EVICTED_AFTER_S)
                     if name in self._waited:
                         raise
+                else:
+                    if run.archived and name in self._waited:
+                        has_omitted = True
+                        self._note(run)
+
+    async def _read_again(self, name: str) -> Run:
+        """Reads a run that is known to have existed, and gives the archive time to catch up."""
+        give_up_at = time.monotonic() + ARCHIVED_WITHIN_S
+        while True:
+            try:
+                run = await _read(self._source, name)
+            except NotFound as error:
+                error.hint = _EVICTED
+                if error.metadata.get("archive") != "incomplete" or time.monotonic() > give_up_at:
+                    raise
+            else:
+                # An older record is the run's end from before a manual retry.
+                if not run.archived or run.revision >= self._known[name].revision:
+                    return run
+                if time.monotonic() > give_up_at:
+                    message = f"the archive has only an earlier end of {name}"
+                    raise NotFound(message, reason="RUN_NOT_FOUND", hint=_EVICTED)
+            await asyncio.sleep(PAUSE)
 
     def _note(self, run: Run) -> None:
         if run.name not in self._waited:
@@ -230,7 +266,7 @@ class _JobWait:
 async def _read(source: Source, name: str) -> Run:
     while True:
         try:
-            return await source.get_run(name)
+            return await source.get_run(name, with_archived=True)
         except _UNANSWERED:
             await asyncio.sleep(PAUSE)
 

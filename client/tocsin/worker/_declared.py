@@ -20,7 +20,7 @@ from tocsin._signature import Parameters, is_declared
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
 from tocsin.client._later import later_request
-from tocsin.client._triggered import TriggeredRun
+from tocsin.client._triggered import AsyncTriggeredRun, TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
 from tocsin.params import Param, allowed, text_of, today_zone
 from tocsin.types import Job, Run, Trigger
@@ -73,8 +73,8 @@ class JobFunction(Protocol[_P, _R_co]):
             NotFound: The job has not been synced.
         """
 
-    async def trigger_async(self, /, *args: Any, **kwargs: Any) -> Run:
-        """Like `trigger`, without blocking the event loop."""
+    async def trigger_async(self, /, *args: Any, **kwargs: Any) -> TriggeredRun | AsyncTriggeredRun:
+        """Like `trigger`, without blocking the event loop. Await `wait_async` for the run's end."""
 
     def prepare(self, /, *args: Any, **kwargs: Any) -> Trigger:
         """Returns what `trigger` would send, for `Client.trigger_many`."""
@@ -221,7 +221,7 @@ class Triggering:
         with _suggesting_sync():
             return (self.client or self.default_client()).trigger(self.name, **request)
 
-    async def trigger_async(self, /, *args: Any, **kwargs: Any) -> Run:
+    async def trigger_async(self, /, *args: Any, **kwargs: Any) -> TriggeredRun | AsyncTriggeredRun:
         if isinstance(self.client, AsyncClient):
             with _suggesting_sync():
                 return await self.client.trigger(self.name, **self._request(args, kwargs))

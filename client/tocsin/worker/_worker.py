@@ -30,7 +30,7 @@ from tocsin._signature import lacks_context
 from tocsin._transport.channel import Router, quiet_poller, resolve
 from tocsin._transport.green_threads import require_real_threads
 from tocsin._transport.retry import new_request_id
-from tocsin.client import Endpoints
+from tocsin.client import Endpoints, _blocked_loop
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
 from tocsin.errors import ConfigError
@@ -211,6 +211,7 @@ class Worker(Application):
         self._handlers: dict[str, Handler] = {}
         self._session: ShardSessions | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._on_loop: _blocked_loop.LoopWorker | None = None
         # Carries the attempts of async handlers from the session's event loop to the handlers'
         # loop.
         self._begun: LoopQueue[list[Attempt]] | None = None
@@ -573,6 +574,7 @@ class Worker(Application):
         identity = self._identity()
         session = ShardSessions(pool, identity, self._start, clock=clock, lifetime=lifetime)
         self._session = session
+        self._guard_waits(identity)
 
         def ended(some: list[list[Ended]]) -> None:
             session.ended(list(itertools.chain(*some)))
@@ -602,6 +604,17 @@ class Worker(Application):
             self._loop.call_soon_threadsafe, lambda some: runner.add(itertools.chain(*some))
         )
         return session
+
+    def _guard_waits(self, identity: Identity) -> None:
+        """Lets a blocking wait find out that it blocks this worker's async handlers."""
+        self._on_loop = _blocked_loop.LoopWorker(
+            worker_id=identity.worker_id,
+            instance_id=identity.instance_id,
+            queues=self.queues,
+            async_handlers={name for name, each in self._handlers.items() if each.is_async},
+            is_serving=lambda: self._session is not None,
+        )
+        _blocked_loop.register(self._on_loop)
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
