@@ -238,3 +238,5 @@ STANDBYS = 10
 
 # Unknown cluster time stood still, and its later step shortened the waits that had begun meanwhile.
 PROVISIONAL_TIME = 11
+# From a run's fourth release, each used an attempt, so a run could fail without having started.
+UNCOUNTED_RELEASES = 11

@@ -107,6 +107,14 @@ class Snoozes(Record, frozen=True):
     first_time_ms: int
 
 
+class Releases(Record, frozen=True):
+    """What a run records once a worker has handed it back without starting it."""
+
+    first_ready_time_ms: int  # its ready time before that first happened
+    backs_off: bool = False  # it was handed back so often that it now waits after each time
+    unassigned_token: int = 0  # it counts as unassigned while this is its newest fencing token
+
+
 class Origin(Record, frozen=True):
     """Why a run exists, and for which times. Similar runs of one entry share this object."""
 
@@ -207,6 +215,7 @@ class RunProgress(Record, frozen=True):
     timeout_stopped_ms: Annotated[int, Since(8)] = 0
     is_handled: Annotated[bool, Since(8)] = False  # why it is cancelled; see recovery/handled.py
     snoozes: Annotated[Snoozes | None, Since(9)] = None
+    releases: Annotated[Releases | None, Since(11)] = None
 
 
 class Run(Record, frozen=True):
@@ -299,6 +308,27 @@ class Run(Record, frozen=True):
         if stage.snoozes is None or stage.state is not RunState.RETRY_WAIT:
             return False
         return stage.attempts[-1].outcome is AttemptOutcome.SNOOZED
+
+    @property
+    def is_often_released(self) -> bool:
+        """Whether workers keep handing the run back without starting it."""
+        stage = self.stage
+        if stage.releases is None or not stage.releases.backs_off:
+            return False
+        return stage.attempts[-1].outcome is AttemptOutcome.RELEASED
+
+    @property
+    def may_wait_forever(self) -> bool:
+        """Whether the run returns from workers without using attempts, so none need end it."""
+        return self.stage.snoozes is not None or self.is_often_released
+
+    @property
+    def is_unassigned(self) -> bool:
+        """Whether the run was never granted, or was often released and has never started."""
+        stage = self.stage
+        if stage.releases is None:
+            return not stage.last_token
+        return stage.last_token == stage.releases.unassigned_token
 
     @property
     def is_parent(self) -> bool:
