@@ -240,3 +240,9 @@ STANDBYS = 10
 PROVISIONAL_TIME = 11
 # From a run's fourth release, each used an attempt, so a run could fail without having started.
 UNCOUNTED_RELEASES = 11
+# A run from before a namespace lost its policy raised no event there, even for the same team.
+EVENTS_OF_EARLIER_RUNS = 11
+# A team without a token or binding of its own always counted as new, even with `--reinstate`.
+UNNAMED_TEAMS = 11
+# After a team's grant returned, its backfill waited for the withheld runs of the team before it.
+RETURNING_BACKFILLS = 11

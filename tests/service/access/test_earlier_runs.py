@@ -222,7 +222,7 @@ async def test_a_repair_runs_a_failed_time_again_in_a_new_run(teams):  # noqa: F
     assert (await new.run(lease.run)).name.startswith(f"{earlier}~")
 
 
-async def test_an_earlier_runs_failure_reaches_no_subscription_of_the_next_team(kept):
+async def test_an_earlier_runs_failure_reaches_the_next_team_without_its_details(kept):
     await kept.new.create("red/alerts", handler="other", notify={"jobs": []})
     await command(kept.teams, "access grant red --release-runs")
     session = await (await kept.teams.user("worker:red")).work("red")
@@ -230,7 +230,8 @@ async def test_an_earlier_runs_failure_reaches_no_subscription_of_the_next_team(
     own = await kept.new.trigger(JOB)
     await fail(session)
     runs = (await kept.root.call("ListRuns", parent="red/alerts")).runs
-    assert [run.event.run for run in runs] == [own]
+    assert sorted(run.event.run for run in runs) == ["", own]
+    assert "secret" not in str([run for run in runs if run.event.run != own])
 
 
 @pytest.mark.parametrize("overlap", ["SKIP", "QUEUE_ONE"])

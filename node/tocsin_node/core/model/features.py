@@ -367,6 +367,8 @@ class Event(Record, frozen=True):
     failed_time_count: Annotated[int, Since(7)] = 0
     needed_by: Annotated[tuple[str, ...], Since(7)] = ()
     output: Annotated[str, Since(9)] = ""  # see `Notify.include_output`
+    # When the run or its parent was created, if that was before the namespace's offboarding.
+    input_time_ms: Annotated[int, Since(11)] = 0
 
     @property
     def is_success(self) -> bool:

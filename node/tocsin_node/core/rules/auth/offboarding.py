@@ -163,12 +163,12 @@ def is_earlier(state: State, run: Run) -> bool:
     """Whether a run, or the parent whose input it shares, is from before an offboarding."""
     if not state.access.offboarded:
         return False
-    return state.access.is_earlier(run.job, _input_time_ms(state, run))
+    return state.access.is_earlier(run.job, input_time_ms(state, run))
 
 
 def is_foreign(state: State, run: Run) -> bool:
     """Whether a run is earlier, and may be another team's."""
-    return is_earlier(state, run) and precedes_handover(state, run.job, _input_time_ms(state, run))
+    return is_earlier(state, run) and precedes_handover(state, run.job, input_time_ms(state, run))
 
 
 def precedes_handover(state: State, job: str, time_ms: int) -> bool:
@@ -180,7 +180,7 @@ def handover_ms(state: State, namespace: str) -> int:
     return (mark.handover_ms if mark else 0) or state.access.owner_ms("")
 
 
-def _input_time_ms(state: State, run: Run) -> int:
+def input_time_ms(state: State, run: Run) -> int:
     child = run.origin.child
     return (run if child is None else state.runs.get(child.parent, run)).create_time_ms
 

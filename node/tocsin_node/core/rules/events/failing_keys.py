@@ -12,8 +12,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import AttemptOutcome, EventKind, Job, KeyStreak, Notify, Run, changed
 from tocsin_node.core.rules import lease
-from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.events import audience, notifications
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.runs import put_quietly
 from tocsin_node.core.store.state import State
@@ -25,7 +24,7 @@ _FAILURES = AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED
 def superseded(state: State, run: Run) -> None:
     """Continues the streak of a run that has ended because its key has a newer one."""
     heir = state.runs.get(state.keyed.newest(run.job, run.origin.key))
-    if heir is None or heir.end_index or offboarding.is_apart(state, run):
+    if heir is None or heir.end_index or audience.is_private(state, run):
         return
     streak = run.origin.key_streak
     failures = (each for each in reversed(run.attempts) if each.outcome in _FAILURES)
@@ -56,7 +55,7 @@ def succeeded(state: State, run: Run, streak: KeyStreak) -> None:
         name = notifications.identity(job)
         has_heard = not notify.after_failures or name in state.reported.get(run.job, ())
         is_told = has_heard and run.job in state.failing
-        if name in streak.reported and not (is_told or offboarding.is_apart(state, run)):
+        if name in streak.reported and not (is_told or audience.is_private(state, run)):
             event = notifications.run_event(state, EventKind.RECOVERED, run, streak.count)
             notifications.offer(state, job, event)
 

@@ -37,8 +37,8 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.relay import Relayed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules.auth import all_namespaces, offboarding
-from tocsin_node.core.rules.events import failed_times, summaries, withheld
+from tocsin_node.core.rules.auth import all_namespaces
+from tocsin_node.core.rules.events import audience, failed_times, summaries, withheld
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.rules.pipelines import needs
@@ -276,6 +276,7 @@ def _about(state: State, event: Event, run: Run | None) -> Event:
     """Adds to an event the nominal times that its run covers, and the run that it ran after."""
     if run is None or state.schema < schemas.EVENT_DETAILS:
         return event
+    event = audience.dated(state, event, run)
     return replace(event, period=run.origin.period, upstream=run.upstream)
 
 
@@ -343,22 +344,16 @@ def _tell_each(
 def send(state: State, subscription: Job, event: Event) -> None:
     """Delivers an event now, without checking for pauses, if the subscription wants its kind."""
     notify = _notify(subscription)
-    if not notify.all_namespaces and _is_earlier(state, event):
+    shown = audience.shown_to(state, notify, event)
+    if shown is None:
         return
-    if not (receives(notify, event.kind) and _deliver(state, subscription, notify, event)):
+    if not (receives(notify, event.kind) and _deliver(state, subscription, notify, shown)):
         return
     # A `dead_letter` lists failed times only if its series of failures has already ended.
     if notify.after_failures and event.kind is EventKind.DEAD_LETTER and not event.failed_times_ms:
         known = {identity(state.subscription(name)) for name in watchers(state, event.job)}
         reported = filter(known.__contains__, state.reported.get(event.job, ()))
         state.reported[event.job] = (*reported, identity(subscription))
-
-
-def _is_earlier(state: State, event: Event) -> bool:
-    """Whether an event is an earlier team's: about its run, or held back since its time."""
-    if (run := state.runs.get(event.run)) is not None:
-        return offboarding.is_apart(state, run)
-    return offboarding.separates(state) and state.access.is_earlier(event.job, event.time_ms)
 
 
 def _notify(subscription: Job) -> Notify:
