@@ -136,13 +136,13 @@ MUTATIONS = (
     ),
     Mutation(
         "a release uses an attempt",
-        lease.release,
+        lease._ready_again,
         "used = run.attempt_count - 1",
         "used = run.attempt_count",
     ),
     Mutation(
-        "releases never use an attempt",
-        lease.release,
+        "releases never use an attempt under an older schema",
+        lease._release_before_schema_11,
         "run.release_count >= RELEASES_MAX",
         "False",
     ),
@@ -433,7 +433,7 @@ MUTATIONS = (
     Mutation(
         "the start deadline ends a run that was granted",
         lease.deadline_ms,
-        "run.last_token or run.hand_retry_count",
+        "not run.is_unassigned or run.hand_retry_count",
         "run.hand_retry_count",
     ),
     Mutation(

@@ -26,7 +26,7 @@ BUGS = {
 MUTATIONS = (
     *(Mutation(f"{bug}: {play}", *BUGS[bug], PLAYS[play]) for bug in BUGS for play in PLAYS),
     Mutation("a snooze uses an attempt: long", *USES_ATTEMPT, seeds(snoozes.play_long, 1)),
-    Mutation("snoozes displace failures", lease._with, "if not snoozes", "if True", search),
+    Mutation("snoozes displace failures", lease._with, "each.outcome is _SNOOZED", "False", search),
 )
 
 

@@ -13,7 +13,7 @@ from tocsin_node.core.rules.definitions import jobs
 from tocsin_node.core.rules.pauses import holds
 
 MUTATIONS = (
-    Mutation("nothing is replaced", keyed.replaceable, "run.stage.last_token", "True"),
+    Mutation("nothing is replaced", keyed.replaceable, "not run.is_unassigned", "True"),
     Mutation(
         "a replacement is not stored", keyed.replace_run, "put_rescheduled(state, run)", "pass"
     ),

@@ -28,7 +28,6 @@ from tocsin_node.service.workers.stream import SessionStream
 
 BURSTS, BURST = 3, 40  # in a history, and the runs of each
 FEW_SLOTS = 2
-FREE_RELEASES = 3  # workers.md, "Execution and cancellation"
 REPORTS_WITHIN = 0.3  # seconds in which a healthy leader logs a drain
 FAULTS_END_WITHIN = 10.0
 
@@ -209,7 +208,6 @@ class _Account:
     starts: int = 0
     used: int = 0
     uncounted: int = 0
-    releases: int = 0
 
 
 class Attempts(Check):
@@ -258,11 +256,9 @@ class Attempts(Check):
             return
         if attempt is None or attempt.outcome == "RELEASED":
             assert call is None, f"{run} went back after it had started"
-            account.releases += attempt is not None
-            if attempt is None or is_prefetched or account.releases <= FREE_RELEASES:
-                self.sim.seen["prefetched and returned"] += is_prefetched
-                assert shown.attempt_count < granted.attempt_count, f"{run} lost an attempt"
-                return
+            self.sim.seen["prefetched and returned"] += is_prefetched
+            assert shown.attempt_count < granted.attempt_count, f"{run} lost an attempt"
+            return
         if self._is_drain(run, attempt, call) and (
             account.uncounted < run.definition.uncounted_drains
         ):

@@ -36,7 +36,7 @@ def test_drains_and_prefetching_keep_every_promise(has_shards):
 BUGS = {
     "after an uncounted drain|not retried at once": (Run, "uncounted_drains_left", 0),
     "a drain ended": (schemas, "EXPIRY_IS_DRAIN", 1_000),
-    "lost an attempt": (lease, "withdraw", lease.release),
+    "lost an attempt": (lease, "withdraw", lease._release_before_schema_11),
 }
 
 

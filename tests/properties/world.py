@@ -512,14 +512,14 @@ class World:
             assert max(due_ms, command.plan.mark_time_ms) > self.state.time_ms, command
 
     def check_release(self, command: c.Release, result: Result, before: dict[str, Run]) -> None:
-        """An assignment that comes back gives its attempt back, three times at most."""
+        """An assignment that comes back gives its attempt back. Older schemas limit that."""
         run, after = before.get(command.run), self.state.runs.get(command.run)
         if isinstance(result, Rejected) or run is None or after is None or run.lease is None:
             return
         if after.revision != self.state.index or after.last_token != run.last_token:
             return
         free = run.release_count < lease.RELEASES_MAX and not run.cancel_requested
-        if free:
+        if free or self.state.schema >= 11:
             assert after.attempt_count == run.attempt_count - 1, f"{run.name}: an attempt is lost"
         else:
             assert after.attempt_count == run.attempt_count, f"{run.name}: an attempt is free"
@@ -662,13 +662,13 @@ class World:
     def check_deadline(self, before: Run, after: Run) -> None:
         """A run that never started starts by its deadline, or is ended after it."""
         deadline_ms = before.template.start_deadline_ms  # a retry may have dropped its version
-        if deadline_ms is None or before.last_token or before.hand_retry_count:
+        if deadline_ms is None or not before.is_unassigned or before.hand_retry_count:
             assert after.reason != LAPSED or before.reason == LAPSED
             return
         until_ms = before.due_time_ms + deadline_ms
         if before.nominal_time_ms is not None and before.covers_to_ms is not None:
             until_ms += before.covers_to_ms - before.nominal_time_ms
-        if after.last_token:
+        if after.last_token != before.last_token:
             assert self.state.time_ms <= until_ms, f"{before.name} started after its deadline"
         elif after.reason == LAPSED and before.reason != LAPSED:
             assert self.state.time_ms > until_ms, f"{before.name} lapsed before its deadline"
@@ -823,7 +823,7 @@ class World:
             assert (run.lease is not None) == (run.state is RunState.LEASED), run
             assert run.due_time_ms <= self.state.time_ms or run.lease is None, "granted early"
             if run.reason == LAPSED:
-                assert not run.last_token, f"{name} was granted, and its start deadline ended it"
+                assert run.is_unassigned, f"{name} was granted, and its start deadline ended it"
             if run.cancel_requested and run.state is RunState.RETRY_WAIT:
                 raise AssertionError(f"{name} would run again after its cancellation")
         limits = self.state.limits

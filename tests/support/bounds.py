@@ -85,6 +85,7 @@ BOUNDS = {
     "rules.by_request.keyed.CANCELLED_MAX": Bound(1),
     "rules.lease.ATTEMPTS_KEPT": Bound(2),
     "rules.lease.REFUSED_KEPT": Bound(1),
+    "rules.lease.RELEASES_KEPT": Bound(1),
     "rules.lease.RELEASES_MAX": Bound(1),
     "rules.lease.RETRY_AFTER_MS_MAX": Bound(60_000),
     "rules.lease.SNOOZES_KEPT": Bound(1),

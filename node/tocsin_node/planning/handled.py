@@ -55,6 +55,7 @@ PASSED_ON_MAX = 200  # `after` runs that are followed from one run; beyond that,
 _NEVER = 2**63
 _ALL_MS = 40 * DAY_MS  # longer than any offset of a need
 _STOPPED_BELOW = "{} runs after it, and was stopped"
+_RELEASED = "workers kept releasing {} without starting it"
 _SNOOZED = "{} had snoozed, and may still have been waiting"
 _PENDING = (Why.UNFINISHED, Why.NOT_DUE)
 _BY_POLICY = ("misfire", "overlap", DEADLINE)
@@ -165,6 +166,8 @@ class Handled:
             # The job's later times may have waited for the same thing, unlike other triggers.
             if run.stage.snoozes and (is_ahead or run.cause is not Cause.TRIGGER):
                 return _SNOOZED.format(run.name)
+            if run.is_often_released and self._has_failed(run):
+                return _RELEASED.format(run.name)
             if is_ahead and run.ready_time_ms > self._until_ms:
                 return f"{run.name} waited for a later retry"
         return stops.of_next_run(state, job)
@@ -186,6 +189,8 @@ class Handled:
             return "backfills, repairs and retries of scheduled times always run"
         if run.stage.snoozes:
             return _SNOOZED.format(run.name)
+        if run.is_often_released:
+            return _RELEASED.format(run.name)
         if offboarding.is_withheld(self._state, run):
             return f"{run.name} was {offboarding.reason(job.name)}"
         if (family := run.stage.family) and (family.failed or family.cancelled):

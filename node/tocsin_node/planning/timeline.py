@@ -89,7 +89,7 @@ def word(run: Run) -> str:
 
 def recency(run: Run) -> tuple[bool, bool, int]:
     """Orders the runs of one time. A run that was cancelled before it started changes no result."""
-    has_result = run.state is not RunState.CANCELLED or bool(run.last_token)
+    has_result = run.state is not RunState.CANCELLED or not run.is_unassigned
     return run.state not in FINAL_STATES, has_result, run.end_index
 
 

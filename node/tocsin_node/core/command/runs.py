@@ -46,14 +46,14 @@ class Complete(Command, frozen=True, tag=11):
 
 
 class Release(Command, frozen=True, tag=12):
-    """Ends a lease whose handler never started, so the attempt normally does not count."""
+    """Ends a lease whose handler never started, so the attempt does not count."""
 
     run: str
     token: int
     reason: str
     # True if the worker gave the run back because it had offered the slot to another shard. Such a
     # release does not count toward `RELEASES_MAX` (rules/lease.py), the number of times that a run
-    # may be given back without using up an attempt.
+    # may be given back before it backs off.
     withdrawn: Annotated[bool, Since(6)] = False
 
 

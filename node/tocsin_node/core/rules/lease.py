@@ -21,6 +21,8 @@ from tocsin_node.core.model import (
     KeyState,
     Lease,
     RefusedReport,
+    Releases,
+    RetryPolicy,
     Run,
     RunProgress,
     RunState,
@@ -37,11 +39,15 @@ from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 
-# How many times workers may hand a run back without starting it. Each further time uses an attempt.
+# How many times workers may hand a run back unstarted. After that, it backs off each time.
 RELEASES_MAX = 3
+RELEASE_BACKOFF = RetryPolicy(
+    initial_backoff_ms=1_000, multiplier_permille=2_000, max_backoff_ms=30_000
+)
 RETRY_AFTER_MS_MAX = 31 * DAY_MS  # the longest retry delay that a job's code can ask for
 ATTEMPTS_KEPT = 20  # a run keeps only this many of its newest finished attempts
 SNOOZES_KEPT = 3  # besides those, it keeps its first snooze and this many of the newest
+RELEASES_KEPT = 4  # and likewise its first release and this many of the newest
 REFUSED_KEPT = 5  # a run keeps this many of the worker reports that came after a lease ended
 # The error kind of an attempt that was stopped to drain its worker, or to move its namespace to
 # another shard.
@@ -53,6 +59,7 @@ SNOOZED = "snoozed"  # the reason of a snoozed run, and the error kind of its at
 
 # Aliases for speed: reading a global is faster than reading an enum member.
 _SUCCEEDED, _SUCCEEDED_ATTEMPT = RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED
+_RELEASED, _SNOOZED = AttemptOutcome.RELEASED, AttemptOutcome.SNOOZED
 _PENDING, _LEASED, _RETRY_WAIT = RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT
 
 
@@ -117,20 +124,22 @@ def _possible_rivals(state: State, own: RunIndex, run: Run) -> Iterable[str]:
 
 
 def deadline_ms(state: State, run: Run) -> int | None:
-    """The start deadline of a run that has never started; None if none applies.
+    """The start deadline of an unassigned run; None if none applies.
 
     It counts from the due time of the newest occurrence that the run covers, or, if the run has
     needs, from when they were met. Manual retries and backfills have none.
     """
     after_ms = run.template.start_deadline_ms
-    if after_ms is None or run.state is not RunState.PENDING:
+    if after_ms is None or run.state not in (_PENDING, _RETRY_WAIT):
         return None
-    if run.last_token or run.hand_retry_count or run.cause is Cause.BACKFILL:
+    if not run.is_unassigned or run.hand_retry_count or run.cause is Cause.BACKFILL:
         return None
     if run.awaits_needs:
         return None
     if run.stage.released_to_ms:
-        return halts.after(state, run.job, run.ready_time_ms, after_ms)
+        releases = run.stage.releases
+        met_ms = run.ready_time_ms if releases is None else releases.first_ready_time_ms
+        return halts.after(state, run.job, met_ms, after_ms)
     due_ms = run.due_time_ms
     if run.nominal_time_ms is not None and run.covers_to_ms is not None:
         due_ms += run.covers_to_ms - run.nominal_time_ms
@@ -179,7 +188,7 @@ def end_attempt(
         index,
         details=details,
     )
-    return changed(run, lease=None, attempts=_with(run.attempts, attempt), revision=index)
+    return changed(run, lease=None, attempts=_with(run.stage, attempt), revision=index)
 
 
 def succeeded(stage: RunProgress, *, now_ms: int, index: int, details: bytes) -> RunProgress:
@@ -202,7 +211,7 @@ def succeeded(stage: RunProgress, *, now_ms: int, index: int, details: bytes) ->
         stage,
         state=_SUCCEEDED,
         lease=None,
-        attempts=_with(stage.attempts, attempt),
+        attempts=_with(stage, attempt),
         reason="",
         end_time_ms=now_ms,
         end_index=index,
@@ -211,18 +220,24 @@ def succeeded(stage: RunProgress, *, now_ms: int, index: int, details: bytes) ->
     )
 
 
-def _with(attempts: tuple[Attempt, ...], newest: Attempt) -> tuple[Attempt, ...]:
-    """Snoozes have their own bound, so that they displace no failure."""
-    if not attempts:
+def _with(stage: RunProgress, newest: Attempt) -> tuple[Attempt, ...]:
+    """Snoozes and releases have their own bounds, so that they displace no failure."""
+    if not stage.attempts:
         return (newest,)
-    attempts = (*attempts, newest)
-    snoozes = [each for each in attempts if each.outcome is AttemptOutcome.SNOOZED]
-    if not snoozes:
+    attempts = (*stage.attempts, newest)
+    snoozes, releases, others = [], [], []
+    for each in attempts:
+        if each.outcome is _SNOOZED:
+            snoozes.append(each)
+        elif each.outcome is _RELEASED and stage.releases is not None:  # from schema 11
+            releases.append(each)
+        else:
+            others.append(each)
+    if not snoozes and not releases:
         return attempts[-ATTEMPTS_KEPT:]
-    others = [each for each in attempts if each.outcome is not AttemptOutcome.SNOOZED]
-    # The first snooze may show when the run started.
-    kept = snoozes[0], *snoozes[-SNOOZES_KEPT:], *others[-ATTEMPTS_KEPT:]
-    tokens = {each.token for each in kept}
+    # The first of each kind may show when the run started, or was first assigned.
+    kept = snoozes[:1] + snoozes[-SNOOZES_KEPT:] + releases[:1] + releases[-RELEASES_KEPT:]
+    tokens = {each.token for each in kept + others[-ATTEMPTS_KEPT:]}
     return tuple(each for each in attempts if each.token in tokens)
 
 
@@ -315,36 +330,67 @@ def withdraw(state: State, run: Run, *, index: int, reason: str) -> Run:
     """
     if _is_unwanted(run):
         return release(state, run, index=index, reason=reason)
-    used = run.attempt_count - 1
-    return changed(
-        run,
-        lease=None,
-        revision=index,
-        state=RunState.RETRY_WAIT if used or run.stage.snoozes else RunState.PENDING,
-        attempt_count=used,
-        ready_time_ms=state.time_ms,
-        reason=reason,
-    )
+    if state.schema >= schemas.UNCOUNTED_RELEASES:
+        run = _note_release(run)
+    return _ready_again(state, changed(run, lease=None, revision=index), reason)
 
 
 def release(state: State, run: Run, *, index: int, reason: str) -> Run:
-    """Makes a run ready again after a worker handed it back without starting it.
+    """Undoes a grant whose handler never started. The attempt is recorded, but not counted.
 
-    The attempt is not counted, unless the run has already been handed back `RELEASES_MAX` times.
-    Without that limit, a worker that never starts anything could keep a run from ever failing.
+    After `RELEASES_MAX` releases, the run backs off like a retry, and so keeps its turn among the
+    runs of its job.
     """
-    counts = run.release_count >= RELEASES_MAX
+    if state.schema < schemas.UNCOUNTED_RELEASES:
+        return _release_before_schema_11(state, run, index=index, reason=reason)
+    run = _note_release(changed(run, release_count=run.release_count + 1))
+    run = end_attempt(
+        run, AttemptOutcome.RELEASED, now_ms=state.time_ms, index=index, error_message=reason
+    )
+    if _is_unwanted(run):
+        run = changed(run, attempt_count=run.attempt_count - 1)
+        return after_failure(state, run, index=index, retryable=False)
+    run = _ready_again(state, run, reason)
+    if not run.is_often_released:
+        return run
+    wait_ms = backoff_ms(RELEASE_BACKOFF, attempt=run.release_count - RELEASES_MAX, run=run.name)
+    return changed(run, state=_RETRY_WAIT, ready_time_ms=state.time_ms + wait_ms)
+
+
+def _release_before_schema_11(state: State, run: Run, *, index: int, reason: str) -> Run:
     ended = end_attempt(
         run, AttemptOutcome.RELEASED, now_ms=state.time_ms, index=index, error_message=reason
     )
-    if counts or _is_unwanted(run):
+    if run.release_count >= RELEASES_MAX or _is_unwanted(run):
         return after_failure(state, ended, index=index, retryable=True)
+    return _ready_again(state, changed(ended, release_count=run.release_count + 1), reason)
+
+
+def _note_release(run: Run) -> Run:
+    """Updates the `Releases` of a leased run that is being handed back."""
+    releases = run.stage.releases or Releases(run.ready_time_ms)
+    if run.release_count > RELEASES_MAX:
+        # A higher number shows that an earlier attempt counted, even if its record is gone.
+        never_started = all(each.outcome is _RELEASED and each.number == 1 for each in run.attempts)
+        token = run.last_token if never_started else 0
+        releases = replace(releases, backs_off=True, unassigned_token=token)
+    return changed(run, releases=releases)
+
+
+def _ready_again(state: State, run: Run, reason: str) -> Run:
     used = run.attempt_count - 1
     return changed(
-        ended,
-        state=RunState.RETRY_WAIT if used or run.stage.snoozes else RunState.PENDING,
+        run,
+        state=_RETRY_WAIT if used or run.stage.snoozes else _PENDING,
         attempt_count=used,
-        release_count=run.release_count + 1,
         ready_time_ms=state.time_ms,
         reason=reason,
     )
+
+
+def without_backoff(run: Run, *, ready_time_ms: int) -> Run:
+    """Makes an unassigned run pending, because a request has given it a new time or definition."""
+    if run.stage.releases is None:
+        return changed(run, ready_time_ms=ready_time_ms)
+    releases = replace(run.stage.releases, backs_off=False)
+    return changed(run, state=_PENDING, ready_time_ms=ready_time_ms, reason="", releases=releases)

@@ -228,7 +228,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
         else:
             # If this run misses its start deadline, its time must change from RUN to SKIPPED in the
             # ledger. Storing the run's name keeps that time from being merged into a range with
-            # others. `runs.close_ranges` removes the name when the run starts or is cancelled.
+            # others. `runs.close_ranges` removes the name after an attempt or a cancellation.
             _record(state, job, occurrence_ms, _RUN, run=run.name)
         # Store the run only if its name is new, so that no occurrence is queued twice.
         if state.runs.setdefault(name, run) is run:

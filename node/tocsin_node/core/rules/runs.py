@@ -89,7 +89,7 @@ def grant_all(state: State, group: Grants) -> list[Result]:
         if own.active and (state.pauses or state.access.offboarded) and run.origin.child is None:
             holds.make_way(state, own, run)
             turns.make_way(state, own, run)
-        if spec.start_deadline_ms is not None:
+        if spec.start_deadline_ms is not None and state.schema < schemas.UNCOUNTED_RELEASES:
             close_ranges(state, run)
         # Reuse the previous run's new stage. A call for every run would make grants 6% slower.
         if run.stage is not before or spec.lease_duration_ms != duration_ms:
@@ -192,6 +192,8 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
             state.usage.change_run(own.namespace, run, ended)
         elif output:
             state.usage.add_output(own.namespace, run.name, state.index, len(output))
+        if run.template.start_deadline_ms is not None:
+            close_ranges(state, ended)
         leave_leased(state, own, run)
         enter_done(state, own, ended)
         state.ended.append(ended)
@@ -303,10 +305,18 @@ def close_ranges(state: State, run: Run) -> None:
 
     A run with a start deadline is named in that range so that `lapse` can change the outcome from
     RUN to SKIPPED. The name also keeps the range from being merged with its neighbours. Call this
-    when the run can no longer miss its start deadline.
+    when the run can no longer miss its start deadline. A grant does not prove that, because the
+    run may be released.
     """
-    awaits = run.awaits_needs and run.template.start_deadline_ms is not None
-    if (awaits or leases.deadline_ms(state, run) is not None) and run.nominal_time_ms is not None:
+    if run.template.start_deadline_ms is None or run.nominal_time_ms is None:
+        return
+    if state.schema >= schemas.UNCOUNTED_RELEASES:
+        ledger = state.run_indexes[run.job].ledger
+        found = ledger.range_at(run.nominal_time_ms) if ledger else None
+        is_named = found is not None and found.run == run.name
+    else:
+        is_named = run.awaits_needs or leases.deadline_ms(state, run) is not None
+    if is_named:
         rewrite_ranges(
             state,
             run.job,
@@ -370,6 +380,9 @@ def cancel(state: State, run: Run, reason: str) -> None:
 def settle(state: State, run: Run) -> None:
     """Stores a changed run, and applies what follows from the end of the run or its attempt."""
     put_run(state, run)
+    has_started = run.attempt_count or run.stage.snoozes
+    if has_started and state.schema >= schemas.UNCOUNTED_RELEASES:
+        close_ranges(state, run)
     if checks.ended(run):
         state.ended.append(run)
         if run.origin.child is None:

@@ -73,7 +73,7 @@ CROWDED = Stop(
     capacity.waits_for_snoozes,
     lambda _, run: (
         f"namespace {namespace_of(run.job)} has too many pending runs, and earlier runs of "
-        "this job are snoozing; it covers later times until there is room"
+        "this job are snoozing or being released; it covers later times until there is room"
     ),
     needs_person=False,
 )

@@ -55,7 +55,7 @@ def run_ended(state: State, run: Run, period: Period) -> None:
         return
     if run.covers_count > 1:  # An older schema does not mark a merge.
         period = replace(period, is_merged=True)
-    never_started = run.state is RunState.CANCELLED and not run.last_token
+    never_started = run.state is RunState.CANCELLED and run.is_unassigned
     if never_started and (old or time_ms <= kept.floor_ms):
         if old and not _contains(old.period(time_ms), period):
             _put(state, job, _with_covered_failure(kept, period, run.state))

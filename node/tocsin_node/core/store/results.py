@@ -208,7 +208,7 @@ def rerun_ended(state: State, run: Run) -> None:
         # A failure replaces the old result even if the run never started.
         is_failed = state.schema >= schemas.REPAIRS and run.state is RunState.FAILED
         is_kept = state.schema >= schemas.LASTING_RESULTS or state.ledger[run.job].range_at(time_ms)
-        if (run.last_token or is_failed) and is_kept:
+        if (not run.is_unassigned or is_failed) and is_kept:
             job = state.jobs[run.job]
             before = _covering_result(state, job, time_ms)
             _store(state, run.job, time_ms, run.state)

@@ -60,7 +60,7 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     pending_reruns: int = 0  # how many runs in `pending` have `Run.is_rerun`
     untriggered: Names = ()  # `pending` without the triggered runs, of which there can be millions
     keyless: Names = ()  # the runs in `active` that have no key, and a policy in `CONCURRENT`
-    snoozed: int = 0  # how many runs in `active` have snoozed, and wait to start again
+    snoozed: int = 0  # how many waiting runs in `active` have snoozed, or were often released
 
     def queued(self, now_ms: int) -> int:
         """The number of pending runs, without those that were triggered for a later time."""

@@ -64,7 +64,10 @@ def put_run(state: State, run: Run) -> None:
 
 
 def put_rescheduled(state: State, run: Run) -> None:
-    """Stores a pending run whose due time has changed."""
+    """Stores an unassigned run whose due time has changed."""
+    if state.runs[run.name].state is not RunState.PENDING:  # It backs off, so it is not deferred.
+        put_run(state, run)
+        return
     own, before = state.index_for(run), state.runs[run.name].origin
     if own.deferred is not None and before.is_deferred:
         own.deferred.remove(before.due_time_ms, run.name)
@@ -399,7 +402,7 @@ def _enter_retry_wait(state: State, own: RunIndex, run: Run) -> None:
     _enter_active(own, run)
     state.waiting[run.name] = own
     own.namespace.waiting += 1
-    own.snoozed += run.stage.snoozes is not None
+    own.snoozed += run.may_wait_forever
     if run.origin.event:
         state.usage.deliveries.add(own.namespace.scope[1], 1)
 
@@ -408,7 +411,7 @@ def _leave_retry_wait(state: State, own: RunIndex, run: Run) -> None:
     _leave_active(own, run)
     del state.waiting[run.name]
     own.namespace.waiting -= 1
-    own.snoozed -= run.stage.snoozes is not None
+    own.snoozed -= run.may_wait_forever
     if run.origin.event:
         state.usage.deliveries.add(own.namespace.scope[1], -1)
 

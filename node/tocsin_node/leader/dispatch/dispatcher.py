@@ -217,9 +217,12 @@ class Dispatcher(LeaderLoop):
         for stage, names in changes.leased:
             self._on_leased(stage, names)
         returned = [run.name for run in changes.waiting if run.stage.last_token]
+        released = {name for name in returned if changes.state.runs[name].is_often_released}
         placement.remove(self.holders.not_held(changes.over))
         for instance_id, ended in self.holders.remove(changes.over + returned).items():
             placement.leases_ended(ended.items())
+            if released and not released.isdisjoint(ended):
+                self.sessions.avoid(instance_id, self._replica.clock.elapsed_ms())
             if (session := self.sessions.get(instance_id)) is not None:
                 self.sessions.reconsider(session)
         if changes.waiting:
@@ -254,6 +257,7 @@ class Dispatcher(LeaderLoop):
             self._wake.set()
             await time_slice.pause()
         await time_slice.run(placement.update())
+        self.sessions.expire_avoided(self._replica.clock.elapsed_ms())
         if len(self._tasks) < BATCHES_IN_FLIGHT_MAX:
             backlogs = self.sessions.backlogs
             if backlogs.is_used:

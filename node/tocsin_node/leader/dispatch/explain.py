@@ -35,6 +35,8 @@ def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
     if run.ready_time_ms > now_ms:
         if run.is_snoozed:
             return f"snoozed until {_utc(run.ready_time_ms)}"
+        if run.is_often_released:
+            return f"waits until {_utc(run.ready_time_ms)}: {releases(run)}"
         if run.state is RunState.RETRY_WAIT:
             attempt = f"attempt {run.attempt_count + 1} of {run.max_attempts}"
             return f"waits until {_utc(run.ready_time_ms)} for {attempt}"
@@ -57,6 +59,15 @@ def from_state(causes: Causes, run: Run, now_ms: int, sees: Sees) -> str:
     if run.is_parent:
         return parents.limit_reason(state, run)
     return limits.explain(state, run, now_ms=now_ms)
+
+
+def releases(run: Run) -> str:
+    """Describes a run that workers keep handing back."""
+    last = run.attempts[-1]
+    return (
+        f"it was released {run.release_count} times without starting, last on worker "
+        f"{last.worker_id} ({last.error_message})"
+    )
 
 
 def for_later(due_ms: int) -> str:

@@ -1,7 +1,7 @@
 """Asks resting workers for a heartbeat before they get runs.
 
-A paced worker can die unnoticed, and a run may be released only a few times before that uses an
-attempt. So only a worker that was heard in the last two seconds is granted runs.
+A paced worker can die unnoticed, and a run that is assigned to it waits until the leader releases
+it. So only a worker that was heard in the last two seconds is granted runs.
 
 The workers of a `Pool` are prompted in rounds. A round ends when all have answered, or after
 `ROUND_MS`. If runs are still ready, the next round is twice as large. A lone run thus wakes two

@@ -36,6 +36,8 @@ BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # a worker with more unsent payload bytes g
 UNUSED_OFFERS_MAX = 64
 WITHHELD_MS_MAX = 30_000  # a worker with no lease and no credit for longer is stuck
 RESTING_TURNS = 2**60  # puts a resting worker after the equally loaded ones that need no prompt
+AVOIDED_LOAD = 2**19  # puts a worker that hands runs back after the others with a free slot
+AVOIDED_MS = 60_000  # for this long, which outlasts the backoff of those runs
 PREFETCH_LOAD = 2**20  # puts a worker that can only prefetch after those with a free slot
 
 # a leased run, its job definition without the payload, and the payload
@@ -223,6 +225,8 @@ class Sessions:
         # The reason and deadline of each drain request that its worker has not confirmed yet, by
         # the worker's instance id.
         self._asked_to_drain: dict[str, tuple[str, int | None]] = {}
+        # Until when each worker process is ranked last, on the monotonic clock, soonest first.
+        self._avoided: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -333,6 +337,20 @@ class Sessions:
         if session.offer is not None:
             self._fleets[session.offer].changed.add(session)
 
+    def avoid(self, instance_id: str, elapsed_ms: int) -> None:
+        """For `AVOIDED_MS`, gives a worker process only the runs that no other has a slot for."""
+        self._avoided.pop(instance_id, None)
+        self._avoided[instance_id] = elapsed_ms + AVOIDED_MS
+
+    def expire_avoided(self, elapsed_ms: int) -> None:
+        while self._avoided:
+            instance_id, until_ms = next(iter(self._avoided.items()))
+            if until_ms > elapsed_ms:
+                return
+            del self._avoided[instance_id]
+            if (session := self.get(instance_id)) is not None:
+                self.rerank(session)
+
     def is_first(self, session: Session, *, among: int = 1) -> bool:
         """Whether under `among` older sessions have the same queues, handlers and features."""
         offer = session.offer or self._offers.get(_offer_names(session))
@@ -375,6 +393,8 @@ class Sessions:
             busy = self._holders.count(session.instance_id) + session.granting
             turn = session.turn + RESTING_TURNS if session.resting else session.turn
             load = busy / session.slots + (0 if session.free() > 0 else PREFETCH_LOAD)
+            if session.instance_id in self._avoided:
+                load += AVOIDED_LOAD
             ranked = (load, turn, session) if session.room() > 0 and not session.prompted else None
             ranks[session] = ranked
             if ranked is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tocsin.v1 import overview_pb2
-from tocsin_node.core.model import SECOND_MS, Cause, Run, RunState
+from tocsin_node.core.model import AttemptOutcome, SECOND_MS, AttemptOutcome, Cause, Run, RunState
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.service import _convert
@@ -14,9 +14,16 @@ from tocsin_node.service.access.earlier import hides_last
 def start_ms(run: Run) -> int | None:
     """When the first attempt began; None if it has not, or is no longer recorded."""
     stage = run.stage
-    if stage.attempts:
-        return stage.attempts[0].start_time_ms if stage.attempts[0].number == 1 else None
+    for attempt in stage.attempts:
+        if attempt.outcome is not AttemptOutcome.RELEASED:
+            return attempt.start_time_ms if attempt.number == 1 else None
     return stage.lease.grant_time_ms if stage.lease else None
+
+
+def awaits_start(run: Run) -> bool:
+    if run.stage.state is RunState.RETRY_WAIT:
+        return run.is_unassigned
+    return run.stage.state is RunState.PENDING and not run.stage.attempt_count
 
 
 def lateness_ms(run: Run, now_ms: int) -> int | None:
@@ -24,8 +31,7 @@ def lateness_ms(run: Run, now_ms: int) -> int | None:
         return None  # A backfill or manual retry is requested after the due time, so is not late.
     if run.template.needs:
         return None  # A run with `needs` waits for other jobs by design, so it is not late.
-    is_waiting = run.stage.state is RunState.PENDING and not run.stage.attempt_count
-    until_ms = now_ms if is_waiting else start_ms(run)
+    until_ms = now_ms if awaits_start(run) else start_ms(run)
     return None if until_ms is None else max(0, until_ms - run.origin.due_time_ms)
 
 

@@ -151,7 +151,7 @@ class Summary:
                 self._queue_deferred[run.template.queue] += 1
         if (late_ms := _runs.lateness_ms(run, self._now_ms)) is None:
             return
-        if stage.state is RunState.PENDING and not stage.attempt_count:
+        if _runs.awaits_start(run):
             if _runs.is_late(run, late_ms):
                 self._response.late_count += 1
                 insort(self._late, run, key=lambda late: late.due_time_ms)

@@ -117,7 +117,8 @@ def _job(state: State, name: str) -> SavedJob:
         if (run := state.runs[each]) is following:
             continue
         start_ms = run.ready_time_ms if run.is_snoozed else run.due_time_ms
-        waits = run.cause is Cause.TRIGGER and (run.state is RunState.PENDING or run.is_snoozed)
+        is_pending = run.state is RunState.PENDING or run.is_unassigned
+        waits = run.cause is Cause.TRIGGER and (is_pending or run.is_snoozed)
         if holds.is_held(state, run):
             held.add(each)
         if state.access.enabled and offboarding.is_foreign(state, run):

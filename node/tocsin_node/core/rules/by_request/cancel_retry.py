@@ -152,6 +152,7 @@ def anew(state: State, run: Run) -> Run:
         ready_time_ms=max(state.time_ms, soonest_ms),
         attempt_count=0,
         release_count=0,
+        releases=run.stage.releases and replace(run.stage.releases, backs_off=False),
         drain_count=0,
         snoozes=None,
         timeout_stop_time_ms=0,

@@ -1,6 +1,6 @@
 """Replaces, supersedes and cancels the runs of a trigger's key.
 
-A key's newest run is "replaceable" if it was never granted and never ended. A trigger creates a run
+A key's newest run is "replaceable" if it is unassigned and has never ended. A trigger creates a run
 only if there is no such run, so a key has at most one. The run that was the newest is then marked
 as superseded. The mark is stored in that run, because a failed run can outlive its successor.
 
@@ -31,7 +31,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks, runs
+from tocsin_node.core.rules import checks, lease, runs
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import turns
 from tocsin_node.core.rules.pauses import holds
@@ -62,7 +62,7 @@ def newest(state: State, job: str, key: str) -> Run | None:
 def replaceable(state: State, command: TriggerJob) -> Run | None:
     """The run that a trigger replaces, or keeps if it has `keep_existing`."""
     run = newest(state, command.name, command.key)
-    if run is None or run.stage.state is not RunState.PENDING or run.stage.last_token:
+    if run is None or run.name not in state.waiting or not run.is_unassigned:
         return None
     if command.keep_existing and _predates_restore(state, run.due_time_ms):
         return None  # It may have run already, so it cannot do this trigger's work.
@@ -100,7 +100,11 @@ def replace_run(state: State, job: Job, old: Run, origin: Origin) -> Run:
         digest=old.origin.digest,  # It identifies the request that the run is named after.
         key_streak=old.origin.key_streak,
     )
-    run = new_run(job, old.name, origin, RunProgress(state.index, ready_time_ms=origin.due_time_ms))
+    stage = RunProgress(state.index, ready_time_ms=origin.due_time_ms)
+    if old.last_token:  # It keeps the record of its releases.
+        pending = lease.without_backoff(old, ready_time_ms=origin.due_time_ms)
+        stage = replace(pending.stage, revision=state.index, hand_retry_count=0)
+    run = new_run(job, old.name, origin, stage)
     release_version(state, old)
     state.deadlines.pop(old.name, None)
     put_rescheduled(state, run)

@@ -8,7 +8,7 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import RescheduleRun
 from tocsin_node.core.model import Cause, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks
+from tocsin_node.core.rules import checks, lease
 from tocsin_node.core.rules.events import overdue
 from tocsin_node.core.store.runs import put_rescheduled, put_run
 from tocsin_node.core.store.state import State
@@ -27,13 +27,13 @@ def reschedule_run(state: State, command: RescheduleRun) -> Result:
     # in its queue.
     if max(due_ms, run.ready_time_ms) > state.time_ms:
         run = changed(run, ready_time_ms=due_ms, revision=state.index)
-        if run.state is RunState.RETRY_WAIT:
+        if run.state is RunState.RETRY_WAIT and not (command.delay_ms or command.at_time_ms):
             put_run(state, run)  # Its due time and deadline stay.
         else:
             origin = replace(run.origin, due_time_ms=due_ms)
             if state.schema >= schemas.HOLDS_TIMERS:
                 origin = replace(origin, set_index=state.index, is_for_now=False)
-            run = replace(run, origin=origin)
+            run = lease.without_backoff(replace(run, origin=origin), ready_time_ms=due_ms)
             put_rescheduled(state, run)
             if run.template.finish_within_ms:
                 overdue.watch(state, run)
@@ -54,7 +54,7 @@ def cannot_reschedule(state: State, command: RescheduleRun) -> Rejected | None:
         reason, problem = Reason.RUN_NOT_TRIGGERED, "was not created by a trigger"
     elif checks.ended(run):
         reason, problem = Reason.RUN_FINISHED, "has already ended"
-    elif run.last_token:
+    elif not run.is_unassigned:
         reason, problem = Reason.RUN_STARTED, "has already started"
     else:
         return None

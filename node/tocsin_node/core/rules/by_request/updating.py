@@ -80,8 +80,8 @@ def outdated(state: State, name: str) -> Run | None:
 
 
 def has_started(run: Run) -> bool:
-    """Whether a run was ever granted, or is a child, which shares its parent's definition."""
-    return bool(run.stage.last_token) or run.origin.child is not None
+    """Whether a run counts as assigned, or is a child, which shares its parent's definition."""
+    return not run.is_unassigned or run.origin.child is not None
 
 
 def refusal(state: State, run: Run) -> str:
@@ -124,6 +124,8 @@ def _conditions(spec: JobSpec) -> object:
 def _update(state: State, old: Run, job: Job) -> None:
     origin = params.current_origin(state, old)
     run = replace(old, version=job.version, template=job.template, origin=origin)
+    if run.is_often_released:  # It gives up its turn, because its overlap policy may change.
+        run = lease.without_backoff(run, ready_time_ms=state.time_ms)
     release_version(state, old)
     put_run(state, changed(run, revision=state.index))
     within_ms = old.template.finish_within_ms

@@ -23,10 +23,10 @@ from tocsin_node.core.store.state import State
 
 
 def unstarted(state: State, job: str) -> Run | None:
-    """The run of a job's chain, if it was never granted."""
+    """The run of a job's chain, if it is unassigned."""
     chain = state.chains.get(job)
     run = state.runs.get(chain.run) if chain else None
-    return None if run is None or run.last_token else run
+    return run if run is not None and run.is_unassigned else None
 
 
 def is_resting(state: State, job: str, now_ms: int) -> bool:
@@ -64,7 +64,7 @@ def run_ended(state: State, run: Run) -> None:
     end_ms = state.chains[run.job].end_time_ms if is_noted else state.time_ms
     state.chains[run.job] = Chain(run.job, end_time_ms=end_ms)
     job = state.jobs[run.job]
-    if job.template.fixed_delay_ms and (run.last_token or run.stage.is_handled):
+    if job.template.fixed_delay_ms and (not run.is_unassigned or run.stage.is_handled):
         put_job(state, replace(job, run_count=job.run_count + 1))
     renew(state, run.job)
 

@@ -346,7 +346,8 @@ def has_too_many_snoozes(state: State, own: RunIndex) -> bool:
     """Whether a job has snoozing runs, and its namespace is at its limit or quota of pending runs.
 
     The job's next scheduled run then stays unstarted, and covers later times. If it started and
-    snoozed, each time would add a run, because a started run covers nothing more.
+    snoozed, each time would add a run, because a started run covers nothing more. The same goes
+    for runs that workers keep releasing.
     """
     if not own.snoozed or state.schema < schemas.BOUNDED_SNOOZES:
         return False
@@ -361,7 +362,7 @@ def has_too_many_snoozes(state: State, own: RunIndex) -> bool:
             or state.access.lacks_grant(run.template.queue, run.job)
         )
         for run in map(state.runs.__getitem__, own.active)
-        if run.stage.snoozes
+        if run.may_wait_forever
     )
 
 

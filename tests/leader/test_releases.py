@@ -1,0 +1,36 @@
+"""Where the leader sends a run that workers keep handing back, and what it tells users."""
+
+import asyncio
+
+from tests.support.leader import Node, keep, virtual
+from tocsin.v1 import worker_pb2
+from tocsin_node.core import command as c
+from tocsin_node.core.model import Overlap
+
+
+@virtual
+async def test_an_often_released_run_says_why_it_waits_and_goes_to_a_busier_worker():
+    async with Node() as node:
+        await node.propose(c.UseSchema(11))
+        await node.create(overlap=Overlap.ALLOW)
+        good = node.worker(worker_id="good", instance_id="good", slots=4)
+        await good.greet()
+        await node.trigger()
+        (held,) = await good.take()
+        await good.heartbeat(held.lease)
+        bad = node.worker(worker_id="bad", instance_id="bad", slots=8)
+        await bad.greet()
+        await asyncio.sleep(0.1)
+        run = await node.trigger()
+        for _ in range(4):
+            (item,) = await bad.take()
+            await bad.report(worker_pb2.Completions.Item(lease=item.lease, released=True))
+        why = node.dispatcher.explain(node.run(run))
+        assert "it was released 4 times without starting, last on worker bad" in why
+        (item,) = await good.take()
+        assert (item.lease.run, item.lease.attempt) == (run, 1)
+        await good.succeed(item.lease)
+
+        await keep(good, held.lease, seconds=61)
+        later = await node.trigger()
+        assert await bad.take_runs(1) == [later]
