@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 
@@ -61,6 +61,7 @@ class Findings:
     runs: list[str] = field(default_factory=list)  # to retry, for a job without a schedule
     # Its times that have no run to retry, by the upstream job from which it inherited them.
     after_times: dict[str, list[int]] = field(default_factory=dict)
+    earlier: list[int] = field(default_factory=list)  # that earlier repairs ran, in order
     lacking: set[int] = field(default_factory=set)  # times that have not succeeded
     unfinished: set[int] = field(default_factory=set)
 
@@ -112,10 +113,11 @@ class Survey:
         yield from self._widen_downstream(names)
         yield from self._widen_upstream(fixed=names)
         earlier, judge = self._earlier_times(names[0]), Judge(self.state)
-        reached = dict.fromkeys([*self._spans, *earlier])
+        reached = dict.fromkeys(self._spans)
         yield from self._reach(reached, self._below)
         for job in self._in_order(reached):
-            yield from self._examine(job, earlier.get(job.name, set()), judge)
+            times = yield from self._within_scope(job, earlier.get(job.name, set()))
+            yield from self._examine(job, times, judge)
             if len(self.jobs) > JOBS_MAX:
                 raise TooLarge(f"more than {JOBS_MAX} jobs; backfill or retry them separately")
         if self.run_count > RUNS_MAX:
@@ -215,6 +217,19 @@ class Survey:
                     found.setdefault(part.job, set()).update(part.between(-1, self.now_ms))
         return found
 
+    def _within_scope(self, job: Job, earlier: set[int]) -> Generator[None, None, set[int]]:
+        """Returns those of a job's earlier times that belong to this survey's pipelines.
+
+        An earlier repair may have named further jobs, as that of a namespace does.
+        """
+        full = self._spans.get(job.name)
+        found = set()
+        for time_ms in earlier:
+            if _holds(full, time_ms) or self._needs_any(job, time_ms, lambda up: up.earlier):
+                found.add(time_ms)
+            yield
+        return found
+
     def _examine(self, job: Job, earlier: set[int], judge: Judge) -> Iterator[None]:
         full, affected = self._spans.get(job.name), self._affected(job)
         span = _hull(affected, full) if full else affected
@@ -227,6 +242,7 @@ class Survey:
         # Read this first. A time that gets its run meanwhile then still counts as unfinished.
         queued = self._queued(job, first_ms, last_ms)
         states, found = JobStates(self.state, job), Findings(job, not self.may_run(job.name))
+        found.earlier = sorted(earlier)
         yield from states.load(first_ms, last_ms)
         if full and not job.template.schedules:
             # A run can cover times of the period although its nominal time is outside.
@@ -280,15 +296,20 @@ class Survey:
         if not job.template.schedules:
             times = up.times if (up := self.jobs.get(each.upstream)) else []
             return (at := bisect_right(times, each.time_ms)) > 0 and times[at - 1] == each.time_ms
-        if not graph.is_current(self.state, job):
+        return self._needs_any(job, each.time_ms, lambda up: up.times)
+
+    def _needs_any(self, job: Job, own_ms: int, times_of: Callable[[Findings], list[int]]) -> bool:
+        """Whether a job's time needs one of the sorted times that `times_of` selects upstream."""
+        if not job.template.needs or not graph.is_current(self.state, job):
             return False
-        before_ms = windows.previous_ms(self.state, job, each.time_ms)
+        before_ms = windows.previous_ms(self.state, job, own_ms)
         for need in job.template.needs:
             if (up := self.jobs.get(need.job)) is None:
                 continue
-            after_ms, until_ms = windows.window(job.template, need, before_ms, each.time_ms)
-            if at := bisect_right(up.times, until_ms):
-                time_ms = up.times[at - 1]
+            after_ms, until_ms = windows.window(job.template, need, before_ms, own_ms)
+            times = times_of(up)
+            if at := bisect_right(times, until_ms):
+                time_ms = times[at - 1]
                 if time_ms > after_ms or time_ms == graph.newest_ms(self.state, up.job, until_ms):
                     return True
         return False
