@@ -128,6 +128,7 @@ class Endpoint:
         self.token = token
         self.cut_off = False  # new connections get no response
         self.on_connect = None  # a fault that strikes each new connection
+        self.stalls = 0  # a channel works only until the next one
 
     def pool(self, token="", addresses=None):
         nodes = addresses or self.sim.cluster.addresses
@@ -142,11 +143,24 @@ class Endpoint:
     def connections(self):
         return [each for each in self.sim.connections if each.endpoint is self]
 
+    def stall(self):
+        """The open channels pass no more data, even for new calls, but still look connected."""
+        self.stalls += 1
+        for connection in self.connections():
+            connection.up.frames_left = connection.down.frames_left = 0
+
 
 class _Channel(wire._Channel):
     def __init__(self, endpoint, address):
         self._endpoint = endpoint
         self._address = address
+        self._stalls = endpoint.stalls
+
+    def _connect(self):
+        connection = Connection(self._endpoint, self._node())
+        if self._stalls != self._endpoint.stalls:
+            connection.up.frames_left = 0
+        return connection
 
     def _node(self):
         return self._endpoint.sim.cluster.at(self._address)
@@ -160,7 +174,7 @@ class _Channel(wire._Channel):
             await asyncio.get_running_loop().create_future()
 
     async def _unary(self, method, request, metadata, timeout):
-        connection = Connection(self._endpoint, self._node())
+        connection = self._connect()
         connection.up.send(connection.serve_unary, method, request, metadata, timeout)
         try:
             async with asyncio.timeout(timeout):
@@ -172,7 +186,7 @@ class _Channel(wire._Channel):
 
     def stream_stream(self, method, request_serializer=None, response_deserializer=None, **_):
         def call(request=None, *, metadata=()):
-            connection = Connection(self._endpoint, self._node())
+            connection = self._connect()
             self._endpoint.sim.opened_stream(connection)
             only = None if request is None else (request_serializer or bytes)(request)
             connection.up.send(connection.serve_stream, method, only, tuple(metadata))

@@ -55,7 +55,8 @@ async def test_a_worker_of_a_large_fleet_keeps_a_connection_that_may_work(
     pool = Pool(dict.fromkeys(["n1"] if special == "load balancer" else ["n1", "n2"], address))
     connection = Connection(pool, lambda: 0.0, 0, None, is_idle=lambda: False, on_call=None)
     connection.pace = None if special == "small fleet" else Pace(2.5, 0, 60, 1)
-    connection.lease_durations = lambda: [5 if special == "short lease" else 30]
+    lease_s = 5 if special == "short lease" else 30
+    connection.leases = lambda: [SimpleNamespace(duration=lease_s, deadline=lease_s)]
     connection._welcomed = special == "silent session"
     try:
         first = pool._link("n1")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
@@ -14,7 +15,8 @@ from tocsin._transport.link import SUSPECT_AFTER, Link
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin.v1 import log_pb2, worker_pb2
 from tocsin.worker._identity import Identity
-from tocsin.worker._lease import CONFIRM_WITHIN
+from tocsin.worker._lease import CONFIRM_WITHIN, Lease
+from tocsin.worker._old_links import OldLinks
 from tocsin.worker._pace import Pace, woken
 from tocsin.worker._standbys import Standbys
 
@@ -70,7 +72,7 @@ class Connection:
 
     Attributes:
         pace: the leader's latest pace. It outlasts its stream, because it governs reconnecting.
-        lease_durations: returns the durations of the session's leases.
+        leases: returns the session's leases.
     """
 
     def __init__(
@@ -85,7 +87,7 @@ class Connection:
     ) -> None:
         self.frame_time = clock()  # when the last frame arrived
         self.pace: Pace | None = None
-        self.lease_durations: Callable[[], list[float]] = list
+        self.leases: Callable[[], list[Lease]] = list
         self.standbys = Standbys(pool, identity, self._called)
         self._is_idle, self._on_call = is_idle, on_call
         self._call: Link | None = None  # of a leader whose call is yet to be answered
@@ -101,6 +103,7 @@ class Connection:
         self._slow_dials: int | None = 0  # None from the first session on
         self._slow_redials = 0  # since the last session
         self._timed_out: set[str] = set()  # nodes, since the last session
+        self._old_links = OldLinks()
         self._pool = self._first_pool = pool
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
@@ -171,6 +174,7 @@ class Connection:
             return
         is_outdated = term > self._term if self._welcomed else link is not self._link
         self._call, self._term = link, term
+        self._old_links.answered(link)
         if is_outdated and self._interrupt is not None:
             self._interrupt()
         self._on_call()
@@ -182,7 +186,8 @@ class Connection:
         """
         nodes, leader = self.standbys.nodes, self._pool.leader
         live = [each for each in nodes if each.node not in self._timed_out]
-        others = [each for each in live if each is not self._link]
+        avoided = {self._link, *self._old_links.given_up}
+        others = [each for each in live if each not in avoided]
         if is_first and leader in (None, self._leader_id) and not self._relayed_to:
             others = [each for each in others if nodes[each] != self._leader_id]
         elif leader is not None or not self.standbys.are_majority(live):
@@ -229,7 +234,34 @@ class Connection:
         return (is_crowded or self.standbys.are_complete()) and self._can_wait()
 
     def _can_wait(self) -> bool:
-        return all(each >= PATIENT_LEASE_MIN for each in self.lease_durations())
+        return all(each.duration >= PATIENT_LEASE_MIN for each in self.leases())
+
+    def _lease_left(self) -> float:
+        """The seconds until the first lease ends, of those that can still be renewed."""
+        now = self._clock()
+        deadlines = [each.deadline for each in self.leases() if each.deadline > now]
+        return min(deadlines, default=math.inf) - now
+
+    def _review_links(self, failure: Failure) -> None:
+        """Turns to new connections if the open ones may all have stalled."""
+        link, old = self._link, self._old_links
+        is_silent = failure.code == "DEADLINE_EXCEEDED" and not failure.superseded
+        if link is None or self._slow_dials is not None:
+            return  # There has been no session yet.
+        if is_silent and not self.is_called():
+            old.timed_out(link)
+            old.doubt(self._pool.links())
+            if self._welcomed:
+                old.given_up.add(link)
+            if not old.are_worth_a_try(self._lease_left()):
+                old.give_up()
+                self._pool.reconnect()
+        elif self._welcomed:
+            old.doubt(each for each in self._pool.links() if each is not self._call)
+            if self._call not in (None, link):
+                old.given_up.add(link)  # Its node has been replaced, and may be frozen.
+        elif failure.reason:
+            old.answered(link)
 
     def _keeps_channel(self, failure: Failure) -> bool:
         """Whether to dial on the same connection again, because a crowd competes for new ones.
@@ -261,6 +293,7 @@ class Connection:
         self._link = stream.link
         stream.suspects_silence = self._slow_dials is None and not self._is_in_crowd()
         within = CROWDED_FIRST_FRAME_WITHIN if self._is_in_crowd() else FIRST_FRAME_WITHIN
+        within = self._old_links.dial_timeout(stream.link, within, self._lease_left())
         if self.pace is not None:
             hello.fleet_return.FromSeconds(round(self.pace.fleet_return))
         try:
@@ -288,6 +321,9 @@ class Connection:
         if self.is_called() and self._term > first.welcome.term:
             stream.cancel()
             return stream.failure("UNAVAILABLE", "another node leads")
+        if first.welcome.node_id == self._leader_id:  # The connections had failed, not the node.
+            self.standbys.drop(self._old_links.given_up - {stream.link})
+        self._old_links = OldLinks()
         self._call, self._term, self._leader_id = None, first.welcome.term, first.welcome.node_id
         self.standbys.make_room(stream.link)
         self._welcomed, self._slow_dials, self._slow_redials = True, None, 0
@@ -342,6 +378,7 @@ class Connection:
                 log.warning("shard %d rejects this worker: %s", self._shard, failure.summary())
             again = Again(1.0, elsewhere=True)
         self._avoid = self._pool.take_hint(failure, again, keep=self._keeps_channel(failure))
+        self._review_links(failure)
         is_slow = self._clock() - self._dial_time >= SUSPECT_AFTER
         self._slow_redials += is_slow and not (self._welcomed or failure.reason)
         if self._slow_dials is not None and is_slow and not (failure.reason or failure.superseded):
@@ -355,7 +392,7 @@ class Connection:
             is_election and self.standbys.are_majority(self.standbys.nodes) and self._can_wait()
         )
         least = random.uniform(*CALL_WITHIN) if expects_call else 0.0  # noqa: S311 - jitter
-        return max(least, self._pause_after(failure, again))
+        return max(min(least, self._lease_left() / 2), self._pause_after(failure, again))
 
     def _pause_after(self, failure: Failure, again: Again) -> float:
         if self._turn() and failure.reason != "OVERLOADED":

@@ -87,7 +87,7 @@ class Session:
             pool, clock, shard, identity, is_idle=self._is_idle, on_call=self.wake_up
         )
         self.append_logs = self._connection.append_logs
-        self._connection.lease_durations = lambda: [each.duration for each in self.table.held()]
+        self._connection.leases = self.table.held
         self._identity = identity
         self._start = start
         self._lifetime = lifetime

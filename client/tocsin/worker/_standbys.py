@@ -76,6 +76,12 @@ class Standbys:
         for link in self._proxied(session)[self._proxied_max() :]:
             self._tasks[link].cancel()
 
+    def drop(self, links: Collection[Link]) -> None:
+        """Closes the standbys on these connections. The leader's next plan replaces them."""
+        for link, task in self._tasks.items():
+            if link in links:
+                task.cancel()
+
     def move_to(self, pool: Pool) -> None:
         for link in self._tasks:
             self._pool.hand_over(link, pool)

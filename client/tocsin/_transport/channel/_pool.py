@@ -416,7 +416,7 @@ class Pool:
 
     async def close(self) -> None:
         """Closes the channels that belong to the running loop; the pool may be used again."""
-        links = [*self._links.values(), *self._retired]
+        links = self.links()
         self._links, self._retired = {}, []
         if self._owner == (os.getpid(), asyncio.get_running_loop()):
             lookups, self._discovery = self._discovery, None
@@ -431,6 +431,15 @@ class Pool:
             if not link.calls and node != keep:
                 self._retire(node)
         await self._close_retired()
+
+    def links(self) -> list[Link]:
+        """All open connections, including spare ones."""
+        return [*self._links.values(), *self._retired]
+
+    def reconnect(self) -> None:
+        """Makes later calls open new connections. Open streams keep theirs."""
+        for node in list(self._links):
+            self._retire(node)
 
     def suspect_proxy(self, address: str) -> None:
         """Makes later connections to an address ping often enough for a proxy's idle timeout."""
@@ -585,7 +594,7 @@ class Pool:
         if len(configured) == 1:
             # It may be a load balancer, which can send one new connection to the silent node.
             # It allows a worker three connections, and a standby may have taken one.
-            used = [each for each in (*self._links.values(), *self._retired) if each.calls]
+            used = [each for each in self.links() if each.calls]
             has_other = any(each is not silent and each.node in configured for each in used)
             endpoints += configured * (2 - has_other - endpoints.count(configured[0]))
         leader_id, address, informant = await find_successor(
@@ -602,8 +611,7 @@ class Pool:
         """Applies changes to the credentials. Open streams keep their channels."""
         if (trust := self._caller.trust()) != self._trust:
             self._trust = trust
-            for node in list(self._links):
-                self._retire(node)
+            self.reconnect()
         credentials = self._caller.credentials
         if self.file and credentials and (own := credentials.current()) is not self.file:
             self.file = own
