@@ -24,6 +24,7 @@ class Start:
         self.run = context.run
         self.token = context.fencing_token
         self.ended = False
+        self.error = None  # that the handler raised
 
 
 class History:

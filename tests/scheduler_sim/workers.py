@@ -74,6 +74,9 @@ class WorkerProcess:
             sim.note(f"{self.id} starts {context.run}, token {start.token}: {behaviour.__name__}")
             try:
                 await behaviour(sim, self, context)
+            except Exception as error:
+                start.error = error
+                raise
             finally:
                 start.ended = True
             return sim.history.returned(start)
