@@ -99,8 +99,12 @@ def tree(tmp_path: Path) -> Iterator[Path]:
     shutil.rmtree(tmp_path / ".venv", ignore_errors=True)
 
 
+def shown_as(language: str) -> list[str]:
+    return [each.text for each in pages.blocks("README.md") if each.language == language]
+
+
 def test_the_program_is_the_example() -> None:
-    (shown,) = [each.text for each in pages.blocks("README.md") if each.language == "python"]
+    _, shown = shown_as("python")
     assert (ROOT / "examples/hello.py").read_text().endswith(f'"""\n\n{shown}')
 
 
@@ -115,11 +119,29 @@ def test_each_make_command_installs_what_it_needs(tree: Path) -> None:
 
 
 def test_the_first_screen_works_word_for_word(tree: Path) -> None:
-    start, work, kill = blocks("README.md", "Your first job")
-    shells = [Shell(tree, "1", start)]
+    run_the_first_job(tree)
+    kill_the_leader(tree)
+
+
+def run_the_first_job(tree: Path) -> None:
+    (tree / "jobs.py").write_text(shown_as("python")[0])
+    (lines,) = blocks("README.md", "Your first job")
+    shell = Shell(tree, "dev", lines)
     try:
-        until("Tocsin is installed", lambda: "Successfully installed" in shells[0].text(), *shells)
+        until("Tocsin is installed", lambda: "Successfully installed" in shell.text(), shell)
         assert not (tree / ".venv/bin/pytest").exists(), "the developers' tools are not installed"
+        for line in shown_as("text")[0].splitlines():
+            pattern = re.sub(r"\d+", r"\\d+", re.escape(line.removesuffix("…")))
+            until(line, lambda pattern=pattern: re.search(f"(?m)^{pattern}", shell.text()), shell)
+        assert "warning:" not in shell.text()
+    finally:
+        shell.stop()
+
+
+def kill_the_leader(tree: Path) -> None:
+    start, work, kill = blocks("README.md", "Kill the leader")
+    shells = [Shell(tree, "1", [". .venv/bin/activate", *start])]  # as the first job left it
+    try:
         shells.append(worker := Shell(tree, "2", work))  # too early, while the nodes start
         until("a run prints", lambda: "hello, world" in worker.text(), *shells)
         until("a node leads", lambda: " leads " in shells[0].text(), *shells)
@@ -130,7 +152,7 @@ def test_the_first_screen_works_word_for_word(tree: Path) -> None:
         assert third.process.wait(PATIENCE_S) == 0, third.text()
         print(third.text())
         assert re.search(rf"(?i)leader .* {old} ", third.text())
-        (shown,) = [each.text for each in pages.blocks("README.md") if each.language == "text"]
+        _, shown = shown_as("text")
         for line in shown.splitlines():
             pattern = re.sub(r"\d", ".", " +".join(line.split()))
             assert re.search(f"(?m)^{pattern}", third.text()), line
