@@ -246,3 +246,7 @@ EVENTS_OF_EARLIER_RUNS = 11
 UNNAMED_TEAMS = 11
 # After a team's grant returned, its backfill waited for the withheld runs of the team before it.
 RETURNING_BACKFILLS = 11
+# More than `HELD_MAX` held retries kept a trigger during the hold from starting.
+PASSES_MANY_RETRIES = 11
+# A time that the ledger had dropped counted as covered by no run, so a repair ran it twice.
+COVERS_FORGOTTEN_TIMES = 11
