@@ -17,6 +17,7 @@ from tocsin_node.leader.bulk import BulkOperations
 from tocsin_node.leader.byte_limits import ByteLimitKeeper
 from tocsin_node.leader.clock_keeper import ClockKeeper
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.held_retries import HeldRetries
 from tocsin_node.leader.hosts import Hosts
 from tocsin_node.leader.incidents import Incidents
 from tocsin_node.leader.job_cleaner import JobCleaner
@@ -105,6 +106,7 @@ class RaftGroup:
             PauseAndDeadlineLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
             JobCleaner(self.replica),
             WithheldRuns(self.replica),
+            HeldRetries(self.replica),
             self.needs,
         )
         own_work = (

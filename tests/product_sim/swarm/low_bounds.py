@@ -5,7 +5,6 @@ from tests.support import bounds
 
 # Onboarding needs more access records, and a full outbox drops events by design (bounds.md).
 KEPT = ("rules.auth.", "rules.events.notifications.")
-KEPT += ("rules.pauses.holds.HELD_MAX", "store.ledger.RANGES_MAX")  # These still change results.
 REFUSALS = ("QUOTA_EXCEEDED", "UNKNOWN_TIMES")
 
 

@@ -206,7 +206,7 @@ class AdvanceParent(Command, frozen=True, tag=105):
 
 
 class SetAside(Command, frozen=True, tag=179):
-    """Makes a withheld run PENDING if it waits for a retry, so that newer runs need not pass it."""
+    """Makes a held or withheld retry PENDING, so that newer runs need not pass it."""
 
     schema: ClassVar[int] = 10
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Span, namespace_of
+from tocsin_node.core.model import Calendar, Job, JobSpec, Outcome, Range, Run, Span, namespace_of
 from tocsin_node.core.store.ledger import SHARED, Ledger
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
@@ -78,6 +78,21 @@ def _is_needed(state: State, name: str) -> bool:
             return True
     subjects = (each.subject for each in state.wide_active.values())
     return name in state.needed_by or any(each.startswith(f"{name} ") for each in subjects)
+
+
+def is_covered(state: State, run: Run, time_ms: int) -> bool:
+    """Whether one of a job's nominal times was merged into a run for another time.
+
+    If the ledger has dropped the time, the run's period decides. Its handler is given that period,
+    which has no gaps (rules/covering.py).
+    """
+    ledger = state.ledger[run.job]
+    if (kept := ledger.range_at(time_ms)) is not None:
+        return kept.outcome is Outcome.COALESCED and kept.run == run.name
+    if state.schema < schemas.COVERS_FORGOTTEN_TIMES or time_ms > ledger.floor_ms:
+        return False
+    is_in_period = (run.covers_from_ms or 0) <= time_ms <= (run.covers_to_ms or 0)
+    return is_in_period and time_ms != run.nominal_time_ms
 
 
 def record_run(state: State, job: Job, own: RunIndex, time_ms: int, cache: LedgerCache) -> None:

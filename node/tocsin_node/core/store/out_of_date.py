@@ -11,8 +11,9 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from tocsin_node.core.model import Outcome, Run, RunState
+from tocsin_node.core.model import Run, RunState
 from tocsin_node.core.store import retention
+from tocsin_node.core.store.history import is_covered
 from tocsin_node.core.store.state import State
 
 _MARK = struct.Struct(">qq")  # see `Results.out_of_date`
@@ -44,10 +45,8 @@ def run_ended(state: State, run: Run) -> None:
         return
 
     def is_settled(time_ms: int, index: int) -> bool:
-        kept = state.ledger[run.job].range_at(time_ms)
-        is_covered = kept is not None and kept.outcome is Outcome.COALESCED and kept.run == run.name
         is_new = run.state is RunState.FAILED or run.last_token >= index
-        return is_new and (time_ms == run.nominal_time_ms or is_covered)
+        return is_new and (time_ms == run.nominal_time_ms or is_covered(state, run, time_ms))
 
     start = _offset(packed, run.covers_from_ms or 0)
     end = _offset(packed, (run.covers_to_ms or 0) + 1)

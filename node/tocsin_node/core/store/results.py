@@ -16,7 +16,7 @@ the result of a single occurrence.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 
 from msgspec.structs import replace
@@ -35,6 +35,8 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.store import out_of_date
+from tocsin_node.core.store.history import is_covered
+from tocsin_node.core.store.retention import RESULTS_MAX
 from tocsin_node.core.store.state import State
 
 
@@ -238,9 +240,20 @@ def _forget_covered(state: State, run: Run) -> None:
     """Drops the stored results of the times that a run covers, so that the run's result applies."""
     stored, ledger = state.retention.results.get(run.job), state.ledger[run.job]
     for time_ms in stored.times() if stored else ():
-        kept = ledger.range_at(time_ms)
-        if kept is not None and kept.outcome is Outcome.COALESCED and kept.run == run.name:
-            state.retention.put(state.retention.results[run.job].with_result(time_ms, None))
+        if is_covered(state, run, time_ms):
+            # Only its ledger range leads from a time to the run, so a dropped time needs a copy.
+            result = None if ledger.range_at(time_ms) else run.state
+            state.retention.put(state.retention.results[run.job].with_result(time_ms, result))
+
+
+def times_repaired(state: State, run: Run, times: Iterable[int]) -> None:
+    """Stores a run's success for those of its times that the ledger dropped during a repair."""
+    if state.schema < schemas.COVERS_FORGOTTEN_TIMES or run.covers_count < 2:
+        return
+    floor_ms = state.ledger[run.job].floor_ms
+    dropped = sorted(time_ms for time_ms in times if time_ms <= floor_ms)
+    for time_ms in dropped[-RESULTS_MAX:]:
+        _store(state, run.job, time_ms, RunState.SUCCEEDED)
 
 
 def covering_run_evicted(state: State, run: Run) -> None:

@@ -172,14 +172,17 @@ def skipped_by(job: Job, decisions: tuple[Decision, ...]) -> tuple[int, int] | N
 
 
 def most_passed(state: State, own: RunIndex) -> int:
-    """How many active runs one run may pass. The leader sets further withheld retries aside."""
+    """How many active runs one run may pass. The leader sets further retries aside."""
     parents = min(own.leased, len(state.families.started), STARTED_MAX)
     return HELD_MAX + (parents if state.schema >= schemas.PASSES_MANY_PARENTS else 0)
 
 
 def set_aside(state: State, command: SetAside) -> Applied:
     run = state.runs.get(command.run)
-    if run and run.state is RunState.RETRY_WAIT and offboarding.is_withheld(state, run):
+    if run is None or run.state is not RunState.RETRY_WAIT:
+        return Applied()
+    includes_held = state.schema >= schemas.PASSES_MANY_RETRIES
+    if offboarding.is_withheld(state, run) or (includes_held and is_held(state, run)):
         put_run(state, changed(run, state=RunState.PENDING, revision=state.index))
     return Applied()
 

@@ -17,7 +17,6 @@ from tocsin_node.core.model import (
     Cause,
     Job,
     Origin,
-    Outcome,
     Run,
     RunState,
     changed,
@@ -31,7 +30,8 @@ from tocsin_node.core.rules import checks
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.resources import capacity
-from tocsin_node.core.store import out_of_date
+from tocsin_node.core.store import out_of_date, results
+from tocsin_node.core.store.history import is_covered
 from tocsin_node.core.store.runs import put_run, retire_run
 from tocsin_node.core.store.state import State
 
@@ -236,13 +236,8 @@ def times_of(
     first_ms, last_ms = max(first_ms, run.covers_from_ms or 0), min(last_ms, run.covers_to_ms or 0)
     if first_ms > last_ms:
         return []
-
-    def is_covered(time_ms: int) -> bool:
-        kept = state.ledger[run.job].range_at(time_ms)
-        return kept is not None and kept.outcome is Outcome.COALESCED and kept.run == run.name
-
     times = part.between(first_ms - 1, last_ms)
-    return [ms for ms in times if ms == run.nominal_time_ms or is_covered(ms)]
+    return [ms for ms in times if ms == run.nominal_time_ms or is_covered(state, run, ms)]
 
 
 def run_ended(state: State, run: Run) -> None:
@@ -262,9 +257,10 @@ def run_ended(state: State, run: Run) -> None:
     ):
         return
     is_repaired = own is not None and own.is_repair
+    listed = set[int]()
     for rerun in sorted(state.reruns.values(), key=lambda each: not each.is_repair):
         if not (rerun.is_repair or is_repaired):
-            return
+            break
         if (part := rerun.of_job(run.job)) is None or part.uid != run.uid:
             continue
         for time_ms in times_of(state, part, run):
@@ -278,7 +274,10 @@ def run_ended(state: State, run: Run) -> None:
             if rerun.is_repair if was_pending else run.state is not RunState.CANCELLED:
                 part = part.with_state(time_ms, run.state)
             is_repaired |= was_pending
+            listed.add(time_ms)
         state.reruns[rerun.id] = rerun.with_job(part)
+    if run.state is RunState.SUCCEEDED:
+        results.times_repaired(state, run, listed)
 
 
 def _record(state: State, change: int, run: Run) -> None:
