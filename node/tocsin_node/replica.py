@@ -209,7 +209,7 @@ class Replica:
         """
         offset = self.state.sharding.index_offset  # the entry may raise it for later ones
         results = apply_payloads(self.state, index, stamp_ms, payloads)
-        self.clock.observe(self.state.time_ms)
+        self.clock.observe(self.state.time_ms, is_provisional=self.state.is_time_provisional)
         for key, release in self.state.changed_zones:
             keep_rules(key, release, self.state.zone_rules[key, release])
         if self._listeners:
@@ -248,7 +248,7 @@ class Replica:
         before, self.state = self.state, state
         for use in derived:
             use()
-        self.clock.observe(state.time_ms)
+        self.clock.observe(state.time_ms, is_provisional=state.is_time_provisional)
         for (key, release), data in state.zone_rules.items():
             keep_rules(key, release, data)
         self._notify(

@@ -7,10 +7,14 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
+
 from tests.support.api import ServerCluster, Stubs, config, refusal, running, until
 from tocsin.v1 import cluster_pb2, job_pb2, run_pb2
 from tocsin_node.clock import HostClock
 from tocsin_node.config import Config
+from tocsin_node.core import schemas
+from tocsin_node.core.command import SCHEMA
 from tocsin_node.schedule import tzdata_version
 from tocsin_node.server import Server
 
@@ -117,7 +121,12 @@ async def test_while_the_time_is_not_known_jobs_cannot_be_planned_and_the_rest_g
         assert (told.clock_source, told.trusted_node) == ("trusted", leader)
 
 
-async def test_an_outage_does_not_shorten_a_delay_that_is_set_while_the_time_is_unknown(tmp_path):
+@pytest.mark.parametrize("is_provisional", [True, False])
+async def test_an_outage_does_not_shorten_a_delay_that_is_set_while_the_time_is_unknown(
+    tmp_path, monkeypatch, is_provisional
+):
+    if not is_provisional:
+        monkeypatch.setattr(schemas, "PROVISIONAL_TIME", SCHEMA + 1)
     parsed, name, delay = config(tmp_path, 3), "default/j", timedelta(hours=1)
     async with running(parsed) as cluster:
         stubs = cluster.stubs[await cluster.leader()]
@@ -125,6 +134,8 @@ async def test_an_outage_does_not_shorten_a_delay_that_is_set_while_the_time_is_
         await stubs.jobs.CreateJob(job_pb2.CreateJobRequest(job=job, request_id="create"))
     outage_ms = 6 * HOUR_MS
     offsets_ms = {"n1": outage_ms - HOUR_MS, "n2": outage_ms, "n3": outage_ms + HOUR_MS}
+    if is_provisional:
+        offsets_ms["n1"] = outage_ms + 9 * HOUR_MS  # Not even the median is right.
     async with running_with(parsed, offsets_ms) as cluster:
         leader = await cluster.leader()
         stubs, clock = cluster.stubs[leader], cluster.servers[leader].group.replica.clock
@@ -140,9 +151,11 @@ async def test_an_outage_does_not_shorten_a_delay_that_is_set_while_the_time_is_
         assert at_once.due_time == at_once.create_time
         move = run_pb2.RescheduleRunRequest(name=at_once.name, request_id="move", delay=delay)
         moved = (await stubs.runs.RescheduleRun(move)).run
-        errors_ms = [run.due_time.ToMilliseconds() - expected_ms for run in (first, keyed, moved)]
-        assert [round(each / 60_000) for each in errors_ms] == [0, 0, 0]
 
         await stubs.cluster.TrustClock(cluster_pb2.TrustClockRequest(node_id="n2"))
+        reads = [run_pb2.GetRunRequest(name=run.name) for run in (first, keyed, moved)]
+        first, keyed, moved = [(await stubs.runs.GetRun(each)).run for each in reads]
+        errors_ms = [run.due_time.ToMilliseconds() - expected_ms for run in (first, keyed, moved)]
+        assert [round(each / 60_000) for each in errors_ms] == [0, 0, 0]
         assert (await stubs.jobs.TriggerJobLater(single)).run.due_time == first.due_time
         assert (await stubs.runs.RescheduleRun(move)).run.due_time == moved.due_time

@@ -38,6 +38,9 @@ class HostClock:
 class ClusterClock:
     """This node's view of cluster time: a `ClusterTime` that is fed from the host's clocks.
 
+    While the log's time is provisional, a leader continues it on the monotonic clock, even if it
+    has found a base. The step to that base is a log entry; see core/rules/recovery/provisional.py.
+
     Args:
         node_id, members, max_skew_ms: see ClusterTime. A sole member follows its own wall clock.
     """
@@ -53,12 +56,15 @@ class ClusterClock:
         self.host = host
         self.max_skew_ms = max_skew_ms
         self._time = ClusterTime(node_id=node_id, members=members, max_skew_ms=max_skew_ms)
+        self._provisional_offset_ms: int | None = None  # provisional minus monotonic time
 
     # Queries.
 
     def now_ms(self) -> int:
         """Cluster time in UTC milliseconds; a leader's never goes back."""
         at_ms = self.host.elapsed_ms()
+        if self._provisional_offset_ms is not None and self._time.leads:
+            return at_ms + self._provisional_offset_ms
         # This is called for many jobs in a row, so read the wall clock only when necessary.
         now_ms = self._time.fast_now(at_ms)
         return self._time.now(at_ms, self.host.wall_ms()) if now_ms is None else now_ms
@@ -72,8 +78,14 @@ class ClusterClock:
 
     @property
     def is_known(self) -> bool:
-        """False on a leader that has no time base, whose cluster time stands still."""
+        """False on a leader that has no time base, or has not yet logged the step to it."""
+        if self._provisional_offset_ms is not None:
+            return not self._time.leads
         return self._time.is_known
+
+    def agreed_ms(self) -> int | None:
+        """The time by a leader's base, which it first tries to find; None without one."""
+        return self._time.heartbeat(*self._read())
 
     @property
     def source(self) -> Source:
@@ -97,7 +109,13 @@ class ClusterClock:
         return self._time.ahead_ms(*self._read())
 
     def delay_end_ms(self, delay_ms: int) -> int:
-        """When a delay that starts now ends, if a step of cluster time would shorten it; else 0."""
+        """When a delay that starts now ends, if a step of cluster time would shorten it; else 0.
+
+        This is for steps that do not end provisional time: any below schema 11, and the correction
+        of a known time that is being confirmed.
+        """
+        if self._provisional_offset_ms is not None:
+            return 0
         start_ms = self._time.step_target_ms(*self._read()) if delay_ms else None
         return 0 if start_ms is None else start_ms + delay_ms
 
@@ -114,9 +132,16 @@ class ClusterClock:
     def set_voters(self, node_ids: tuple[str, ...]) -> None:
         self._time.set_voters(node_ids)
 
-    def observe(self, stamp_ms: int) -> None:
+    def observe(self, stamp_ms: int, *, is_provisional: bool = False) -> None:
         """Records an entry's timestamp, so that cluster time never goes back before it."""
         self._time.observe(stamp_ms)
+        if not is_provisional:
+            self._provisional_offset_ms = None
+            return
+        # The entry was written before now, so this offset never makes time run fast.
+        offset_ms = stamp_ms - self.host.elapsed_ms()
+        if self._provisional_offset_ms is None or offset_ms > self._provisional_offset_ms:
+            self._provisional_offset_ms = offset_ms
 
     def heartbeat_ms(self) -> int | None:
         """The cluster time that this leader sends in heartbeats; None without a time base."""
@@ -169,5 +194,5 @@ class SharedClock(ClusterClock):
     def now_ms(self) -> int:
         return max(self._newest_stamp_ms, self.host.wall_ms())
 
-    def observe(self, stamp_ms: int) -> None:
+    def observe(self, stamp_ms: int, *, is_provisional: bool = False) -> None:
         self._newest_stamp_ms = max(self._newest_stamp_ms, stamp_ms)

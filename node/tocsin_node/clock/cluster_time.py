@@ -3,7 +3,8 @@
 A leader does not trust its own wall clock. Cluster time advances with the leader's monotonic clock
 from a base. In order of preference, the base is the previous leader's last heartbeat plus the time
 since it arrived, the wall time that a majority agrees on within `max_skew_ms`, or the wall time of
-a node that an operator trusts. Without a base, cluster time stands still.
+a node that an operator trusts. Without a base, this time stands still, and clocks.py may supply a
+provisional one.
 
 While a majority agrees, its wall time (the lower median) corrects cluster time:
 
@@ -172,6 +173,10 @@ class ClusterTime:
         return self.now(at_ms, wall_ms)
 
     # Queries.
+
+    @property
+    def leads(self) -> bool:
+        return self._leads
 
     @property
     def is_known(self) -> bool:

@@ -49,7 +49,7 @@ from tocsin_node.core.rules.fan_out import hosts, parents
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import backfill as backfills
 from tocsin_node.core.rules.pipelines import needs, repairs, reruns, unmet, unrepaired
-from tocsin_node.core.rules.recovery import handled, outages, restores
+from tocsin_node.core.rules.recovery import handled, outages, provisional, restores
 from tocsin_node.core.rules.resources import eviction, limits
 from tocsin_node.core.rules.sharding import (
     anchors,
@@ -158,6 +158,7 @@ def _use_schema(state: State, command: c.UseSchema) -> Result:
     if state.schema < schemas.RETURNING_GRANTS <= command.level and not state.sharding.shard_id:
         offboarding.recognize_teams(state)  # The other shards copy the result.
     state.schema = max(state.schema, command.level)
+    provisional.begin(state)
     return Applied()
 
 
@@ -182,7 +183,9 @@ def _begin_term(state: State, command: c.BeginTerm) -> Result:
             outages.record(state, [(from_ms, state.time_ms)])
             restores.date_backup(state, from_ms)
     state.limits = command.limits
-    state.base = TimeBase(command.clock_source, "", 0, state.index, state.time_ms)
+    if not state.is_time_provisional:  # Only `ClockBase` ends provisional time.
+        state.base = TimeBase(command.clock_source, "", 0, state.index, state.time_ms)
+        provisional.begin(state)
     if state.schema < _KEEPS_RULES or not state.tzdata:
         # Existing jobs were planned with the newest tzdata release that any leader has had, so a
         # leader with an older release must not lower `state.tzdata`.
@@ -191,6 +194,10 @@ def _begin_term(state: State, command: c.BeginTerm) -> Result:
 
 
 def _clock_base(state: State, command: c.ClockBase) -> Result:
+    if state.is_time_provisional:
+        if not command.agreed_time_ms:
+            return Applied()  # It was proposed before the schema changed. The leader repeats it.
+        provisional.end(state, command.agreed_time_ms)
     state.base = TimeBase(
         command.source, command.node_id, command.forward_ms, state.index, state.time_ms
     )

@@ -10,17 +10,27 @@ from __future__ import annotations
 
 import logging
 
+from tocsin_node.clock.cluster_time import Source
 from tocsin_node.core.command import ClockBase
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
 POLL_MS = 1_000
+PROVISIONAL_POLL_MS = 50
 # An alarm is logged only after this many passes in a row have found it, because a measurement of a
 # peer's clock can be missing briefly.
 PASSES_BEFORE_ALARM = 3
 
 log = logging.getLogger(__name__)
+
+
+async def record_base(replica: Replica, forward_ms: int = 0) -> None:
+    """Writes the leader's source of cluster time to the log, which ends any provisional time."""
+    clock = replica.clock
+    agreed_ms = clock.agreed_ms() if replica.state.is_time_provisional else None
+    command = ClockBase(str(clock.source), clock.trusted_node, forward_ms, agreed_ms or 0)
+    await replica.execute(command, reserved=True)
 
 
 class ClockKeeper(LeaderLoop):
@@ -44,12 +54,13 @@ class ClockKeeper(LeaderLoop):
 
     async def _pass(self) -> None:
         clock = self._replica.clock
-        clock.now_ms()  # reading the clock lets it choose a source of cluster time
+        clock.agreed_ms()  # reading the clock lets it choose a source of cluster time
         now = (str(clock.source), clock.trusted_node, clock.stepped_ms)
         base = self._replica.state.base
         if base is not None and (*now[:2], self._logged[2]) == (base.source, base.node_id, now[2]):
             self._logged = now
-        if now != self._logged:
+        must_step = self._replica.state.is_time_provisional and clock.source is not Source.NONE
+        if now != self._logged or must_step:
             source, node_id, stepped_ms = now
             forward_ms = stepped_ms - self._logged[2]
             if forward_ms:
@@ -59,10 +70,20 @@ class ClockKeeper(LeaderLoop):
                 )
             else:
                 log.warning("cluster time established from source %s %s", source, node_id)
-            await self._replica.execute(ClockBase(source, node_id, forward_ms), reserved=True)
+            await record_base(self._replica, forward_ms)
             self._logged = now
         self._log_alarms()
-        await self._wake.wait(POLL_MS)
+        await self._sleep()
+
+    async def _sleep(self) -> None:
+        """Waits for the next pass, which comes early if it can end provisional time."""
+        if not self._replica.state.is_time_provisional:
+            await self._wake.wait(POLL_MS)
+            return
+        for _ in range(POLL_MS // PROVISIONAL_POLL_MS):
+            await self._wake.wait(PROVISIONAL_POLL_MS)
+            if self._replica.clock.agreed_ms() is not None:
+                return
 
     def _log_alarms(self) -> None:
         alarms = self._fitness.alarms(leads=True)

@@ -211,6 +211,8 @@ class Leadership:
         """
         clock = self._replica.clock
         until_ms = clock.elapsed_ms() + BASE_PATIENCE_MS
+        if self._replica.state.is_time_provisional:
+            return  # The clock keeper ends that, once the term has begun.
         while not clock.is_known and clock.elapsed_ms() < until_ms and self._elected_term == term:
             await asyncio.sleep(BASE_LOOK_S)
             clock.now_ms()

@@ -240,7 +240,8 @@ class Leases(LeaderLoop):
         self._advance()
         run = self._replica.state.runs[name]
         assert run.lease is not None, f"{name} is leased without a lease"
-        age_ms = max(0, self._replica.clock.now_ms() - run.lease.grant_time_ms)
+        granted_ms = run.lease.grant_time_ms + run.lease.stepped_ms
+        age_ms = max(0, self._replica.clock.now_ms() - granted_ms)
         return self._watch(name, self._time.now_ms - age_ms, None)
 
     def heard(self, instance_id: str) -> None:

@@ -17,11 +17,12 @@ from pathlib import Path
 
 from tocsin.v1 import cluster_pb2
 from tocsin_node.admission import RequestError, shown
-from tocsin_node.clock.cluster_time import MajorityDisagrees, NotMeasured
-from tocsin_node.core.command import SCHEMA, ClockBase, UseSchema
+from tocsin_node.clock.cluster_time import MajorityDisagrees, NotMeasured, Source
+from tocsin_node.core.command import SCHEMA, UseSchema
 from tocsin_node.core.sharding import HOME
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.byte_limits import limit_warnings
+from tocsin_node.leader.clock_keeper import record_base
 from tocsin_node.monitoring.coverage import awaits_standbys, coverage
 from tocsin_node.raft.errors import (
     DiskFull,
@@ -145,7 +146,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             proto.in_flight_runs.extend(restored.in_flight)
             _convert.put_time(proto.restore_time, restored.time_ms)
         if self._leadership.serves:
-            response.clock_source = replica.clock.source
+            response.clock_source = replica.clock.source if replica.clock.is_known else Source.NONE
             response.trusted_node = replica.clock.trusted_node
         elif state.base is not None:
             response.clock_source, response.trusted_node = state.base.source, state.base.node_id
@@ -180,7 +181,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
                 "is reachable",
             ) from None
         log.warning("using the wall clock of node %s as cluster time, as requested", node_id)
-        await self._replica.execute(ClockBase(clock.source, node_id), reserved=True)
+        await record_base(self._replica)
         response = cluster_pb2.TrustClockResponse()
         _convert.put_time(response.cluster_time, clock.now_ms())
         return response

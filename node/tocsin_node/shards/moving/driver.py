@@ -101,6 +101,9 @@ class Driver(LeaderLoop):
             await self._propose(AbortDeparture(departure.epoch, str(failed)))
 
     async def _step(self, departure: Departure) -> None:
+        if self._site.state.is_time_provisional and departure.step in (Step.WAITING, Step.QUIET):
+            # Only this shard can correct the waits that begin now.
+            raise _Failed(f"the cluster time of shard {self._shard_id} is not known")
         match departure.step:
             case Step.WAITING:
                 await self._become_quiet(departure)

@@ -10,6 +10,7 @@ from tocsin_node.core.model import Cause, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, lease
 from tocsin_node.core.rules.events import overdue
+from tocsin_node.core.rules.recovery import provisional
 from tocsin_node.core.store.runs import put_rescheduled, put_run
 from tocsin_node.core.store.state import State
 
@@ -30,7 +31,8 @@ def reschedule_run(state: State, command: RescheduleRun) -> Result:
         if run.state is RunState.RETRY_WAIT and not (command.delay_ms or command.at_time_ms):
             put_run(state, run)  # Its due time and deadline stay.
         else:
-            origin = replace(run.origin, due_time_ms=due_ms)
+            provisional_ms = provisional.due_ms(state, command.delay_ms)
+            origin = replace(run.origin, due_time_ms=due_ms, provisional_due_ms=provisional_ms)
             if state.schema >= schemas.HOLDS_TIMERS:
                 origin = replace(origin, set_index=state.index, is_for_now=False)
             run = lease.without_backoff(replace(run, origin=origin), ready_time_ms=due_ms)

@@ -17,6 +17,7 @@ from tocsin_node.core.model import Cause, Chain, Job, Origin, Run, new_run, utc_
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import overdue
+from tocsin_node.core.rules.recovery import provisional
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.runs import put_run, remove_run
 from tocsin_node.core.store.state import State
@@ -74,11 +75,13 @@ def renew(state: State, name: str) -> None:
     job, chain = state.jobs[name], state.chains.get(name) or Chain(name)
     delay_ms = job.template.fixed_delay_ms
     due_ms = max(state.time_ms, chain.end_time_ms and chain.end_time_ms + delay_ms)
+    provisional_ms = due_ms if provisional.covers(state, chain.end_time_ms) else 0
     if (old := unstarted(state, name)) is not None:
         remove_run(state, old.name)
         state.deadlines.pop(old.name, None)
         if old.template.fixed_delay_ms == delay_ms:
             due_ms = max(state.time_ms, old.due_time_ms)  # It may have been rescheduled.
+            provisional_ms = old.origin.provisional_due_ms
     elif chain.run and not offboarding.is_withheld(state, state.runs[chain.run]):
         return  # Its end renews the chain. A withheld run may never end, so nothing waits for it.
     if not delay_ms:
@@ -86,15 +89,18 @@ def renew(state: State, name: str) -> None:
     elif job.paused or job.deleted or job.used_up:
         state.chains[name] = replace(chain, run="")
     else:
-        state.chains[name] = replace(chain, run=_create(state, job, due_ms))
+        state.chains[name] = replace(chain, run=_create(state, job, due_ms, provisional_ms))
 
 
-def _create(state: State, job: Job, due_ms: int) -> str:
+def _create(state: State, job: Job, due_ms: int, provisional_ms: int) -> str:
     # After a restore, a counter would repeat idempotency keys that the lost cluster has used.
     name = f"{job.name}/delay-{utc_name(due_ms)}.{state.index}"
     if name in state.changed_runs:
         name += f"-{len(state.changed_runs)}"
-    run = new_run(job, name, Origin(Cause.FIXED_DELAY, None, due_ms, state.time_ms, state.index))
+    origin = Origin(Cause.FIXED_DELAY, None, due_ms, state.time_ms, state.index)
+    if state.is_time_provisional:
+        origin = replace(origin, provisional_due_ms=max(state.time_ms, provisional_ms))
+    run = new_run(job, name, origin)
     put_run(state, run)
     if job.template.finish_within_ms:
         overdue.watch(state, run)

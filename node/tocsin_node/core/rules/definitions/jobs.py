@@ -49,6 +49,7 @@ from tocsin_node.core.rules.definitions import bulk, calendars, chains, deleting
 from tocsin_node.core.rules.events import alerts, notifications, overdue
 from tocsin_node.core.rules.pauses import holds, silence
 from tocsin_node.core.rules.pipelines import dependants
+from tocsin_node.core.rules.recovery import provisional
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.history import begin_ledger, end_version
 from tocsin_node.core.store.jobs import put_job
@@ -454,6 +455,7 @@ def _beginning(state: State, command: TriggerJob) -> tuple[Origin, RunProgress]:
         digest=command.request.digest if has_digest else b"",
         key=command.key,
         is_restored=command.is_restored,
+        provisional_due_ms=provisional.due_ms(state, command.delay_ms),
     )
     return origin, first_stage(origin) if origin.due_time_ms > now_ms else begins[1]
 
@@ -470,6 +472,8 @@ def created_by(run: Run, command: TriggerJob) -> bool:
     if origin.digest:
         return origin.digest == command.request.digest
     due_ms = max(origin.create_time_ms + command.delay_ms, command.at_time_ms)
+    if origin.is_for_now and due_ms == origin.create_time_ms and not origin.set_index:
+        due_ms = origin.due_time_ms  # The end of provisional time has moved it.
     asked = command.payload, command.params, command.only, due_ms, command.key
     return asked == (origin.payload, origin.params, origin.only, origin.due_time_ms, origin.key)
 

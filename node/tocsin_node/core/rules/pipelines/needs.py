@@ -47,7 +47,7 @@ def is_suspended(state: State, run: Run) -> bool:
     """Whether the review after a restore, or an unknown cluster time, stops a run's timeout."""
     inputs = (state.job(need.job) for need in state.jobs[run.job].template.needs)
     queues = (each.template.queue for each in (run, *inputs) if each)
-    return restores.clock_stands_still(state) or (
+    return restores.is_time_unknown(state) or (
         state.restored is not None and any(restores.is_in_review(state, each) for each in queues)
     )
 

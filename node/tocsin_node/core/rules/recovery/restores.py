@@ -13,7 +13,7 @@ from tocsin_node.core.cluster_records import Restored
 from tocsin_node.core.model import PauseCause, ScopeKind
 from tocsin_node.core.store.state import State
 
-_NO_CLOCK = "none"  # `TimeBase.source` while cluster time stands still
+_NO_CLOCK = "none"  # `TimeBase.source` while cluster time is unknown
 
 
 def time_ms(state: State) -> int:
@@ -28,9 +28,15 @@ def separates(state: State, earlier_ms: int, later_ms: int) -> bool:
 
 
 def correct_time(state: State, stamp_ms: int) -> None:
-    """Dates a restore that was logged while cluster time still stood at the backup's."""
+    """Dates a restore that was logged while cluster time was unknown, until it is known."""
     base, restored = state.base, state.restored
-    if restored and base and base.source == _NO_CLOCK and base.time_ms == time_ms(state) < stamp_ms:
+    if restored is None or base is None or base.source != _NO_CLOCK:
+        return
+    if state.is_time_provisional:
+        is_undated = base.time_ms <= time_ms(state)
+    else:
+        is_undated = base.time_ms == time_ms(state)
+    if is_undated and time_ms(state) < stamp_ms:
         state.restored = replace(restored, time_ms=stamp_ms)
 
 
@@ -46,7 +52,7 @@ def is_in_review(state: State, queue: str) -> bool:
     return gate is not None and gate.paused and gate.cause is PauseCause.RESTORE
 
 
-def clock_stands_still(state: State) -> bool:
+def is_time_unknown(state: State) -> bool:
     return state.base is not None and state.base.source == _NO_CLOCK
 
 
