@@ -1,6 +1,7 @@
 """Members restore missing copies of run logs, and a removed member hands its logs over."""
 
 import asyncio
+import itertools
 import shutil
 
 import pytest
@@ -94,6 +95,27 @@ async def test_removed_members_hand_over_before_they_end(site):
             assert is_whole(site, remaining, 5)
             await site.stop_web(node)
     assert await site.read(RUN) == b"whole"
+
+
+@pytest.mark.parametrize("failing_read", [1, 2])
+async def test_a_handover_repeats_a_read_that_failed(site, monkeypatch, failing_read):
+    await append(site, 0, b"whole", last=True)
+    leaving, lost, remaining = roles(site)
+    await site.stop_web(lost)
+    state, ended = site.apps[leaving].state, asyncio.Event()
+    rows, reads = state.logs._store._rows, itertools.count(1)
+
+    def get(key, real=rows.get):
+        if state.log_repair._membership.removed and next(reads) == failing_read:
+            raise OSError("too many open files")
+        return real(key)
+
+    monkeypatch.setattr(rows, "get", get)
+    state.node_link.on_handed_over = ended.set
+    await inform(site, remaining)
+    await inform(site, leaving, remaining, removed=[leaving, lost])
+    await asyncio.wait_for(ended.wait(), DEADLINE_S)
+    assert is_whole(site, remaining, 5)
 
 
 async def test_a_handover_that_nobody_takes_ends_with_a_warning(site, monkeypatch, caplog):

@@ -63,6 +63,7 @@ class Outcome:
     copied: int = 0  # logs
     stranded: int = 0  # logs that no other member holds or takes
     failed: bool = False  # a member did not answer, or did not store a copy
+    has_unread: bool = False  # some logs of this member could not be read
 
 
 class Repair:
@@ -119,14 +120,19 @@ class Repair:
         await self._hand_over()
 
     async def make_pass(self) -> Outcome:
-        outcome, keys = Outcome(), await asyncio.to_thread(self._store.newest_first)
+        outcome = Outcome(has_unread=await asyncio.to_thread(self._store.has_unlisted))
+        keys = await asyncio.to_thread(self._store.newest_first)
         failed: set[str] = set()  # not asked again in this pass
         for first in range(0, len(keys), BATCH):
             batch = keys[first : first + BATCH]
             await self._pace(len(batch) / LOGS_PER_S)
             answers = await self._survey(batch, failed)
-            for key, own in (await asyncio.to_thread(self._store.holdings, batch)).items():
-                await self._repair(key, own, answers, failed, outcome)
+            held = await asyncio.to_thread(self._store.holdings, batch)
+            for key in batch:
+                if key in held:
+                    await self._repair(key, held[key], answers, failed, outcome)
+                elif await asyncio.to_thread(self._store.has, key):
+                    outcome.has_unread = True
         outcome.failed = bool(failed)
         return outcome
 
@@ -160,7 +166,7 @@ class Repair:
     async def _hand_over(self) -> None:
         await asyncio.sleep(SETTLE_S)
         count = await asyncio.to_thread(self._store.count)
-        if not count:
+        if not count and not await asyncio.to_thread(self._store.has_unlisted):
             return
         log.warning("handing over %d run logs; keep this node running until it exits", count)
         outcome, progressed = Outcome(), self._now()
@@ -171,13 +177,16 @@ class Repair:
                     if outcome.copied:
                         progressed = self._now()
                     is_stalled = self._now() - progressed >= HANDOVER_STALL_S
-                    if is_stalled or not (outcome.failed and outcome.stranded):
+                    can_improve = outcome.has_unread or (outcome.failed and outcome.stranded)
+                    if is_stalled or not can_improve:
                         break
                     await asyncio.sleep(SETTLE_S)
         except TimeoutError:
             log.warning("the handover of run logs did not end within %g s", HANDOVER_MAX_S)
             return
-        if outcome.stranded:
+        if outcome.has_unread:
+            log.warning("some run logs could not be read, and were not handed over")
+        elif outcome.stranded:
             log.warning("no member took %d run logs; check their web ports", outcome.stranded)
         else:
             log.info("handed over all run logs")
@@ -203,7 +212,9 @@ class Repair:
         for member, theirs in targets:
             if copies < needed and member not in failed:
                 try:
-                    await self._send(member, key, own, theirs)
+                    if not await self._send(member, key, own, theirs):
+                        done.has_unread = True
+                        return
                     copies += 1
                 except ApiError as error:
                     log.warning("cannot copy run logs to node %s: %s", member, error)
@@ -211,7 +222,8 @@ class Repair:
         done.copied += bool(copies)
         done.stranded += not (holders or copies)
 
-    async def _send(self, member: str, key: str, own: Holding, theirs: Holding) -> None:
+    async def _send(self, member: str, key: str, own: Holding, theirs: Holding) -> bool:
+        """Returns False if a part was unreadable, or was deleted meanwhile."""
         for offset, end in self._store.gaps(own, theirs):
             copy = Copy(key, own.owner, own.namespace, own.job, own.failed, own.idle_s or 0.0)
             copy.offset = offset
@@ -219,13 +231,14 @@ class Repair:
                 data = await asyncio.to_thread(self._store.read, key, copy.offset)
                 copy.data = data[: end - copy.offset]
                 if not copy.data and copy.offset < end:
-                    return  # deleted meanwhile
+                    return False
                 copy.last = copy.offset + len(copy.data) == own.final_size
                 await self._pace(len(copy.data) / BYTES_PER_S)
                 await self._call(member, "copy", copy)
                 copy.offset += len(copy.data)
                 if copy.offset >= end:
                     break
+        return True
 
     async def _survey(self, keys: list[str], failed: set[str]) -> dict[str, Inventory]:
         answers = {}

@@ -33,9 +33,16 @@ PRAGMA page_size = {PAGE_BYTES};
 PRAGMA auto_vacuum = FULL;
 CREATE TABLE logs (id INTEGER PRIMARY KEY, crc INTEGER, record BLOB);
 """
-_SELECT = "SELECT id, crc, CAST(record AS BLOB) FROM logs"
-_LEAF_PAGE = 13  # of a table, in SQLite's file format
-_DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
+_COLUMNS = ["id", "crc", "record"]
+_SELECT = "SELECT id, CAST(crc AS INTEGER), CAST(record AS BLOB) FROM logs"
+_DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+_SUSPECT = {*_DAMAGED, sqlite3.SQLITE_ERROR}  # The last includes a missing table or column.
+
+# In SQLite's file format, a table's leaf page holds a header, a pointer to each cell, unused
+# space, and then the cells.
+_LEAF_PAGE = 13
+_LEAF_HEADER = struct.Struct(">BHHHB")
+_CELL_POINTER_BYTES = 2
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +83,7 @@ class SmallLogs:
         return key in self._ids
 
     def load(self) -> Iterator[SmallLog]:
-        if self._path.exists():
+        if exists(self._path):
             with self._opened() as sql:
                 for row, crc, record in sql.execute(_SELECT):
                     self._last_id = max(self._last_id, row)
@@ -114,7 +121,7 @@ class SmallLogs:
         if not self._changed:
             return
         records = {self._ids[k]: msgspec.msgpack.encode(v) for k, v in self._changed.items()}
-        values = [each for row, rec in records.items() for each in (row, zlib.crc32(rec), rec)]
+        rows = [(row, zlib.crc32(record), record) for row, record in records.items()]
         with self._opened() as sql:
             if not self._is_writable:
                 sql.execute("PRAGMA journal_mode = WAL")
@@ -122,8 +129,9 @@ class SmallLogs:
                     if shutil.disk_usage(self._path).free > 2 * RESERVE_BYTES:
                         os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
                 self._is_writable = True
-            marks = ",".join(["(?,?,?)"] * len(records))
-            sql.execute(f"REPLACE INTO logs VALUES {marks}", values)  # noqa: S608
+            with sql:
+                sql.execute("BEGIN")
+                sql.executemany("REPLACE INTO logs VALUES (?, ?, ?)", rows)
         self._changed.clear()
 
     def shrink(self) -> None:
@@ -144,16 +152,21 @@ class SmallLogs:
 
         Despite `secure_delete`, a row that SQLite moves can leave a copy in the unused middle of
         its old page. VACUUM would clear that too, but needs twice the file's size in free space.
+
+        Writing into the open file is safe. The connection's exclusive lock keeps other processes
+        out, and after the checkpoint the file has the newest version of every page. SQLite neither
+        interprets nor checksums the unused bytes, so an interrupted write harms nothing. The
+        connection is then closed, because its cache still has the old bytes, and because closing
+        another descriptor of the file releases its POSIX lock.
         """
         self.shrink()
-        if self._has_remnants and self._path.exists():
+        if self._has_remnants and exists(self._path):
             with self._opened() as sql:
                 sql.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             with contextlib.closing(self), self._path.open("r+b", buffering=0) as file:
                 while len(page := file.read(PAGE_BYTES)) == PAGE_BYTES:
-                    kind, _, cells, end = struct.unpack_from(">BHHH", page)
-                    start = 8 + 2 * cells
-                    if kind == _LEAF_PAGE and (unused := page[start:end]).strip(b"\0"):
+                    start, end = _unused_range(page)
+                    if (unused := page[start:end]).strip(b"\0"):
                         offset = file.tell() - PAGE_BYTES + start
                         os.pwrite(file.fileno(), bytes(len(unused)), offset)
         self._has_remnants = False
@@ -167,7 +180,7 @@ class SmallLogs:
 
     @contextlib.contextmanager
     def _opened(self) -> Iterator[sqlite3.Connection]:
-        if self._sql and not os.access(self._path, os.F_OK):
+        if self._sql and not exists(self._path):
             self._discard("it was deleted")
         try:
             if not self._sql:
@@ -176,15 +189,15 @@ class SmallLogs:
                     self._path, isolation_level=None, check_same_thread=False
                 )
                 self._sql.executescript(_SETTINGS)
-                if not self._sql.execute("PRAGMA page_count").fetchone()[0]:
+                if not self._sql.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
                     self._sql.executescript(_CREATE)
             yield self._sql
-        except (sqlite3.Error, UnicodeDecodeError) as error:  # A message can quote damaged text.
-            if getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF in _DAMAGED:
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            self.close()
+            if _code_of(error) in _SUSPECT and _is_damaged(self._path):
                 self._discard(str(error))
             else:
                 self._reserve.unlink(missing_ok=True)
-                self.close()
             raise OSError(errno.EIO, str(error)) from error
 
     def _discard(self, reason: str) -> None:
@@ -194,6 +207,50 @@ class SmallLogs:
         self._ids, self._removed = {key: self._ids[key] for key in self._changed}, []
         for suffix in "-wal", "":
             Path(f"{self._path}{suffix}").unlink(missing_ok=True)
+
+
+def exists(path: Path) -> bool:
+    """Raises OSError if the answer is unknown, where `Path.exists` can return False."""
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
+def _code_of(error: sqlite3.Error | UnicodeDecodeError) -> int:
+    """SQLite's primary result code, or CORRUPT for two signs of damage that lack that code."""
+    quotes_damaged_text = isinstance(error, UnicodeDecodeError)
+    if quotes_damaged_text or str(error) == "unsupported file format":
+        return sqlite3.SQLITE_CORRUPT
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
+
+
+def _is_damaged(path: Path) -> bool:
+    """Whether a check on a new connection proves damage. Raises OSError if a read fails."""
+    try:
+        with contextlib.closing(sqlite3.connect(path)) as sql:
+            sql.executescript(_SETTINGS)
+            sql.text_factory = lambda text: text.decode(errors="replace")
+            columns = [name for _, name, *_ in sql.execute("PRAGMA table_info(logs)")]
+            if columns == _COLUMNS and sql.execute("PRAGMA quick_check").fetchall() == [("ok",)]:
+                return False
+    except (sqlite3.Error, UnicodeDecodeError) as error:
+        if _code_of(error) not in _DAMAGED:
+            return False
+    # SQLite also reports corruption when the disk fails a read, which may succeed later.
+    with path.open("rb") as file:
+        while file.read(256 * PAGE_BYTES):
+            pass
+    return True
+
+
+def _unused_range(page: bytes) -> tuple[int, int]:
+    """The offsets between a leaf page's cell pointers and its cells. Empty for other pages."""
+    kind, _first_freeblock, cell_count, cells_start, _fragments = _LEAF_HEADER.unpack_from(page)
+    if kind != _LEAF_PAGE:
+        return 0, 0
+    return _LEAF_HEADER.size + _CELL_POINTER_BYTES * cell_count, cells_start
 
 
 def _decode(crc: int, record: bytes | None) -> SmallLog | None:

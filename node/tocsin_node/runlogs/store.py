@@ -11,6 +11,8 @@ members also fill gaps. Names, sizes and times are the only metadata, so a crash
 log and nothing inconsistent.
 
 With `uses_database`, a new log gets a folder only once it has a gap or is no longer `small`.
+
+Only readers treat an unreadable log as absent. Whatever writes or deletes must know what is there.
 """
 
 from __future__ import annotations
@@ -40,11 +42,12 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.disk_space import RAFT_INODES
 from tocsin_node.raft.storage.disk import DISK
 from tocsin_node.runlogs.index import Entry, LogIndex
-from tocsin_node.runlogs.small import DATA_BYTES, FILE_NAME, SmallLog, SmallLogs
+from tocsin_node.runlogs.small import DATA_BYTES, FILE_NAME, SmallLog, SmallLogs, exists
 
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
 SEGMENTS_MAX = 1024  # per log; every gap begins a new one
 FULL = 0.99  # above this share of a limit, a copy displaces another log
+RELOAD_MS = 1_000  # until an unreadable database is tried again; doubles with each failure
 
 _KEY = re.compile(r"[0-9a-f]{64}")
 
@@ -123,6 +126,9 @@ class Store:
         self._lock = threading.RLock()
         self._index = LogIndex()
         self._is_loaded = False
+        self._reload_time_ms = 0
+        self._reload_pause_ms = RELOAD_MS
+        self._unindexed: set[str] = set()  # logs whose folder may differ from the index
         self._is_sorted = True  # copies arrive in any order of age
 
     def close(self) -> None:
@@ -133,6 +139,16 @@ class Store:
     def count(self) -> int:
         with self._locked():
             return self._index.counts.total
+
+    def has(self, key: str) -> bool:
+        """Whether the log is in the index, even if it cannot be read now."""
+        with self._locked():
+            return key in self._index.entries
+
+    def has_unlisted(self) -> bool:
+        """Whether an error may have kept logs out of the index."""
+        with self._locked():
+            return bool(self._unindexed) or not self._has_rows
 
     def size_bytes(self) -> int:
         with self._locked():
@@ -147,6 +163,7 @@ class Store:
         with self._locked():
             self._limits = replace(self._limits, total_bytes=total_bytes, inodes=inodes)
             self._free_min = raft_margin_bytes
+            self._index_folders()
             self._evict()
             self._rows.shrink()
 
@@ -238,6 +255,13 @@ class Store:
         return {key: held for key in keys if (held := self.holding(key)).owner}
 
     def holding(self, key: str) -> Holding:
+        """What this member can read of a log now."""
+        try:
+            return self._holding(key)
+        except OSError:
+            return Holding()
+
+    def _holding(self, key: str) -> Holding:
         if not (small := self._small(key)):
             return self._in_folder(key)
         size, idle_s = len(small.data), self._clock.wall_ms() / 1000 - small.written_s
@@ -246,9 +270,12 @@ class Store:
 
     def _in_folder(self, key: str) -> Holding:
         found, times = Holding(), []
-        with contextlib.suppress(OSError), os.scandir(self._path(key)) as entries:
+        with (
+            contextlib.suppress(FileNotFoundError, NotADirectoryError),
+            os.scandir(self._path(key)) as entries,
+        ):
             for entry in entries:
-                with contextlib.suppress(OSError, ValueError):  # deleted meanwhile, or not ours
+                with contextlib.suppress(FileNotFoundError, ValueError):  # deleted, or not ours
                     stat = entry.stat()
                     times.append(stat.st_mtime)
                     if entry.name.startswith("by-"):
@@ -266,29 +293,33 @@ class Store:
         return found
 
     def read(self, key: str, offset: int) -> bytes:
-        """Up to one chunk from an offset; empty if this member does not have it."""
-        if small := self._small(key):
-            return small.data[offset:]
-        for start, end in self._in_folder(key).segments:
-            if start <= offset < end:
-                with (
-                    contextlib.suppress(OSError),
-                    Path(self._path(key), str(start)).open("rb") as file,
-                ):
-                    file.seek(offset - start)
-                    return file.read(CHUNK_BYTES)
+        """Up to one chunk from an offset; empty if this member lacks it or cannot read it now."""
+        with contextlib.suppress(OSError):
+            if small := self._small(key):
+                return small.data[offset:]
+            for start, end in self._in_folder(key).segments:
+                if start <= offset < end:
+                    with Path(self._path(key), str(start)).open("rb") as file:
+                        file.seek(offset - start)
+                        return file.read(CHUNK_BYTES)
         return b""
 
     def expire(self) -> None:
-        self._is_loaded &= self._has_rows  # Tries the database again.
+        self._reload_time_ms = 0
         with self._locked():
+            self._index_folders()
             self._sort()
-            while key := self._index.oldest():
-                idle_s = self.holding(key).idle_s
-                if idle_s is not None and idle_s < self._limits.age_s:
-                    break
+            while (key := self._index.oldest()) and self._is_expired(key):
                 self._delete(key)
             self._rows.erase()
+
+    def _is_expired(self, key: str) -> bool:
+        written_s = self._index.entries[key].written_s
+        try:
+            idle_s = self._holding(key).idle_s
+        except OSError:
+            idle_s = self._clock.wall_ms() / 1000 - written_s
+        return idle_s is None or idle_s >= self._limits.age_s
 
     def _path(self, key: str) -> str:
         """Text, because `Path` objects would double the cost of storing a short log."""
@@ -339,12 +370,15 @@ class Store:
     def _small(self, key: str) -> SmallLog | None:
         # The reader of a folder does not wait for the lock or the index.
         if key in self._rows or not (self._is_loaded or os.path.isdir(self._path(key))):
-            with contextlib.suppress(OSError), self._locked():
+            with self._locked():
                 return self._rows.get(key)
         return None
 
     def _add(self, part: Copy, *, is_upload: bool) -> None:
-        key, small = part.key, self._rows.get(part.key)
+        key = part.key
+        if key in self._unindexed:
+            self._index_folder(key)
+        small = self._rows.get(key)
         if small:
             self._index.put(key, self._index.entries[key])
             _require_owner(small.owner, part.owner)
@@ -354,12 +388,14 @@ class Store:
         is_small = small or (self.uses_database and self._has_rows and not has_folder)
         if not (is_small and self._add_to_row(small, part, is_upload=is_upload)):
             self._require_room(len(part.data))  # One batch can take many inodes.
+            self._unindexed.add(key)
             if small:
                 self._move_to_folder(small)
             try:
                 (self._append_to_folder if is_upload else self._fill_folder)(part)
             finally:
                 self._index.put(key, self._entry(self._cut_middle(key)))
+                self._unindexed.remove(key)
         self._evict()
 
     def _add_to_row(self, old: SmallLog | None, part: Copy, *, is_upload: bool) -> bool:
@@ -384,11 +420,7 @@ class Store:
     def _move_to_folder(self, small: SmallLog) -> None:
         names = small.key, small.owner, small.namespace, small.job
         idle_s = self._clock.wall_ms() / 1000 - small.written_s
-        try:
-            self._fill_folder(Copy(*names, small.failed, idle_s, 0, small.data, small.is_complete))
-        except OSError:
-            shutil.rmtree(self._path(small.key), ignore_errors=True)
-            raise
+        self._fill_folder(Copy(*names, small.failed, idle_s, 0, small.data, small.is_complete))
         self._rows.remove(small.key)
 
     def _append_to_folder(self, part: Copy) -> None:
@@ -463,33 +495,63 @@ class Store:
     def _delete(self, key: str) -> None:
         if key in self._index.entries:
             self._index.remove(key)
-        if key in self._rows:
-            self._rows.remove(key)
-        else:
+        if key in self._unindexed or key not in self._rows:
             shutil.rmtree(self._path(key), ignore_errors=True)
+        self._rows.remove(key)
 
     def _load(self) -> None:
-        if self._is_loaded:
+        if self._is_loaded and (self._has_rows or self._clock.wall_ms() < self._reload_time_ms):
             return
+        if not self._is_loaded and exists(self._folder):
+            self._unindexed = set(filter(_KEY.fullmatch, os.listdir(self._folder)))
+        found = self._load_rows()
+        self._unindexed |= found.keys() & self._index.entries.keys()
+        for key in self._unindexed - found.keys():
+            with contextlib.suppress(OSError):
+                found[key] = self._entry(self._in_folder(key))
+                self._unindexed.remove(key)
+        self._index = LogIndex({**self._index.entries, **found}.items())
+        self._index_folders()
+        self._sort()
+        self._is_loaded = True
+
+    def _load_rows(self) -> dict[str, Entry]:
+        """Returns nothing if the database is unreadable. New logs then get folders."""
         rows = SmallLogs(self._folder)
-        found: dict[str, Entry] = {}
         self._rows.close()
         try:
-            found, self._has_rows = {small.key: _row_entry(small) for small in rows.load()}, True
+            found = {small.key: _row_entry(small) for small in rows.load()}
         except OSError as error:
             log.warning("cannot read the small run logs in %s: %s", self._folder, error.strerror)
-            rows, self._has_rows = SmallLogs(self._folder), not (self._folder / FILE_NAME).exists()
-        for key in filter(
-            _KEY.fullmatch, os.listdir(self._folder) if self._folder.exists() else ()
-        ):
-            held = self._in_folder(key)
-            if (small := rows.get(key)) and held.end <= len(small.data):  # an interrupted move
-                shutil.rmtree(self._path(key), ignore_errors=True)
-            else:
-                rows.remove(key)
-                found[key] = self._entry(held)
-        self._rows, self._index = rows, LogIndex(found.items())
-        self._is_loaded = True
+            self._reload_time_ms = self._clock.wall_ms() + self._reload_pause_ms
+            self._reload_pause_ms *= 2
+            self._has_rows = not exists(self._folder / FILE_NAME)
+            return {}
+        self._rows = rows
+        self._has_rows = True
+        return found
+
+    def _index_folders(self) -> None:
+        for key in list(self._unindexed):
+            with contextlib.suppress(OSError, InvalidArgument):  # The next call tries again.
+                self._index_folder(key)
+
+    def _index_folder(self, key: str) -> None:
+        """Indexes a log's folder, and joins it with the log's row if there is one.
+
+        A log has both after an interrupted move, or if it grew while the database was unreadable.
+        """
+        held = self._in_folder(key)
+        small = self._rows.get(key)
+        if small and not _adds_to(small, held):
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(self._path(key))
+        elif small or held.owner:
+            if small:
+                self._move_to_folder(small)
+            self._index.put(key, self._entry(self._in_folder(key)))
+            self._is_sorted = False
+        self._unindexed.remove(key)
 
     def _sort(self) -> None:
         if not self._is_sorted:
@@ -507,6 +569,14 @@ class Store:
 def _row_entry(small: SmallLog) -> Entry:
     names = sys.intern(small.namespace), sys.intern(small.job)
     return Entry(small.size, 0, *names, small.failed, small.written_s)
+
+
+def _adds_to(small: SmallLog, folder: Holding) -> bool:
+    """Whether a folder has something of the same writer's that the row lacks."""
+    if folder.owner != small.owner:
+        return False
+    has_new_end = folder.final_size is not None and not small.is_complete
+    return has_new_end or folder.end > len(small.data)
 
 
 def _require_owner(owner: str, writer: str) -> None:
