@@ -161,6 +161,36 @@ def test_an_import_replaces_only_an_end_that_it_continues(m, history):
         assert runs(file) == ([first, last] if "restored" in history else [last])
 
 
+def test_an_import_keeps_an_end_without_an_attempt(m):
+    """A restore undid a cancellation. The run then failed and was retried, before another one."""
+    create(m)
+    name = m.trigger().name
+    backup = snapshot.snapshot(m.state)
+    m.done(c.CancelRuns(m.request(), (name,), ""))
+    (cancelled,) = m.state.ended
+    m.state = snapshot.restore(backup)
+    m.now_ms += 1_000
+    m.fail(name, m.grant(name), retryable=False)
+    m.done(c.RetryRuns(m.request(), (name,)))
+    last = m.done(c.Complete(name, m.grant(name), AttemptOutcome.SUCCEEDED))
+    imported = of_runs([last], Source(restore_ms=m.now_ms + 1_000, is_imported=True))
+    for file in in_every_order(of_runs([cancelled]), imported):
+        assert runs(file) == [cancelled, last]
+
+
+def test_one_failed_read_does_not_set_the_file_aside(m, file):
+    write(file, create(m), succeed(m))
+    errors = [sqlite3.DatabaseError("database disk image is malformed")]
+    errors[0].sqlite_errorcode = sqlite3.SQLITE_CORRUPT  # as SQLite reports EIO
+
+    def count(database):
+        if errors:
+            raise errors.pop()
+        return database.value("SELECT count(*) FROM runs")
+
+    assert (file.run(count), file.unused_file()) == (1, "")
+
+
 def test_a_run_that_ends_again_after_a_restore_keeps_both_ends(m):
     create(m)
     before = succeed(m)

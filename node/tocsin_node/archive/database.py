@@ -27,6 +27,7 @@ SQLITE_MIN = 3, 24  # for upserts
 UNDECIDED, SWEPT, KEPT = range(3)
 
 _T = TypeVar("_T")
+_DAMAGED = sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB
 _FILE = re.compile(r"archive-([0-9]{1,9})\.db")
 
 # `synchronous = NORMAL` may lose the last transactions with the power, together with their spans.
@@ -109,13 +110,12 @@ class Database:
     def run(self, function: Callable[..., _T], *arguments: Any) -> _T:
         """Calls `function(self, *arguments)` on the current file. Raises Unavailable."""
         try:
-            self._close_if_replaced()
-            return function(self, *arguments)
+            return self._call(function, *arguments)
         except sqlite3.DatabaseError as error:
-            code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+            code = _code_of(error)
             if code == sqlite3.SQLITE_INTERRUPT:
                 raise TimedOut("the query reached its time limit") from None
-            if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            if code in _DAMAGED:
                 with contextlib.suppress(OSError):  # The next call tries again.
                     self.set_aside()
                 raise Unavailable("its file is damaged") from None
@@ -170,6 +170,17 @@ class Database:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+    def _call(self, function: Callable[..., _T], *arguments: Any) -> _T:
+        """Confirms damage on a new connection, because SQLite reports a failed read as damage."""
+        self._close_if_replaced()
+        try:
+            return function(self, *arguments)
+        except sqlite3.DatabaseError as error:
+            if _code_of(error) not in _DAMAGED:
+                raise
+        self.close()
+        return function(self, *arguments)
 
     def _close_if_replaced(self) -> None:
         if self._folder is not None and self._newest() != (self._number, self._inode):
@@ -228,6 +239,10 @@ class Database:
                 stack.callback(os.close, descriptor)
                 lock(descriptor)
             yield
+
+
+def _code_of(error: sqlite3.Error) -> int:
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
 def _check_library() -> None:

@@ -42,11 +42,16 @@ def decoded(decode: Callable[[bytes], _T], record: bytes) -> _T | None:
 
 
 def continues(later: bytes, earlier: bytes) -> bool:
-    """Whether one record of a run is a retry of another, and still has its last attempt."""
+    """Whether one record of a run is a retry of another, and still has its last attempt.
+
+    An end without an attempt leaves no such proof.
+    """
     new, old = decoded(decode_run, later), decoded(decode_run, earlier)
     if new is None or old is None or new.hand_retry_count <= old.hand_retry_count:
         return False
-    return not old.attempts or any(each.token == old.attempts[-1].token for each in new.attempts)
+    if not old.attempts:
+        return False
+    return any(each.token == old.attempts[-1].token for each in new.attempts)
 
 
 class Rows(NamedTuple):
