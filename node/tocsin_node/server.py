@@ -221,7 +221,8 @@ class Server:
         )
         self._services = Services(self.group, self._queue, steps)
         self._services.cluster.certificates = self.certificates
-        self._services.logs.relay.certificates = self.certificates
+        if self.config.auth:  # Otherwise the web process has no certificate.
+            self._services.logs.relay.certificates = self.certificates
         self._services.cluster.root_admins = self.root_admins
         self._services.cluster.archive = self.group.archive
         self.admission = self._services.workers.admission

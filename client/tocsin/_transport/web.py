@@ -16,7 +16,14 @@ import httpcore
 
 from tocsin._transport.addresses import is_loopback
 from tocsin._transport.credentials import SERVER_NAME
-from tocsin.errors import ConfigError, InvalidArgument, NotAllowed, NotFound, Unavailable
+from tocsin.errors import (
+    ConfigError,
+    FailedPrecondition,
+    InvalidArgument,
+    NotAllowed,
+    NotFound,
+    Unavailable,
+)
 
 URLS_VARIABLE = "TOCSIN_WEB_URLS"
 URLS_MAX = 32
@@ -155,6 +162,8 @@ class WebClient:
                 self._avoid_until.pop(url, None)
                 return json.loads(response.content)
             reason, problem = _error_of(response)
+            if reason == "ARCHIVE_UNAVAILABLE":  # The address works, and others would say the same.
+                raise FailedPrecondition(problem, reason=reason)
             if reason and response.status in _REJECTIONS:
                 raise _REJECTIONS[response.status](problem, reason=reason)
         except _TRANSPORT_ERRORS as error:

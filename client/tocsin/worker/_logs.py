@@ -23,7 +23,14 @@ from typing import TYPE_CHECKING, Any
 
 from tocsin._runlog import APPEND_MANY_PATH, APPEND_PATH, BATCH_CHUNKS_MAX, CHUNK_BYTES, web_access
 from tocsin._transport.channel import Router, quiet_poller
-from tocsin.errors import ApiError, InvalidArgument, NotAllowed, NotFound, Unavailable
+from tocsin.errors import (
+    ApiError,
+    FailedPrecondition,
+    InvalidArgument,
+    NotAllowed,
+    NotFound,
+    Unavailable,
+)
 from tocsin.v1.log_pb2 import AppendLogsRequest
 from tocsin.worker._echo import Echo
 from tocsin.worker._lease import Key, Lease
@@ -41,6 +48,7 @@ UPLOAD_EVERY_S = 0.5
 TICK_S = 0.1
 RESTING_TICK_S = 30.0  # while there is no log
 RETRY_S = 1.0
+ARCHIVE_RETRY_S = 5.0
 GIVE_UP_S = 600.0  # a log still unsent this many seconds after its attempt ended is dropped
 FLUSH_S = 10.0  # how long a stopping worker waits for uploads
 DISCOVER_EVERY_S = 30.0
@@ -71,6 +79,8 @@ class _Log:
     # If so, and the excerpt can hold all of it, the log needs no upload.
     in_report: bool = True
     rejected: bool = False
+    # When a node last answered that its archive cannot confirm the attempt yet; 0 if none has.
+    deferred_at: float = 0.0
 
 
 @dataclass(slots=True)
@@ -129,6 +139,7 @@ class Uploader:
         self._pool: Router | None = None
         self._urls: list[str] | None = None
         self._discover_at = self._retry_at = self._warn_at = self._append_at = 0.0
+        self._archive_retry_at = 0.0
         self._gathers = self._closing = self._closed = self._overflowed = False
 
     def write(
@@ -278,11 +289,16 @@ class Uploader:
         if now - entry.ended > GIVE_UP_S or (entry.in_report and _fits_excerpt(spool)):
             self._drop(entry)
             return False
-        return True
+        return not self._waits_for_archive(entry)
+
+    def _waits_for_archive(self, entry: _Log) -> bool:
+        """Deferred logs share one pause, so that their retries leave time for the others."""
+        return bool(entry.deferred_at) and time.monotonic() < self._archive_retry_at
 
     async def _upload_all(self, due: list[_Log]) -> None:
         """Sends one chunk of each log, so that a large log does not hold up the others."""
-        sent = await self._append_small(due)
+        due = sorted(due, key=lambda entry: entry.deferred_at)
+        sent = await self._append_small([entry for entry in due if not entry.deferred_at])
         if not (due := [entry for entry in due if entry.lease.key not in sent]):
             return
         if time.monotonic() >= self._discover_at:
@@ -297,13 +313,13 @@ class Uploader:
             if len(batch) > 1 and not self._closed:
                 try:
                     sent |= await self._upload_batch(batch)
-                except Unavailable:
+                except (Unavailable, FailedPrecondition):
                     break  # the logs are sent one by one below, which raises if the error persists
         waiting = (entry for entry in due if entry.lease.key not in sent)
 
         async def upload() -> None:
             for entry in waiting:
-                if not self._closed:
+                if not self._closed and not self._waits_for_archive(entry):
                     await self._upload(entry)
 
         uploads = (upload() for _ in range(UPLOADS_MAX))
@@ -356,6 +372,11 @@ class Uploader:
             end = chunk.end
             try:
                 await self._post(APPEND_PATH, chunk.body())
+            except FailedPrecondition as error:
+                self._warn(f"the log of {entry.lease.run} is delayed: {error}")
+                entry.deferred_at = time.monotonic()
+                self._archive_retry_at = entry.deferred_at + ARCHIVE_RETRY_S
+                return
             except ApiError as error:
                 is_rotating = isinstance(error, NotAllowed) and error.reason == "UNAUTHENTICATED"
                 if isinstance(error, Unavailable) or is_rotating:
@@ -366,6 +387,7 @@ class Uploader:
 
     def _release(self, entry: _Log, end: int) -> None:
         entry.spool.release(end)
+        entry.deferred_at = 0.0
         entry.due = time.monotonic() + UPLOAD_EVERY_S
         if entry.ended is not None and end == entry.spool.size:
             self._drop(entry)

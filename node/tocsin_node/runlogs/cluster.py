@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tocsin._runlog import BATCH_CHUNKS_MAX, CHUNK_BYTES, POLL_S, RELAY_CHUNKS_MAX
-from tocsin.errors import ApiError, NotAllowed, NotFound, Unavailable
+from tocsin.errors import ApiError, FailedPrecondition, NotAllowed, NotFound, Unavailable
 from tocsin.v1.log_pb2 import LocateLogRequest, LocateLogResponse
 from tocsin_node.runlogs.calls import Calls, Peers, Shared
 from tocsin_node.runlogs.membership import Membership
@@ -393,7 +393,7 @@ class ClusterLogs:
             confirm: also ask the leader whether the attempt is still running, or still the latest.
         """
         found = None
-        with contextlib.suppress(NotFound, NotAllowed):
+        with contextlib.suppress(NotFound, NotAllowed, FailedPrecondition):
             found = await self._locate_anywhere(token, request)
         if found is None:
             return await self._locate(token, request)

@@ -40,6 +40,7 @@ class LogRelay:
         self._held = Holdings()
         self._sending: asyncio.Task[None] | None = None
         self._web: WebClient | None = None
+        self._is_failing = False
 
     async def store(self, party: str, rows: list[Row], request_bytes: int) -> list[bool]:
         """Returns which rows got all copies. A party may hold only as much as it leaves free."""
@@ -84,7 +85,11 @@ class LogRelay:
         try:
             if url and not web.failed_recently(url):
                 body = {"chunks": msgspec.to_builtins(rows)}
-                return web.post(url, RELAY_PATH, body, token=token, ca=ca)
+                stored = web.post(url, RELAY_PATH, body, token=token, ca=ca)
+                self._is_failing = False
+                return stored
         except ApiError as error:
-            log.debug("the web process did not take run logs: %s", error)
+            if not self._is_failing:
+                log.warning("the web process did not take run logs: %s", error)
+            self._is_failing = True
         return []

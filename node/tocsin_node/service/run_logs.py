@@ -11,6 +11,7 @@ from tocsin.v1 import log_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import schemas, shares
+from tocsin_node.core.access import team_of
 from tocsin_node.core.model import Extra, Run, namespace_of
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.state import State
@@ -23,6 +24,7 @@ from tocsin_node.service.history.runs import ArchivedRuns, OpenArchive
 from tocsin_node.service.log_relay import LogRelay, Row
 
 APPEND_BYTES_MAX = 256 * 1024
+RECENT_MS = 600_000  # how long after an attempt's end a worker tries to upload its log
 
 
 class LogService(ServiceBase):
@@ -72,6 +74,8 @@ async def _locate(
         # The runs of a busy job can leave memory before their logs arrive.
         runs = await archive.get_many([name, *(each.run for each in request.others)])
         stored = runs.get(name)
+        if not _writable_key(state, caller, stored, token):
+            await _require_known_history(name, caller, archive)
         if caller is not ANONYMOUS and not (token and may_report(state, caller, stored, token)):
             raise RequestError("PERMISSION_DENIED", f"{caller.name} has no such attempt of {name}")
         for each in request.others:
@@ -99,6 +103,34 @@ async def _locate(
         response.ended_duration.FromMilliseconds(max(0, ended_ms))
         response.excerpt, response.excerpt_is_whole = _runlog.excerpt(run, attempt)
     return response
+
+
+async def _require_known_history(name: str, caller: Caller, archive: ArchivedRuns) -> None:
+    """Raises ARCHIVE_UNAVAILABLE if the archive may lack a recent end of the run.
+
+    A worker then tries again, whereas a refusal makes it drop the log.
+    """
+    state = archive.state
+    if name in state.runs or not archive.is_on or not _may_serve(state, caller, name):
+        return
+    if archive.reach.problem:
+        raise RequestError("ARCHIVE_UNAVAILABLE", archive.reach.problem)
+    with archive.required():
+        coverage = await archive.coverage(namespace_of(name))
+    whole_since_ms = max([coverage.runs_since_ms, *(end_ms for _, end_ms in coverage.gaps)])
+    if whole_since_ms > state.time_ms - RECENT_MS:
+        raise RequestError("ARCHIVE_UNAVAILABLE", "the archive lacks some recent history")
+
+
+def _may_serve(state: State, caller: Caller, run: str) -> bool:
+    """Whether the caller could be the run's worker. Others must not learn which runs exist."""
+    namespace = namespace_of(run)
+    if team_of(caller.name) not in ("", namespace):
+        return False
+    queues = list(state.access.policy(namespace).queues)
+    if job := state.job("/".join(run.split("/")[:2])):
+        queues.append(job.spec.queue)
+    return caller.has(Role.WORKER) or any(caller.has(Role.WORKER, queue) for queue in queues)
 
 
 def _key(run: str, token: int, start_time_ms: int) -> str:
