@@ -36,6 +36,10 @@ class History:
     def now_ms(self):
         return Host(self._sim.world).wall_ms()
 
+    def earliest_stamp_ms(self, request):
+        """The earliest cluster time at which a request can have taken effect."""
+        return request.sent_ms
+
     def waiting(self):
         """The runs that count toward `limits.pending_runs`."""
         runs = (run for life in self._lives.values() for run in life.unfinished.values())

@@ -62,7 +62,8 @@ class Snoozes(Check):
             kinds = [each.error_kind for each in shown.attempts]
             assert "snooze-unsupported" not in kinds, f"a snooze of {run} was a failure"
             assert kinds.count("snoozed") <= 4, f"{run} keeps too many snoozes"
-            if shown.stage.snoozes in (None, before.stage.snoozes):
+            earlier, snoozes = before.stage.snoozes, shown.stage.snoozes
+            if snoozes is None or (earlier and earlier.count == snoozes.count):
                 continue
             assert shown.attempt_count == before.attempt_count - 1, f"{run} used an attempt"
             if not (shown.cancel_requested or run.root.is_superseded):

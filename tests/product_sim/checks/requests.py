@@ -78,7 +78,8 @@ class Triggers(Check):
         self._created[request, run.life.name] += 1
         if request.method == "trigger":
             delay_ms = int((request.delay or 0) * 1_000)
-            soonest_ms, latest_ms = request.sent_ms + delay_ms - 1, self.history.time_ms + delay_ms
+            soonest_ms = self.history.earliest_stamp_ms(request) + delay_ms - 1
+            latest_ms = self.history.time_ms + delay_ms
             assert soonest_ms <= run.shown.due_time_ms <= latest_ms + 1, (
                 f"{run} has a wrong due time"
             )
@@ -104,7 +105,10 @@ class Reschedules(Check):
         assert not run.calls, f"{run} was rescheduled after it had started"
         due_ms, now_ms = run.shown.due_time_ms, self.history.time_ms
         assert any(
-            each.name == run.name and each.sent_ms - 1 <= due_ms - each.delay * 1_000 <= now_ms + 1
+            each.name == run.name
+            and self.history.earliest_stamp_ms(each) - 1
+            <= due_ms - each.delay * 1_000
+            <= now_ms + 1
             for each in self.history.asked(run.name, "reschedule_run")
         ), f"nobody asked for the due time of {run}"
 
