@@ -61,6 +61,7 @@ def toggle_grant(s):
     tokens = (a.Token(_hash(s), team),) if team not in access.principals or s.chance(0.2) else ()
     records = (a.Principal(team, (f"editor:{name}",)),), (policy,), tokens
     options = {each: not is_granted and s.chance(0.2) for each in ("reinstate", "release_runs")}
+    options["offboard"] = bool(is_granted) and s.chance(0.1)
     s.apply(c.EnableAuth(), c.ApplyAccess(s.key(), *records, **options))
 
 

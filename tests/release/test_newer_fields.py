@@ -65,6 +65,7 @@ EXEMPT = {
     """,
     "an older cluster restores those timers anyway": "TriggerJobsRequest.RestoredTimer.backup_time",
     "an older cluster retries those runs anyway": "RetryRunsRequest.include_cancelled_keys",
+    "an older cluster reinstates no team that has lost its roles": "ApplyAccessRequest.offboard",
     "an older cluster has no bindings to prune": "ApplyAccessRequest.prune_bindings",
     "0.2.0 has it, but cannot be asked for its schema; the upgrade page warns of 0.1.0": """
         RetryRunsRequest.current_definition Drain.deadline DrainWorkerRequest.deadline

@@ -139,9 +139,9 @@ def _make_plan(client: Client, team: str, *, keep_jobs: bool) -> Plan:
                 plan.steps[text] = partial(client.delete_queue, name, kind)
     # Last, because a repeated command finds the team's queues in the policy.
     removal = AccessPolicy(namespaces=[empty])
-    if client.apply_access(removal, validate_only=True):
+    if client.apply_access(removal, offboard=True, validate_only=True):
         text = f"remove the grants and quotas of namespace {team}"
-        plan.steps[text] = partial(client.apply_access, removal)
+        plan.steps[text] = partial(client.apply_access, removal, offboard=True)
     return plan
 
 

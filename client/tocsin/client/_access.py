@@ -61,6 +61,7 @@ class AccessCalls(ServiceCalls):
         prune: bool = False,
         reinstate: bool = False,
         release_runs: bool = False,
+        offboard: bool = False,
         validate_only: bool = False,
         request_id: str | None = None,
     ) -> list[str]:
@@ -72,9 +73,12 @@ class AccessCalls(ServiceCalls):
         Args:
             merge: Add to existing roles and grants instead of replacing them.
             prune: Remove or revoke everything that is not listed, except what owners manage.
-            reinstate: Reinstate the listed tokens that a prune revoked in the last 24 hours.
+            reinstate: Reinstate the listed tokens that a prune revoked in the last 24 hours, and
+                the history and runs of the listed namespaces that lost their policy in that time.
             release_runs: Let the namespaces' waiting runs from before their offboarding start.
                 Needs `merge`.
+            offboard: Keep `reinstate` from returning the history of the namespaces that are listed
+                with an empty policy. Ignored below schema 11.
 
         Returns:
             A description of each change.
@@ -82,6 +86,7 @@ class AccessCalls(ServiceCalls):
         request = convert.to_apply_request(policy)
         request.merge, request.prune, request.validate_only = merge, prune, validate_only
         request.prune_bindings, request.release_runs = prune, release_runs
+        request.offboard = offboard
         request.reinstate, request.request_id = reinstate, request_id or new_request_id()
         await self._require_fields(request)
         response = await self._pool.call(

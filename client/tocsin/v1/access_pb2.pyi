@@ -344,6 +344,7 @@ class ApplyAccessRequest(_message.Message):
     BINDINGS_FIELD_NUMBER: _builtins.int
     PRUNE_BINDINGS_FIELD_NUMBER: _builtins.int
     RELEASE_RUNS_FIELD_NUMBER: _builtins.int
+    OFFBOARD_FIELD_NUMBER: _builtins.int
     merge: _builtins.bool
     """Add to existing roles and grants, and keep quotas that are not set here."""
     prune: _builtins.bool
@@ -356,7 +357,8 @@ class ApplyAccessRequest(_message.Message):
     """Makes the request safe to retry."""
     reinstate: _builtins.bool
     """Reinstate the listed tokens that a prune revoked in the last 24 hours. With `merge`, a principal
-    that no longer exists also gets back the roles that it had then.
+    that no longer exists also gets back the roles that it had then. A listed namespace that lost its
+    policy in that time gets back its history and runs, unless its tokens or bindings have changed.
     """
     prune_bindings: _builtins.bool
     """With `prune`, also remove the bindings that are not listed. `prune` alone keeps them, because a
@@ -365,6 +367,10 @@ class ApplyAccessRequest(_message.Message):
     release_runs: _builtins.bool
     """Let the listed namespaces' waiting runs from before their offboarding start, on the workers that
     serve their queues now. Needs `merge`, and excludes `prune` and `reinstate`. Default: false.
+    """
+    offboard: _builtins.bool
+    """The namespaces that are listed with an empty policy lose their teams for good: `reinstate` cannot
+    return their history. Ignored below schema 11. Default: false.
     """
     @_builtins.property
     def principals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Principal]:
@@ -400,10 +406,11 @@ class ApplyAccessRequest(_message.Message):
         bindings: _abc.Iterable[Global___Binding] | None = ...,
         prune_bindings: _builtins.bool = ...,
         release_runs: _builtins.bool = ...,
+        offboard: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bindings", b"bindings", "merge", b"merge", "namespaces", b"namespaces", "principals", b"principals", "prune", b"prune", "prune_bindings", b"prune_bindings", "reinstate", b"reinstate", "release_runs", b"release_runs", "request_id", b"request_id", "tokens", b"tokens", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bindings", b"bindings", "merge", b"merge", "namespaces", b"namespaces", "offboard", b"offboard", "principals", b"principals", "prune", b"prune", "prune_bindings", b"prune_bindings", "reinstate", b"reinstate", "release_runs", b"release_runs", "request_id", b"request_id", "tokens", b"tokens", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -109,6 +109,8 @@ class Offboarding(Record, frozen=True):
     is_same_team: Annotated[bool, Since(10)] = False
     # When that team got the namespace, if it had already lost a policy at `earlier_ms`.
     team_since_ms: Annotated[int | None, Since(10)] = None
+    # When an unnamed team lost the policy. `time_ms` advances to the next grant.
+    lost_ms: Annotated[int, Since(11)] = 0
 
     @property
     def handover_ms(self) -> int:

@@ -178,3 +178,20 @@ async def test_the_same_team_repeats_its_requests_without_effect(site, user):
     assert (again.name, again.repeated, again.HasField("create_time")) == (first.name, True, False)
     other = await user.error("TriggerJob", name=JOB, request_id="first")
     assert other.reason == "REQUEST_ID_REUSED"
+
+
+async def test_a_backfill_still_ignores_the_earlier_teams_runs_after_a_slip(site):
+    state = state_of(site)
+    job = await site.root.create(JOB, schedules=[{"cron": "@daily"}])
+    days = {"from_time": {"seconds": job.create_time.seconds - 2 * 86_400}, "again": True}
+    await site.root.call("BackfillJob", name=JOB, max_concurrent_runs=2, **days)
+    await until(lambda: len(state.waiting) == 2)
+    new = await hand_over(site)
+    await new.call("CancelBackfill", name=JOB)
+    await new.call("BackfillJob", name=JOB, max_concurrent_runs=1, **days)
+    await until(lambda: len(state.waiting) == 3)
+    await slip(site)
+    session = await (await site.user("worker:red")).work("red")
+    first = await session.lease()
+    await session.report(items=[{"lease": first, "result": b""}])
+    assert (await session.lease()).run != first.run

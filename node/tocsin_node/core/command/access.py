@@ -37,6 +37,8 @@ class ApplyAccess(Command, frozen=True, tag=61):
     prune_bindings: Annotated[bool, Since(6)] = False  # remove the unlisted bindings
     # Lets the waiting runs from before the listed namespaces' offboarding start.
     release_runs: Annotated[bool, Since(9)] = False
+    # The policies that this empties are removed on purpose, so `reinstate` cannot undo that.
+    offboard: Annotated[bool, Since(11)] = False
 
 
 class RevokeToken(Command, frozen=True, tag=62):

@@ -116,6 +116,8 @@ class Access(AccessLog):
     def is_owner(self, namespace: str, owner_ms: int) -> bool:
         """Whether a past result of `owner_ms` identifies the present owner."""
         if mark := self.offboarded.get(namespace):
+            if mark.lost_ms and mark.lost_ms <= owner_ms <= (mark.undone_ms or 0):
+                return True
             return owner_ms in (mark.time_ms, mark.undone_ms)
         return owner_ms <= self.owner_ms("")
 

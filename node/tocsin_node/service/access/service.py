@@ -98,6 +98,7 @@ class AccessService(SignInCalls):
             bindings=bindings,
             prune_bindings=prunes,
             release_runs=request.release_runs,
+            offboard=request.offboard and self._replica.state.schema >= schemas.UNNAMED_TEAMS,
         )
         # `team` is set for a namespace's owner. An owner cannot grant fence prefixes, so only an
         # admin's request needs this check.

@@ -66,7 +66,7 @@ def apply_access(state: State, command: ApplyAccess) -> Result:
             ):
                 access.token_uses[record.id] = 0
     if state.schema >= schemas.ARCHIVE:
-        offboarding.mark_emptied(state, changes, RECORDS_MAX)
+        offboarding.mark_emptied(state, changes, RECORDS_MAX, is_final=command.offboard)
     teams_before = offboarding.teams_in_gap(state, changes)
     for _, record, removed in changes:
         if isinstance(record, Binding):
@@ -171,6 +171,8 @@ def _namespace_changes(access: Access, command: ApplyAccess) -> Iterator[Change]
         if new != old:
             text = f"namespace {new.name}: {'; '.join(_settings(new))}"
             yield Change(text + _removal_note(_removed_settings(old, new)), new)
+        elif command.offboard and offboarding.awaits_team(access, new.name):
+            yield Change(f"namespace {new.name}: offboarded", new)
     if command.prune:
         for name in sorted(access.namespaces.keys() - {each.name for each in command.namespaces}):
             yield Change(f"namespace {name}: policy removed", access.namespaces[name], removed=True)

@@ -2,9 +2,18 @@
 
 A mistake looks like a handover, so a mark is undone only on request, and only for the same team.
 
-A run that was created before the mark is "earlier". It is hidden, and takes on no newer work.
-Unless its team still has the namespace, it is also "foreign": keys do not reach it, and it is
-"withheld" from workers until an admin releases it.
+A run that was created before the mark is "earlier". Unless its team still has the namespace, it is
+also "foreign". Each question about such a run has one answer:
+
+    May it start?                  Unless `is_withheld`: foreign, and not released by an admin.
+    Who may hear of it?            See events/audience.py.
+    May the team read it?          Unless `is_earlier`.
+    May it take on newer work?     Unless `is_apart`, because that work would be hidden too.
+    Do the team's keys reach it?   Unless `ignores_key`.
+
+A team is identified by the tokens and bindings whose roles name its namespace. Without any, as
+with a `{namespace}` binding, it is "unnamed", and can change without the cluster's knowledge. It
+then keeps the namespace until the next grant, which is a handover unless an admin reinstates it.
 """
 
 from __future__ import annotations
@@ -19,9 +28,15 @@ from msgspec.structs import replace
 from tocsin_node.core import schemas
 from tocsin_node.core.access import Binding, NamespacePolicy, Offboarding, Principal, Token
 from tocsin_node.core.model import DEFAULT_NAMESPACE, Run, ScopeKind, namespace_of
+from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.state import State
 
 Changes = Sequence[tuple[str, object, bool]]  # each an `access.Change` that is not applied yet
+UNNAMED = b"unnamed"  # takes the place of a team's digest
+_REINSTATE_FIX = (
+    "the cluster cannot tell whether its team has changed, so any waiting runs are withheld; "
+    "if it is the same team, run: tocsin access apply -f FILE --reinstate"
+)
 WITHHELD_FIX = (
     "the team cannot cancel or replace these runs by key, and may have tried; as an admin, "
     "review tocsin run list {subject}/ --state pending (and retry_wait), use tocsin run cancel RUN "
@@ -29,25 +44,38 @@ WITHHELD_FIX = (
 )
 
 
-def mark_emptied(state: State, changes: Changes, marks_max: int) -> None:
+def mark_emptied(state: State, changes: Changes, marks_max: int, *, is_final: bool) -> None:
+    """Marks the namespaces that lose their policy. A final mark cannot be undone."""
     access, marks, emptied = state.access, state.access.offboarded, []
     for _, new, is_removed in changes:
         if isinstance(new, NamespacePolicy):
             old = access.policy(new.name)
             # Without access control, a team that has lost only its quotas still works.
             was_granted = not _is_empty(old) and (access.enabled or old.queues)
+            had_team = was_granted or (is_final and awaits_team(access, new.name))
             # A pruned `default` gets its initial grant again.
-            if was_granted and (new.name != DEFAULT_NAMESPACE if is_removed else _is_empty(new)):
+            if had_team and (new.name != DEFAULT_NAMESPACE if is_removed else _is_empty(new)):
                 emptied.append(new.name)
     teams = _teams(state, set(emptied), ())
+    knows_unnamed = access.enabled and state.schema >= schemas.UNNAMED_TEAMS
     for name in emptied:
         last = marks.pop(name, Offboarding(name))
-        team = teams.get(name, b"")
+        team = teams[name]
+        if is_final or (team == UNNAMED and not knows_unnamed):
+            team = b""
         mark = Offboarding(name, state.time_ms, last.time_ms, team, None, last.released_ms)
+        if team == UNNAMED:
+            mark = replace(mark, lost_ms=state.time_ms)
         access.put(replace(mark, team_since_ms=last.handover_ms) if last.is_same_team else mark)
         if len(marks) > marks_max:
             oldest = marks.pop(next(filter(None, marks)))
             access.put(Offboarding("", max(access.owner_ms(""), oldest.time_ms)))
+
+
+def awaits_team(access: Access, namespace: str) -> bool:
+    """Whether a namespace lacks a policy, and the team that lost it can return."""
+    mark = access.offboarded.get(namespace)
+    return mark is not None and bool(mark.team) and _is_empty(access.policy(namespace))
 
 
 def teams_in_gap(state: State, changes: Changes) -> dict[str, bytes]:
@@ -57,12 +85,12 @@ def teams_in_gap(state: State, changes: Changes) -> dict[str, bytes]:
     access = state.access
     changed = {new.name for _, new, _ in changes if isinstance(new, NamespacePolicy)}
     names = {
-        name: b""
+        name: None
         for name, mark in access.offboarded.items()
         if mark.team
         and (_is_empty(access.policy(name)) or (name in changed and mark.time_ms == state.time_ms))
     }
-    return names | _teams(state, names, ())
+    return _teams(state, names, ())
 
 
 def compare_teams(state: State, before: dict[str, bytes]) -> None:
@@ -70,9 +98,11 @@ def compare_teams(state: State, before: dict[str, bytes]) -> None:
     marks, teams = state.access.offboarded, _teams(state, before, ())
     for name, last in before.items():
         if (mark := marks[name]).team:  # Otherwise it was just undone.
-            team = teams.get(name, b"")
-            new = replace(mark, is_same_team=team == mark.team)
-            if team not in (last, mark.team) and mark.released_ms < mark.time_ms:
+            team = teams[name]
+            is_unproven = mark.team == UNNAMED and not _is_empty(state.access.policy(name))
+            new = replace(mark, is_same_team=team == mark.team and not is_unproven)
+            is_handover = is_unproven or team not in (last, mark.team)
+            if is_handover and mark.released_ms < mark.time_ms:
                 # A team can trigger runs without a policy. The next one must not get those either.
                 new = replace(marks.pop(name), time_ms=state.time_ms, is_same_team=False)
             _put(state, new)
@@ -94,7 +124,11 @@ def _put(state: State, mark: Offboarding) -> None:
 
 def recent_marks(state: State, new: Sequence[NamespacePolicy], within_ms: int) -> list[Offboarding]:
     marks = (state.access.offboarded.get(each.name) for each in new if not _is_empty(each))
-    return [mark for mark in marks if mark and state.time_ms < mark.time_ms + within_ms]
+    return [mark for mark in marks if mark and _is_recent(state, mark, within_ms)]
+
+
+def _is_recent(state: State, mark: Offboarding, within_ms: int) -> bool:
+    return state.time_ms < (mark.lost_ms or mark.time_ms) + within_ms
 
 
 def undone(
@@ -111,9 +145,10 @@ def undone(
             released_ms=mark.released_ms,
             is_same_team=mark.team_since_ms is not None,
             team_since_ms=mark.team_since_ms,
+            lost_ms=mark.lost_ms,
         )
         for mark in recent
-        if teams.get(mark.namespace) == mark.team
+        if teams[mark.namespace] == mark.team
     ]
 
 
@@ -123,7 +158,8 @@ def returning(
     """The new policies of namespaces that have exactly the team they had when they lost theirs."""
     new = _granted_again(state, policies)
     teams = _teams(state, {each.name for each in new}, changes)
-    return [each for each in new if teams.get(each.name) == state.access.offboarded[each.name].team]
+    named = (each for each in new if teams[each.name] != UNNAMED)
+    return [each for each in named if teams[each.name] == state.access.offboarded[each.name].team]
 
 
 def outcomes(
@@ -131,14 +167,20 @@ def outcomes(
 ) -> Iterator[tuple[str, Offboarding]]:
     """Describes what becomes of the earlier runs of namespaces that get a policy again."""
     same = {each.name for each in returning(state, policies, changes)}
+    undoable = {mark.namespace for mark in undone(state, policies, changes, within_ms)}
     for name in (each.name for each in _granted_again(state, policies)):
         mark = state.access.offboarded[name]
         if name in same:
             yield "earlier runs released", mark
-            if state.time_ms < mark.time_ms + within_ms:
+            if name in undoable:
                 yield "earlier runs stay hidden without tocsin access apply --reinstate", mark
+        elif name in undoable:
+            yield _REINSTATE_FIX, mark
+            continue
         if mark.released_ms < replace(mark, is_same_team=name in same).handover_ms:
             text = "any waiting runs from before its tokens or bindings changed are withheld"
+            if mark.team == UNNAMED:
+                text = "any waiting runs from before this grant are withheld"
             yield f"{text}; {WITHHELD_FIX.format(subject=name)}", mark
 
 
@@ -222,7 +264,10 @@ def _is_empty(policy: NamespacePolicy) -> bool:
 
 
 def _teams(state: State, namespaces: Collection[str], changes: Changes) -> dict[str, bytes]:
-    """By namespace, a digest of the tokens and bindings with a role in it after the changes."""
+    """By namespace, a digest of the tokens and bindings with a role in it after the changes.
+
+    A namespace without any has `UNNAMED`.
+    """
     if not namespaces:
         return {}
     roles = {name: each.roles for name, each in state.access.principals.items()}
@@ -249,4 +294,8 @@ def _teams(state: State, namespaces: Collection[str], changes: Changes) -> dict[
             add(token.sha256, roles.get(token.principal, ()))
     for binding in bindings.values():
         add((binding.issuer, binding.conditions), binding.roles)
-    return {name: hashlib.sha256(b"".join(sorted(each))).digest() for name, each in members.items()}
+    return {name: _digest(members[name]) for name in namespaces}
+
+
+def _digest(members: set[bytes]) -> bytes:
+    return hashlib.sha256(b"".join(sorted(members))).digest() if members else UNNAMED

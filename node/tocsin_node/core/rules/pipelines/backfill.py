@@ -108,7 +108,11 @@ def unfinished(state: State, name: str) -> list[str]:
 def occupied_count(state: State, change: BulkOperation, name: str) -> int:
     """How many runs count toward `at_once`. Withheld runs delay only an earlier team's backfill."""
     names = unfinished(state, name)
-    if state.access.is_earlier(name, change.time_ms):
+    if state.schema >= schemas.RETURNING_BACKFILLS:
+        is_foreign = offboarding.precedes_handover(state, name, change.time_ms)
+    else:
+        is_foreign = state.access.is_earlier(name, change.time_ms)
+    if is_foreign:
         return len(names)
     return sum(not offboarding.is_withheld(state, state.runs[run]) for run in names)
 
