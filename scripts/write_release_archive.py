@@ -56,10 +56,13 @@ class ArchiveWriter(Writer):
     def listed(self, *arguments: str) -> object:
         return json.loads(self.tocsin(*arguments, "-o", "json"))
 
-    def write_holding(self, schema: int) -> None:
+    def init_node(self) -> None:
         self.tocsin("cluster", "init", "fixture", f"n1={address()}")
         file = self.folder / "fixture/n1/cluster.yaml"
         file.write_text(file.read_text().replace("\nraft:\n", f"\n{RAFT}"))
+
+    def write_holding(self, schema: int) -> None:
+        self.init_node()
         self.variables["TOCSIN_HOLD_SCHEMA"] = str(schema)
         self.run_node("--new-cluster")
         self.tocsin("--timeout", "30s", "job", "create", "remind", *REMIND)
@@ -67,7 +70,7 @@ class ArchiveWriter(Writer):
         held = {"jobs": self.tocsin("job", "export"), "runs": self.listed("run", "list")}
         self.tocsin("cluster", "backup", "last-held.tocsin")
         self.scratch.kill("n1")
-        shutil.copytree(file.with_name("data"), self.folder / "held")
+        shutil.copytree(self.folder / "fixture/n1/data", self.folder / "held")
 
         self.variables["TOCSIN_LIMITS__RUNS_PER_JOB"] = "1"
         self.run_node()

@@ -71,6 +71,14 @@ async def use_schema_9(client, number):
             assert [run.state.name async for run in runs] == ["PENDING"]
 
 
+async def use_schema_10(client, number):
+    """Each leader finds the teams' pauses that the earlier ones stored."""
+    await client.pause_queue(f"team-{number}", "migration", "NAMESPACE", team=True)
+    for each in range(number + 1):
+        namespace = await client.get_queue(f"team-{each}", "NAMESPACE")
+        assert (namespace.team_pause.note, namespace.admin_pause) == ("migration", None)
+
+
 @contextlib.asynccontextmanager
 async def lost_and_restored(cluster, released, backup):
     """Stops every node. After the block, the release starts from a backup."""
@@ -132,6 +140,8 @@ async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, re
                 tomorrow.append(await client.trigger("tomorrow", key=key, delay="1d"))
                 if release.schema >= 9:
                     await use_schema_9(client, next(rounds))
+                if release.schema >= 10:
+                    await use_schema_10(client, len(tomorrow) - 1)
                 await load.progress()
 
         finalize = "cluster", "upgrade", "finalize", "--yes", "-o", "json"
