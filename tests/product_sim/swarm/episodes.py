@@ -16,7 +16,7 @@ from tests.product_sim.definitions import seconds
 from tocsin import Calendar, Snooze
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron
-from tocsin.types import After, Job, RetryPolicy
+from tocsin.types import After, Job, Need, RetryPolicy
 
 HOUR = timedelta(hours=1)
 STARTS_WITHIN = 40  # seconds
@@ -189,7 +189,8 @@ async def outage(episode, rng):
         odd = Calendar(name=f"{episode.name}-odd", crons=["1-59/2 * * * * *"])
         await episode.call("create_calendar", odd)
         job = replace(job, exclusions=[odd.name])
-    links = rng.choice(({}, {"after": [After(job.name)]}))
+    need = Need(job.name, on_failure="fail")
+    links = rng.choice(({}, {"after": [After(job.name)]}, {"needs": [need]}))
     jobs = [job, episode.job("-then", overlap_policy="ALLOW", **links)] if links else [job]
     episode.is_broken = True
     await episode.fire(jobs, rng.randint(2, 5))
@@ -200,7 +201,7 @@ async def outage(episode, rng):
     if plan and any(each.unknown_count for each in plan.jobs):
         episode.refused("UNKNOWN_TIMES")
     if rng.random() < 0.7:
-        await episode.fire(jobs, rng.randint(1, 4))
+        await episode.fire([job], rng.randint(1, 4))
     await episode.call("resume_queue", episode.team, kind="NAMESPACE")
 
 
