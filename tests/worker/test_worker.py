@@ -694,7 +694,7 @@ async def test_aborting_stops_what_runs_and_says_so(kit: Any) -> None:
     stream = await node.accept()
     stream.welcome()
     stream.assign(kit.item(RUN, 9))
-    await kit.until(worker._session.running)
+    await kit.until(lambda: _has_called_handler(worker))
     await stream.credit(7, 1)
     worker.abort()
     report = await stream.report(RUN, 9)
@@ -711,7 +711,7 @@ async def test_a_drain_with_a_deadline_stops_what_still_runs_then(kit: Any) -> N
     stream = await node.accept()
     stream.welcome()
     stream.assign(kit.item(RUN, 9))
-    await kit.until(worker._session.running)
+    await kit.until(lambda: _has_called_handler(worker))
     await stream.credit(7, 1)
     for heard, seconds in enumerate((3_600, 7_200, 0)):  # the earliest holds; each is answered
         stream.send(drain=worker_pb2.Drain(reason="update", deadline=Duration(seconds=seconds)))
@@ -723,6 +723,10 @@ async def test_a_drain_with_a_deadline_stops_what_still_runs_then(kit: Any) -> N
     assert (report.error.kind, report.retryable) == ("draining", True)
     stream.acknowledge(report.lease)
     await served.finished()
+
+
+def _has_called_handler(worker: Worker) -> bool:
+    return any(lease.begun for lease in worker._session.home.table.held())
 
 
 async def _wait_for_ever(ctx: Context) -> None:

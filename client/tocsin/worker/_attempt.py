@@ -380,7 +380,7 @@ class Attempt(Control):
         report: Report
         retire = False
         try:
-            if now - self._lease.received > START_WITHIN:
+            if self.is_too_late(now):
                 report = self._unstarted()
             elif handler.in_process:
                 result = self._traced(self._in_process, handler)
@@ -457,12 +457,8 @@ class Attempt(Control):
         lease, handler = self._lease, self._handler
         assert handler is not None, "the attempt has no handler"
         lease.begun = now = self._clock()
-        if now - lease.received > START_WITHIN:
+        if self.is_too_late(now):
             self._end_soon(self._unstarted())
-            return None
-        is_over = now >= lease.deadline or now >= self._timeout_time or self._cause is not None
-        if is_over and self.stopped() is not None:  # the attempt was stopped before it began
-            self._end_soon(self.from_error(asyncio.CancelledError()))
             return None
         context = lazy_context(self, self.name, self._assignment.known)
         enter(context)  # the runner gives each call its own context variables
@@ -536,6 +532,19 @@ class Attempt(Control):
 
     # Methods for both async and non-async handlers
 
+    @property
+    def handler_name(self) -> str:
+        return self._known_handler().name
+
+    def is_too_late(self, now: float) -> bool:
+        """Whether an attempt whose handler has not been called must be released instead."""
+        lease = self._lease
+        is_stopped = now >= lease.deadline or now >= self._timeout_time or self._cause is not None
+        return is_stopped or now - lease.received > START_WITHIN
+
+    def release(self) -> None:
+        self.end(self._unstarted())
+
     def end(self, report: Report) -> None:
         self._services.ends.put([(self._lease, report)])
 
@@ -567,6 +576,8 @@ class Attempt(Control):
     # Reports
 
     def _unstarted(self) -> Item:
+        if isinstance(self._cause, Cancelled):
+            return self._from_stop(self._cause)
         return Item(lease=wire_lease(self._lease), released=True, withdrawn=self._lease.prefetched)
 
     def failed(

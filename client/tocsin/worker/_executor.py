@@ -8,6 +8,7 @@ A handler that never suspends does not get a task of its own.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import logging
 import time
@@ -84,7 +85,10 @@ class Call(Protocol):
         """Called when the call ends, with its return value or its exception."""
 
 
-class Runner:
+_C = TypeVar("_C", bound=Call)
+
+
+class Runner(Generic[_C]):
     """Runs async calls on the current event loop.
 
     One task runs the calls in sequence. When a call suspends, it keeps that task, and a new task
@@ -93,6 +97,9 @@ class Runner:
     Args:
         flush: called once after each batch of calls that ended without yielding to the loop.
         new_context: creates the context variables for one call.
+
+    Attributes:
+        calls: those that have not begun. Another thread may append, and then schedule `start`.
     """
 
     def __init__(
@@ -102,26 +109,43 @@ class Runner:
     ) -> None:
         self._new_context = new_context
         self._flush = flush
-        self._calls: deque[Call] = deque()
-        self._tasks: set[asyncio.Task[None]] = set()
-        # Identifies the only task that may take calls from `_calls`. None if there is no such task.
+        self.calls: deque[_C] = deque()
+        self._tasks: dict[asyncio.Task[None], _C | None] = {}  # with the latest call of each
+        # Identifies the only task that may take calls from `calls`. None if there is no such task.
         self._turn: object | None = None
 
-    def add(self, calls: Iterable[Call]) -> None:
-        self._calls.extend(calls)
-        self._start_task()
+    def add(self, calls: Iterable[_C]) -> None:
+        self.calls.extend(calls)
+        self.start()
 
-    def _start_task(self) -> None:
-        if self._turn is not None or not self._calls:
+    def take_back(self, is_overdue: Callable[[_C], bool]) -> list[_C]:
+        """Removes the oldest calls while they are overdue. Any thread may call this.
+
+        Each call is either begun or returned, because `popleft` is atomic. If the runner takes an
+        overdue call first, the next one is returned in its place.
+        """
+        taken = []
+        with contextlib.suppress(IndexError):
+            while is_overdue(self.calls[0]):
+                taken.append(self.calls.popleft())
+        return taken
+
+    def executing(self, loop: asyncio.AbstractEventLoop) -> _C | None:
+        """The call that occupies the runner's loop now, if any. Any thread may call this."""
+        task = asyncio.current_task(loop)
+        return None if task is None else self._tasks.get(task)
+
+    def start(self) -> None:
+        if self._turn is not None or not self.calls:
             return
         self._turn = turn = object()
         task = asyncio.get_running_loop().create_task(self._take(turn))
-        self._tasks.add(task)
+        self._tasks[task] = None
 
         def over(task: asyncio.Task[None]) -> None:
             # Clean up here and not in `_take`, because a done callback runs even if the task was
             # cancelled before it started.
-            self._tasks.discard(task)
+            del self._tasks[task]
             self._flush()
             self._end_turn(turn)
 
@@ -130,14 +154,17 @@ class Runner:
     def _end_turn(self, turn: object) -> None:
         if self._turn is turn:
             self._turn = None
-            self._start_task()
+            self.start()
 
     async def _take(self, turn: object) -> None:
         task = asyncio.current_task()
         assert task is not None, "must run inside an asyncio task"
         until = time.monotonic() + SLICE_S
-        while self._calls:
-            call = self._calls.popleft()
+        while self.calls:
+            try:
+                call = self._tasks[task] = self.calls.popleft()
+            except IndexError:  # `take_back` was faster
+                break
             task.set_name(call.name)
             run = self._new_context().run
             try:

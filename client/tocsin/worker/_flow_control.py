@@ -26,6 +26,7 @@ class StartWindow:
 
     Attributes:
         window: the most assignments that may be waiting for their handler to be called.
+        cap: a further limit, during and after a block of the handlers' loop.
         is_limiting: whether the last call of `free` returned less than the free slots because of
             the window.
     """
@@ -33,12 +34,14 @@ class StartWindow:
     def __init__(self, slots: int) -> None:
         self._slots = slots
         self.window = min(slots, WINDOW_FIRST)
+        self.cap: int | None = None
         self.is_limiting = False
         self._cut_time = float("-inf")
 
     def free(self, free_slots: int, unbegun: int) -> int:
         """Returns how many more assignments to accept, when `unbegun` are waiting to start."""
-        left = max(0, self.window - unbegun)
+        most = self.window if self.cap is None else min(self.window, self.cap)
+        left = max(0, most - unbegun)
         self.is_limiting = left < free_slots
         return min(free_slots, left)
 
@@ -47,7 +50,7 @@ class StartWindow:
 
         That is 1, or a fraction of the window while the window holds back free slots.
         """
-        return max(1, self.window // PORTIONS) if self.is_limiting else 1
+        return max(1, self.window // PORTIONS) if self.is_limiting and self.cap is None else 1
 
     def begun(self, waits: Sequence[float], now: float) -> None:
         """Resizes the window from `waits`, the seconds that attempts waited for their handlers."""

@@ -60,6 +60,7 @@ from tocsin.worker._attempt import (
 )
 from tocsin.worker._executor import LoopQueue, Runner
 from tocsin.worker._garbage import Collector
+from tocsin.worker._handler_loop import HandlerLoop
 from tocsin.worker._hooks import Hooks, check_hook
 from tocsin.worker._identity import Identity
 from tocsin.worker._logs import FLUSH_S, Uploader
@@ -214,7 +215,7 @@ class Worker(Application):
         self._on_loop: _blocked_loop.LoopWorker | None = None
         # Carries the attempts of async handlers from the session's event loop to the handlers'
         # loop.
-        self._begun: LoopQueue[list[Attempt]] | None = None
+        self._handler_loop: HandlerLoop | None = None
         self._services: WorkerServices | None = None
         self._collector = Collector()
         self._returned: threading.Event | None = None  # while `run` runs on the main thread
@@ -599,9 +600,11 @@ class Worker(Application):
             session.home.draining,
         )
         self._threads = ThreadRunner(ends.send, new_context)
-        runner = Runner(self._services.flush, new_context)
-        self._begun = LoopQueue(
-            self._loop.call_soon_threadsafe, lambda some: runner.add(itertools.chain(*some))
+        self._handler_loop = HandlerLoop(
+            Runner(self._services.flush, new_context),
+            session,
+            self._services,
+            has_plain_handlers=not all(each.is_async for each in self._handlers.values()),
         )
         return session
 
@@ -698,7 +701,7 @@ class Worker(Application):
         The session calls this method on its own event loop.
         """
         assert self._services is not None, "only a session starts attempts"
-        assert self._begun is not None, "only a session starts attempts"
+        assert self._handler_loop is not None, "only a session starts attempts"
         services = self._services
         attempts: list[Attempt] = []
         calls: list[Attempt] = []  # attempts of async handlers
@@ -717,7 +720,7 @@ class Worker(Application):
                 message = f"worker {self.worker_id} has no handler called {name!r}"
                 attempt.end(attempt.failed(HANDLER_MISSING, message, retryable=True))
         if calls:
-            self._begun.put(calls)
+            self._handler_loop.add(calls)
         if blocking:
             self._threads.add(blocking)
         return attempts

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tocsin.v1 import overview_pb2
-from tocsin_node.core.model import AttemptOutcome, SECOND_MS, AttemptOutcome, Cause, Run, RunState
+from tocsin_node.core.model import SECOND_MS, AttemptOutcome, Cause, Run, RunState
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.service import _convert
