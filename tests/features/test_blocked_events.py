@@ -351,7 +351,9 @@ async def test_no_job_is_examined_while_nothing_is_wrong(site, monkeypatch):
     await site.worker()
     await site.client.apply_jobs(Job(name=f"j{number}", handler="work") for number in range(50))
     examined = []
-    monkeypatch.setattr(diagnosis.Diagnosis, "of", lambda self, job: examined.append(job) or [])
+    monkeypatch.setattr(
+        diagnosis.Diagnosis, "verdict", lambda self, job: examined.append(job) or []
+    )
     monkeypatch.setattr(findings.JobsByRoute, "refresh", lambda *_: examined.append("all") or ())
     await site.client.apply_jobs([Job(name="new", handler="work")])
     await site.advance(100)

@@ -177,6 +177,8 @@ def view(state, namespace):
         "removed": list(state.removed.rows([namespace])),
         "used_keys": own(state.used_keys),
         "chains": own(state.chains),
+        "paces": own(state.paces),
+        "owed": own(state.owed),
         "incidents": state.incidents.within(namespace),
         **{
             name: own(getattr(state, name))

@@ -296,6 +296,10 @@ class Job:
         held: Output only. Its pause also keeps waiting runs from starting.
         resume_time: Output only. When its pause ends by itself.
         silent: Output only. Its pause is silent; see `pause_job`.
+        due_allowance: Output only. The job is blocked once it has had due work for this long
+            without a success or a dead letter. Only `get_job` sets it.
+        run_allowance: Output only. The same for one unfinished run, from its first assignment.
+        idle_allowance: Output only. The same for due work while none of the job's attempts runs.
         catchup_run_count: Output only. The number of runs for `catchup_count`, which is lower if a
             run would cover several occurrences.
         held_run_count, catchup_count: Output only. The held runs, and the occurrences from the
@@ -391,6 +395,9 @@ class Job:
     held_for_restore: bool = field(default=False, compare=False, repr=False)
     catchup_count: int = 0
     catchup_run_count: int = 0
+    due_allowance: timedelta | None = field(default=None, compare=False)
+    run_allowance: timedelta | None = field(default=None, compare=False)
+    idle_allowance: timedelta | None = field(default=None, compare=False)
     silent: bool = False
     needs: Sequence[Need | str] = ()
     needs_timeout: timedelta | None = None

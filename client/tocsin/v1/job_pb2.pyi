@@ -427,6 +427,9 @@ class Job(_message.Message):
     SKIPPED_TO_TIME_FIELD_NUMBER: _builtins.int
     PARAMS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    DUE_ALLOWANCE_FIELD_NUMBER: _builtins.int
+    RUN_ALLOWANCE_FIELD_NUMBER: _builtins.int
+    IDLE_ALLOWANCE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. `{namespace}/{job}`, or `{job}` in the namespace `default`. Each part matches
     `[a-z0-9][a-z0-9._-]{0,62}`.
@@ -773,6 +776,22 @@ class Job(_message.Message):
         UpdateJob set it, also with `validate_only`.
         """
 
+    @_builtins.property
+    def due_allowance(self) -> _duration_pb2.Duration:
+        """Output only. The job is blocked once it has had due work for this long without a success or a
+        dead letter. It is learned from the job's successes. Only GetJob sets it, from schema 11.
+        """
+
+    @_builtins.property
+    def run_allowance(self) -> _duration_pb2.Duration:
+        """Output only. The same for one unfinished run, from its first assignment."""
+
+    @_builtins.property
+    def idle_allowance(self) -> _duration_pb2.Duration:
+        """Output only. The same for due work while none of the job's attempts runs. It is below
+        `due_allowance` only until the first success.
+        """
+
     def __init__(
         self,
         *,
@@ -862,10 +881,13 @@ class Job(_message.Message):
         skipped_to_time: _timestamp_pb2.Timestamp | None = ...,
         params: _abc.Iterable[Global___Param] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        due_allowance: _duration_pb2.Duration | None = ...,
+        run_allowance: _duration_pb2.Duration | None = ...,
+        idle_allowance: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "each_host", b"each_host", "finish_within", b"finish_within", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "host_wait", b"host_wait", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "finish_within", b"finish_within", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -1106,8 +1128,9 @@ class Stall(_message.Message):
     kind: _builtins.str
     """`queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an edit),
     `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held`, `auto_paused`, `withheld` (after
-    an offboarding) or `held_up` (by one of its runs). `ListStallsRequest` describes the kinds that
-    its options return instead, such as `blocked_unwatched`. Later releases may add kinds.
+    an offboarding), `held_up` (by one of its runs) or `blocked` (any other cause, known or not).
+    `ListStallsRequest` describes the kinds that its options return instead, such as
+    `blocked_unwatched`. Later releases may add kinds.
     """
     subject: _builtins.str
     """The queue, namespace or job that needs attention."""

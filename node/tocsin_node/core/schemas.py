@@ -250,3 +250,5 @@ RETURNING_BACKFILLS = 11
 PASSES_MANY_RETRIES = 11
 # A time that the ledger had dropped counted as covered by no run, so a repair ran it twice.
 COVERS_FORGOTTEN_TIMES = 11
+# Only a known cause blocked a job. No allowance was learned, and dropped work was not recorded.
+OUTCOME_CLOCKS = 11

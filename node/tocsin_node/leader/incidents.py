@@ -7,25 +7,33 @@ that delay reports are not replicated. A new leader restarts them, which also gi
 to connect to it.
 
 One worker can serve several queues and handlers. All the queues and handlers that lose their
-workers at about the same time therefore form one incident.
+workers at about the same time therefore form one incident, unless they have no team in common.
 """
 
 from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Hashable, Iterator
+from collections.abc import Generator, Iterator
 
 from tocsin_node.core.command import ReportIncident
 from tocsin_node.core.incidents import IncidentStep, OpenIncident
-from tocsin_node.core.model import INCIDENT_EVENTS, Job, ScopeKind, namespace_of
+from tocsin_node.core.model import INCIDENT_EVENTS, Incident, Job, ScopeKind, namespace_of
 from tocsin_node.core.rules.events import incidents
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.leader.stalls import kinds, wording
-from tocsin_node.leader.stalls.findings import Audience, Finding, FindingScan, JobsByRoute
+from tocsin_node.leader.stalls.expired import ExpiredJobs
+from tocsin_node.leader.stalls.findings import (
+    Audience,
+    Finding,
+    FindingScan,
+    JobsByRoute,
+    clock_key,
+)
+from tocsin_node.leader.stalls.timers import Timers
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
@@ -35,38 +43,12 @@ LASTS_MS = 60_000
 GONE_MS = 10_000  # the end of a problem is reported once it has been gone for this long
 REST_FACTOR = 5  # after scanning the jobs, the loop sleeps this many times as long as the scan took
 REST_MS_MAX = 60_000
-OPEN_MAX = 50  # most open incidents of one kind per subscription; more wait until one ends
+OPEN_MAX = 50  # most open incidents of one kind per subscription and team; more wait for room
 KEYS_MAX = 200  # most problems, such as missing handlers, that one incident stands for
 PARTS_MAX = 2_000  # most pairs of a problem and an affected namespace per incident
 REPORTS_AT_ONCE = 20
 
 _Parts = tuple[tuple[str, tuple[str, ...]], ...]
-
-
-class _Timers:
-    """Measures how long each condition, identified by a key, has been continuously true.
-
-    A condition counts as true in a pass if that pass asks about its key. Otherwise its timer is
-    reset.
-    """
-
-    def __init__(self) -> None:
-        self._since: dict[Hashable, int] = {}
-        self._before: dict[Hashable, int] = {}
-        self._now_ms = 0
-        self.next_ms: int | None = None  # when the next running timer expires
-
-    def begin_pass(self, now_ms: int) -> None:
-        self._before, self._since, self._now_ms, self.next_ms = self._since, {}, now_ms, None
-
-    def since_ms(self, key: Hashable) -> int:
-        return self._since.setdefault(key, self._before.get(key, self._now_ms))
-
-    def has_lasted(self, key: Hashable, length_ms: int) -> bool:
-        end_ms = self.since_ms(key) + length_ms
-        if end_ms > self._now_ms:
-            self.next_ms = min(end_ms, self.next_ms or end_ms)
-        return end_ms <= self._now_ms
 
 
 class Incidents(LeaderLoop):
@@ -75,8 +57,9 @@ class Incidents(LeaderLoop):
     def __init__(self, replica: Replica, sessions: Sessions) -> None:
         super().__init__("incidents")
         self._replica, self._sessions = replica, sessions
-        self._timers = _Timers()
+        self._timers = Timers()
         self._by_route = JobsByRoute()
+        self._expired = ExpiredJobs()
         self._ids = itertools.count(1)
         self._is_wanted = False
         self._is_asleep = False
@@ -95,7 +78,8 @@ class Incidents(LeaderLoop):
         return self._replica.state.index, len(self._sessions), stuck
 
     def _on_stop(self) -> None:
-        self._timers, self._by_route, self._is_wanted = _Timers(), JobsByRoute(), False
+        self._timers, self._by_route, self._is_wanted = Timers(), JobsByRoute(), False
+        self._expired = ExpiredJobs()
 
     def _on_changes(self, changes: Changes) -> None:
         state = changes.state
@@ -154,12 +138,20 @@ class Incidents(LeaderLoop):
             yield from scan.steps(self._by_route)
         self._timers.begin_pass(now_ms)
         self._timers.next_ms = min(filter(None, scan.next_times_ms()), default=None)
+        self._expired.begin_pass()
         for name, audience in audiences.items():
             yield from audience.choose_handler_keys()
+            counts = Counter(_quota(parts[0].incident) for parts in opened[name].values())
+            beginning = yield from self._beginning(audience, counts)
+            is_early = self._sessions.returns.awaits_fleet()
+            yield from self._expired.add_findings(
+                audience, counts, self._timers, LASTS_MS, is_early=is_early
+            )
             for parts in opened[name].values():
                 yield self._follow(state, audience, parts, now_ms)
-            counts = Counter(parts[0].incident.kind for parts in opened[name].values())
-            yield from self._begin(state, audience, counts)
+            if not _is_stopped(state, audience.subscription):
+                for group in itertools.chain(beginning, _newly_expired(audience)):
+                    yield self._begin(state, audience, group)
 
     def _follow(
         self, state: State, audience: Audience, parts: list[OpenIncident], now_ms: int
@@ -181,7 +173,10 @@ class Incidents(LeaderLoop):
             return ReportIncident(
                 IncidentStep.END, first.subscription, first.uid, incident, emptied
             )
-        before, after = {part.namespace: part.keys for part in parts}, dict(_parts(found))
+        before, after = (
+            {part.namespace: part.keys for part in parts},
+            dict(_parts(_with_clocks(found))),
+        )
         for namespace, own in before.items():
             now = after.get(namespace, ())
             gone = (key for key in own if key not in now)
@@ -191,15 +186,15 @@ class Incidents(LeaderLoop):
             after[namespace] = tuple(sorted((*now, *recent)))
         return None if after == before else _report(IncidentStep.UPDATE, first, (*after.items(),))
 
-    def _begin(
-        self, state: State, audience: Audience, counts: Counter[str]
-    ) -> Iterator[ReportIncident | None]:
-        """Yields a command that begins an incident for each problem that has lasted long enough.
+    def _beginning(
+        self, audience: Audience, counts: Counter[tuple[str, str]]
+    ) -> Generator[None, None, list[dict[str, Finding]]]:
+        """Returns the new problems that have lasted long enough, grouped into incidents.
 
-        `counts` holds the subscription's number of open incidents of each kind.
+        `counts` holds the subscription's number of open incidents, by kind and team.
         """
-        subscription, timers = audience.subscription, self._timers
-        name, groups = subscription.name, list[dict[str, Finding]]()
+        name, timers = audience.subscription.name, self._timers
+        groups: list[dict[str, Finding]] = []
         workers: dict[str, Finding] = {}
         joining: dict[str, Finding] = {}
         for key, finding in audience.findings.items():
@@ -212,17 +207,60 @@ class Incidents(LeaderLoop):
                 elif timers.has_lasted((name, key, "joins"), LASTS_MS // 2):
                     joining[key] = finding
             yield None
-        if workers:
-            groups.append(dict(itertools.islice((workers | joining).items(), KEYS_MAX)))
-        for group in () if _is_stopped(state, subscription) else groups:
-            key, main = next(iter(group.items()))
-            counts[main.stall.kind.name] += 1
-            if counts[main.stall.kind.name] <= OPEN_MAX:
-                id_ = f"{state.sharding.shard_id}-{state.index}-{next(self._ids)}"
-                incident = wording.incident_of(id_, group, timers.since_ms((name, key)))
-                yield ReportIncident(
-                    IncidentStep.BEGIN, name, subscription.uid, incident, _parts(group)
-                )
+        for group in _by_team(workers | joining) if workers else ():
+            if not workers.keys().isdisjoint(group):
+                groups.append(dict(itertools.islice(group.items(), KEYS_MAX)))
+        admitted = []
+        for group in groups:
+            main = next(iter(group.values()))
+            quota = main.stall.kind.name, namespace_of(main.main_job)
+            if counts[quota] < OPEN_MAX:
+                counts[quota] += 1
+                audience.beginning.update(group)
+                admitted.append(group)
+        return admitted
+
+    def _begin(self, state: State, audience: Audience, group: dict[str, Finding]) -> ReportIncident:
+        name, uid = audience.subscription.name, audience.subscription.uid
+        key, main = next(iter(group.items()))
+        timer = (name, key) if key in audience.beginning else clock_key(main.clocks[0])
+        id_ = f"{state.sharding.shard_id}-{state.index}-{next(self._ids)}"
+        incident = wording.incident_of(id_, group, self._timers.since_ms(timer))
+        return ReportIncident(IncidentStep.BEGIN, name, uid, incident, _parts(_with_clocks(group)))
+
+
+def _newly_expired(audience: Audience) -> Iterator[dict[str, Finding]]:
+    for key, finding in audience.findings.items():
+        if finding.clocks and key not in audience.told and key not in audience.beginning:
+            yield {key: finding}
+
+
+def _quota(incident: Incident) -> tuple[str, str]:
+    return incident.kind, namespace_of(incident.jobs[0])
+
+
+def _by_team(findings: dict[str, Finding]) -> list[dict[str, Finding]]:
+    """Groups problems in their order. Each joins the first group that has one of its teams."""
+    groups: list[dict[str, Finding]] = []
+    by_team: dict[str, dict[str, Finding]] = {}
+    for key, finding in findings.items():
+        group = next((by_team[team] for team in finding.namespaces if team in by_team), {})
+        if not group:
+            groups.append(group)
+        group[key] = finding
+        for team in finding.namespaces:
+            by_team.setdefault(team, group)
+    return groups
+
+
+def _with_clocks(findings: dict[str, Finding]) -> dict[str, Finding]:
+    """Adds a key for each job whose expired clock these problems report, while there is room."""
+    clocks = (
+        (clock_key(job), Finding(finding.stall, {namespace_of(job): None}))
+        for finding in findings.values()
+        for job in finding.clocks
+    )
+    return findings | dict(itertools.islice(clocks, max(0, KEYS_MAX - len(findings))))
 
 
 def _audience(state: State, name: str) -> Audience | None:
@@ -247,8 +285,9 @@ def _is_stopped(state: State, subscription: Job) -> bool:
 
 def _parts(findings: dict[str, Finding]) -> _Parts:
     keys: dict[str, list[str]] = {}
+    shared_count = sum(len(each.namespaces) > 1 for each in findings.values()) or 1
     for key in sorted(findings):
-        for namespace in sorted(findings[key].namespaces)[: PARTS_MAX // len(findings)]:
+        for namespace in sorted(findings[key].namespaces)[: PARTS_MAX // shared_count]:
             keys.setdefault(namespace, []).append(key)
     return tuple((namespace, tuple(own)) for namespace, own in keys.items())
 

@@ -185,7 +185,8 @@ def _new_state(job: Job, workers: Sequence[WorkerInfo] | None, pause: str) -> _N
         return _NewState(False, False, "it has no next time")
     # A job that its own run holds up has been handed over, and the workers are checked below.
     stalls = (each for each in job.stalls if each.run_count or each.kind != "no_worker")
-    if blocked := pause or next((each.message for each in stalls if each.kind != "held_up"), ""):
+    causes = (each.message for each in stalls if each.kind not in ("held_up", "blocked"))
+    if blocked := pause or next(causes, ""):
         return _NewState(True, False, blocked)
     if workers is None:
         return _NewState(True, None, "you may not list the workers and queues")

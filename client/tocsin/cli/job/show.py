@@ -134,6 +134,7 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
             ("jitter", shown_duration(job.jitter)),
             *_limit_fields(job),
             *_watch_fields(job),
+            *_allowance_fields(job),
             *([("finish within", shown_duration(job.finish_within))] if job.finish_within else []),
             *(
                 [("pause after", f"{count} failed in a row")]
@@ -206,6 +207,16 @@ def _limit_fields(job: Job) -> list[tuple[str, str]]:
             ("concurrency key", f"{job.concurrency_key}, at most {job.max_concurrent_per_key}")
         )
     return fields
+
+
+def _allowance_fields(job: Job) -> list[tuple[str, str]]:
+    if job.due_allowance is None:
+        return []
+    due, run = shown_duration(job.due_allowance), shown_duration(job.run_allowance)
+    text = f"{due} for due work, {run} for one run"
+    if job.idle_allowance != job.due_allowance:
+        text += f", {shown_duration(job.idle_allowance)} while no attempt runs (no success yet)"
+    return [("allowance", text)]
 
 
 def _watch_fields(job: Job) -> list[tuple[str, str]]:

@@ -29,11 +29,12 @@ from tocsin_node.core.model import (
     first_stage,
     utc_name,
 )
+from tocsin_node.core.paces import Loss
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, covering, runs
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.definitions import bulk
-from tocsin_node.core.rules.events import overdue
+from tocsin_node.core.rules.events import outcomes, overdue
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.rules.sharding import halts
@@ -202,6 +203,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
     if spec.start_deadline_ms is not None and _starts_too_late(state, job, decision, state.time_ms):
         _record_behind(state, job, decision, Outcome.SKIPPED, reason=runs.DEADLINE)
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason=runs.DEADLINE)
+        outcomes.time_skipped(state, job, decision, Loss.DEADLINE)
         return 0
     own = state.index_of(job)
     unfinished = own.active or own.pending
@@ -209,6 +211,7 @@ def _decide(state: State, job: Job, prepared: _Prepared, run_count: int) -> int:
     if outcome is _SKIPPED:
         _record_behind(state, job, decision, Outcome.SKIPPED, reason="overlap")
         _record(state, job, occurrence_ms, Outcome.SKIPPED, reason="overlap")
+        outcomes.time_skipped(state, job, decision, Loss.OVERLAP)
         return 0
     if outcome is _COALESCED:
         _record_behind(state, job, decision, Outcome.COALESCED, run=waiting)
@@ -289,6 +292,7 @@ def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> tuple
         return _COALESCED, waiting
     if policy is Overlap.CANCEL_RUNNING:
         for name in sorted(own.active):
+            outcomes.run_dropped(state, state.runs[name], Loss.REPLACED)
             runs.cancel(state, state.runs[name], REPLACED)
     return _RUN, ""
 

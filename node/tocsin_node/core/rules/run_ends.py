@@ -9,7 +9,14 @@ from __future__ import annotations
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, KeyState, Run, RunState
 from tocsin_node.core.rules.definitions import chains, deleting
-from tocsin_node.core.rules.events import alerts, failing_keys, notifications, overdue, successes
+from tocsin_node.core.rules.events import (
+    alerts,
+    failing_keys,
+    notifications,
+    outcomes,
+    overdue,
+    successes,
+)
 from tocsin_node.core.rules.pauses import auto_pause
 from tocsin_node.core.rules.pipelines import dependants, reruns, unrepaired
 from tocsin_node.core.store import after_results
@@ -26,9 +33,11 @@ def after_end(state: State, run: Run, own: RunIndex) -> None:
     """Runs each step for a run that has ended. A child's end only counts toward its parent's."""
     # A partial run executes only some of the job's parts or hosts. Only its failure counts.
     counts = not run.origin.only or run.stage.state is _FAILED
-    # 1. Count the failures in a row, which steps 4 and 6 compare with their thresholds.
+    # 1. Count the failures in a row, which steps 4 and 6 compare with their thresholds, and
+    # record the outcome for the clocks that find blocked jobs.
     has_streak = counts and (state.streaks or run.stage.state is _FAILED)
     streak = _count_streak(state, run) if has_streak else 0
+    outcomes.run_ended(state, run, own)
     # 2. Store the result, before a `recovered` event lists the times that remain failed.
     if run.origin.inherited is not None:
         after_results.run_ended(state, run, run.origin.inherited)

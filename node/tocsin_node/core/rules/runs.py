@@ -30,11 +30,12 @@ from tocsin_node.core.model import (
     RunState,
     changed,
 )
+from tocsin_node.core.paces import Loss
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.by_request import turns
-from tocsin_node.core.rules.events import notifications, overdue
+from tocsin_node.core.rules.events import notifications, outcomes, overdue
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import capacity, limits
@@ -293,6 +294,7 @@ def lapse(state: State, command: Lapse) -> Result:
             ),
         )
     overdue.lapsed(state, run, DEADLINE)
+    outcomes.run_dropped(state, run, Loss.DEADLINE)
     run = leases.finish(
         run, RunState.CANCELLED, now_ms=state.time_ms, index=state.index, reason=LAPSED
     )

@@ -28,6 +28,7 @@ from tocsin_node.core.model import (
     UsedKeys,
     ZoneRules,
 )
+from tocsin_node.core.paces import Owed, Pace
 from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.shares import Holdings
 from tocsin_node.core.silence import PauseTimes, Withheld
@@ -60,11 +61,11 @@ class FeatureState:
         "deadlines", "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
         "entry_events", "extras", "failed", "failed_count", "failing", "families", "gates",
         "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed", "last_runs",
-        "limits", "links", "moves", "namespace_leases", "needed_by", "outages", "pause_times",
-        "pauses", "queue_leases", "relay", "removed", "reported", "reruns", "restored", "retention",
-        "roster", "run_drops_left", "sharding", "strays", "streaks", "subscriptions", "successes",
-        "transfers", "tzdata", "usage", "used_keys", "wide", "wide_active", "withheld",
-        "zone_rules", "zones",
+        "limits", "links", "moves", "namespace_leases", "needed_by", "outages", "owed", "paces",
+        "pause_times", "pauses", "queue_leases", "relay", "removed", "reported", "reruns",
+        "restored", "retention", "roster", "run_drops_left", "sharding", "strays", "streaks",
+        "subscriptions", "successes", "transfers", "tzdata", "usage", "used_keys", "wide",
+        "wide_active", "withheld", "zone_rules", "zones",
     )  # fmt: skip
 
     def __init__(self, jobs: dict[str, Job], versions: PastVersions) -> None:
@@ -91,6 +92,10 @@ class FeatureState:
 
         # -- fixed delays
         self.chains: dict[str, Chain] = {}  # by job
+
+        # -- outcomes, by job; see rules/events/outcomes.py
+        self.paces: dict[str, Pace] = {}
+        self.owed: dict[str, Owed] = {}
 
         # -- pipelines
         # By job name, the jobs that list that job in `after`.

@@ -61,6 +61,9 @@ class RunIndex(msgspec.Struct, gc=False, eq=False):
     untriggered: Names = ()  # `pending` without the triggered runs, of which there can be millions
     keyless: Names = ()  # the runs in `active` that have no key, and a policy in `CONCURRENT`
     snoozed: int = 0  # how many waiting runs in `active` have snoozed, or were often released
+    # The triggered runs in `pending` that are no timers, but may stand behind many. It depends on
+    # the order of `pending`, so no rule may read it.
+    among_timers: Names = ()
 
     def queued(self, now_ms: int) -> int:
         """The number of pending runs, without those that were triggered for a later time."""

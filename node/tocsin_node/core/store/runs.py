@@ -8,7 +8,7 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from tocsin_node.core import schemas
+from tocsin_node.core import paces, schemas
 from tocsin_node.core.model import (
     CONCURRENT,
     Cause,
@@ -24,6 +24,7 @@ from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
 from tocsin_node.core.store.large_dict import STAGGER_EVERY, stagger
 from tocsin_node.core.store.last_runs import index_failed, last_stored, note_eviction
+from tocsin_node.core.store.paces import keep_pace
 from tocsin_node.core.store.results import covering_run_evicted, run_evicted
 from tocsin_node.core.store.run_index import RunIndex, added, without
 from tocsin_node.core.store.sorted_ints import NamedInts
@@ -74,6 +75,9 @@ def put_rescheduled(state: State, run: Run) -> None:
     if run.origin.is_deferred:
         own.deferred = own.deferred or NamedInts()
         own.deferred.add(run.origin.due_time_ms, run.name)
+        own.among_timers = without(own.among_timers, run.name)
+    elif run.name in own.pending:
+        own.among_timers = added(own.among_timers, run.name)
     put_run(state, run)
 
 
@@ -94,6 +98,8 @@ def retire_run(state: State, name: str, *, is_replaced: bool = False) -> None:
     """
     state.run_drops_left -= 1
     run = state.runs[name]
+    if paces.FACTOR * ((run.stage.end_time_ms or 0) - run.origin.due_time_ms) > paces.FLOOR_MS:
+        keep_pace(state, run.job)
     drop_run(state, name)
     if state.schema < schemas.LAST_RESULTS:
         return
@@ -309,6 +315,8 @@ def enter_pending(state: State, own: RunIndex, run: Run) -> None:
     elif origin.is_deferred:
         own.deferred = own.deferred or NamedInts()
         own.deferred.add(origin.due_time_ms, run.name)
+    elif own.deferred is not None:
+        own.among_timers = added(own.among_timers, name)
 
 
 def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
@@ -320,12 +328,14 @@ def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
     if own.pending_reruns:
         own.pending_reruns -= run.is_rerun
     if len(own.pending) == 1:
-        own.pending = own.scheduled = own.untriggered = ()
+        own.pending = own.scheduled = own.untriggered = own.among_timers = ()
         own.deferred = None
         if own.shuffled:
             own.shuffled = False
     else:
         own.pending, own.scheduled = without(own.pending, name), without(own.scheduled, name)
+        if own.among_timers:
+            own.among_timers = without(own.among_timers, name)
         if own.untriggered:
             own.untriggered = without(own.untriggered, name)
         if own.deferred is not None and run.origin.is_deferred:

@@ -2,15 +2,18 @@
 
 The API uses this when a job is read or edited, and so do `tocsin doctor` and notifications.
 
-To add a cause, define its `Kind`, and yield its `Stall` from a method that `Diagnosis.of` calls. If
-the cause can affect a job without waiting runs, also return such jobs from `suspects.suspects`.
+A job whose work is not getting done is blocked in any case (clocks.py). To explain a new cause, add
+it to explanations.py. Define a `Kind` only for a cause that should be reported at once, and yield
+its `Stall` in `Diagnosis.verdict`. If it can affect a job without waiting runs, also return such
+jobs from `suspects.suspects`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
+from typing import NamedTuple
 
 from tocsin_node.core.model import Job, JobSpec, PauseCause, RunState, ScopeKind, namespace_of
 from tocsin_node.core.rules import stops
@@ -22,8 +25,9 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.ready import Key as Route
-from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.stalls.clocks import Clocks, Expiry
+from tocsin_node.leader.stalls.explanations import Explanations, Serving
 from tocsin_node.leader.stalls.kinds import EXAMPLES, RUNS_MAX, Stall
 from tocsin_node.leader.stalls.progress import Progress
 from tocsin_node.planning import pause_causes
@@ -35,16 +39,31 @@ _UPSTREAM_KINDS = {
 }
 _STOPS_WITH_KIND = stops.HELD, stops.UNGRANTED, stops.WITHHELD
 
-# A function that returns the worker sessions that serve a queue and handler. It returns None on a
-# node that is not the leader.
-Serving = Callable[[str, str], Sequence[Session] | None]
-
 
 @dataclass(slots=True)
 class _Waiting:
     count: int = 0
     names: list[str] = field(default_factory=list)
     since_ms: int | None = None
+
+
+class Verdict(NamedTuple):
+    """The causes that block a job whatever its clocks say, and what those say."""
+
+    stalls: list[Stall]
+    expiry: Expiry | None
+
+    @property
+    def explaining(self) -> list[Stall]:
+        """The stalls that account for the expiry, which then needs none of its own."""
+        run = self.expiry.run if self.expiry else None
+        is_running = run is not None and run.lease is not None
+        return [
+            stall
+            for stall in self.stalls
+            if stall.kind is kinds.HELD_UP
+            or (stall.run_count and not is_running and stall.kind is not kinds.WITHHELD)
+        ]
 
 
 class Diagnosis:
@@ -63,6 +82,8 @@ class Diagnosis:
         self._stops = [
             stop for stop in stops.STOPS if stop.needs_person and stop not in _STOPS_WITH_KIND
         ]
+        self._explanations = Explanations(state, now_ms, serving)
+        self.clocks = Clocks(state, now_ms)
         self.progress = Progress(state, now_ms)
 
     @property
@@ -71,8 +92,14 @@ class Diagnosis:
 
     def of(self, job: Job, proposed: JobSpec | None = None) -> list[Stall]:
         """Returns what blocks a job, or what would block it after an edit to `proposed`."""
+        verdict = self.verdict(job, proposed)
+        if verdict.expiry is None or verdict.explaining:
+            return verdict.stalls
+        return [*verdict.stalls, self.explain(job, verdict.expiry)]
+
+    def verdict(self, job: Job, proposed: JobSpec | None = None) -> Verdict:
         spec = proposed or job.template
-        return [
+        stalls = [
             *self._of_hold(job),
             *self._of_offboarding(job),
             *self._of_stops(job),
@@ -80,6 +107,15 @@ class Diagnosis:
             *filter(None, [self.progress.of(job)]),
             *map(_upstream_stall, self._upstream.of(job, spec)),
         ]
+        return Verdict(stalls, self.clocks.of(job))
+
+    def explain(self, job: Job, expiry: Expiry) -> Stall:
+        """The stall of a job whose clock has expired."""
+        stall = self._explanations.of(job, expiry)
+        root = self._state.runs.get(stall.blocked_by)
+        if root is not None and root.job == job.name and self.progress.holds_up(job, root):
+            return replace(stall, kind=kinds.HELD_UP)
+        return stall
 
     def expects_run(self, job: Job, spec: JobSpec) -> bool:
         """Whether a job will need a worker, even if nobody triggers it."""

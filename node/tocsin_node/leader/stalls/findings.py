@@ -10,6 +10,15 @@ meaning:
     handler QUEUE NAME  the queue has workers, but none takes the runs of the handler
     handlers QUEUE      the same for any handler; it is reported instead if there are many
     host NAME           no worker on that host takes the runs of `each_host` jobs
+
+A job whose clock has expired adds these; see expired.py:
+
+    held_up NAME        the runs of that job do not finish, and block it or others
+    limit KIND NAME     runs wait for a limit
+    slots QUEUE [NAME]  workers do not start the runs of the queue, or of one handler
+    unfired NAMESPACE   due times do not fire
+    blocked NAMESPACE   the cause is unknown
+    clock NAME          that job was reported in the incident, whatever its cause is now
 """
 
 from __future__ import annotations
@@ -59,14 +68,16 @@ class Finding:
     job_count: int = 0
     run_count: int = 0
     last_job: str = ""
+    main_job: str = ""  # the job that `stall` came from
+    clocks: list[str] = field(default_factory=list)  # its jobs that are newly reported as expired
 
     def add(self, job: str, stall: Stall, *, is_blocking: bool) -> None:
         self.has_variants |= bool(self.jobs) and stall.message != self.stall.message
         is_wider = (
             stall.message == self.stall.message and stall.repair_to_ms > self.stall.repair_to_ms
         )
-        if not self.jobs or is_wider or _order(stall) < _order(self.stall):
-            self.stall = stall
+        if not self.jobs or is_wider or _order(job, stall) < _order(self.main_job, self.stall):
+            self.stall, self.main_job = stall, job
         self.is_reportable |= is_blocking
         self.run_count += stall.run_count
         if job != self.last_job:
@@ -78,8 +89,24 @@ class Finding:
         self.is_reportable, self.jobs = False, []
 
 
-def _order(stall: Stall) -> tuple[int, str]:
-    return _ROOTS.index(stall.kind) if stall.kind in _ROOTS else len(_ROOTS), stall.message
+def _order(job: str, stall: Stall) -> tuple[bool, bool, int, str]:
+    """The stall that describes a problem best comes first. It is one of the subject's own team."""
+    is_foreign = stall.kind.about_job and namespace_of(stall.subject) != namespace_of(job)
+    is_victim = stall.cause not in ("", kinds.own_cause(job))
+    rank = _ROOTS.index(stall.kind) if stall.kind in _ROOTS else len(_ROOTS)
+    return is_foreign, is_victim, rank, stall.message
+
+
+class Expired(NamedTuple):
+    """A job whose clock has expired."""
+
+    job: str
+    stall: Stall
+    keys: tuple[str, ...]  # of the problems that account for it, and are reported without a clock
+
+
+def clock_key(job: str) -> str:
+    return f"clock {job}"
 
 
 @dataclass(slots=True)
@@ -90,6 +117,8 @@ class Audience:
     notify: Notify
     told: set[str] = field(default_factory=set)  # keys of the problems already reported to it
     findings: dict[str, Finding] = field(default_factory=dict)
+    beginning: set[str] = field(default_factory=set)  # keys of those that this pass reports
+    expired: list[Expired] = field(default_factory=list)
     _counts: Counter[str] = field(default_factory=Counter)
 
     def add(self, key: str, job: str, stall: Stall, *, is_blocking: bool, is_muted: bool) -> None:
@@ -176,7 +205,8 @@ class FindingScan:
 
     def next_times_ms(self) -> list[int | None]:
         """When the passing of time alone may next change the findings."""
-        return [each.progress.next_ms for each in self._diagnoses.values()]
+        diagnoses = self._diagnoses.values()
+        return [timed.next_ms for each in diagnoses for timed in (each.progress, each.clocks)]
 
     def steps(self, by_route: JobsByRoute) -> Iterator[None]:
         """Runs the scan, yielding after each small step. The state may change between steps."""
@@ -244,13 +274,23 @@ class FindingScan:
     def _add(self, job: Job, viewer: str, audiences: list[Audience]) -> None:
         if not audiences:
             return
-        for key, stall, is_blocking, is_hidden in self._conditions(job, self._diagnosis(viewer)):
+        diagnosis = self._diagnosis(viewer)
+        verdict = diagnosis.verdict(job)
+        conditions = list(self._conditions(job, verdict.stalls, diagnosis))
+        if verdict.expiry is not None:
+            explaining = verdict.explaining
+            keys = tuple(each.key for each in conditions if each.stall in explaining)
+            expired = Expired(job.name, diagnosis.explain(job, verdict.expiry), keys)
+            for audience in audiences:
+                audience.expired.append(expired)
+        for key, stall, is_blocking, is_hidden in conditions:
             is_quiet = is_hidden or self._is_silenced(job, stall)
             for audience in audiences:
                 has_own_event = stall.kind is kinds.AUTO_PAUSED and notifications.receives(
                     audience.notify, EventKind.AUTO_PAUSED
                 )
-                is_muted = is_quiet or has_own_event
+                is_known = stall.kind is kinds.HELD_UP and clock_key(job.name) in audience.told
+                is_muted = is_quiet or has_own_event or is_known
                 audience.add(key, job.name, stall, is_blocking=is_blocking, is_muted=is_muted)
 
     def _is_silenced(self, job: Job, stall: Stall) -> bool:
@@ -258,15 +298,17 @@ class FindingScan:
         jobs: Iterable[Job] = filter(None, (job, root))
         return any(silence.covers(self._state, each, self._now_ms) for each in jobs)
 
-    def _conditions(self, job: Job, diagnosis: Diagnosis) -> Iterator[_Condition]:
+    def _conditions(
+        self, job: Job, stalls: list[Stall], diagnosis: Diagnosis
+    ) -> Iterator[_Condition]:
         is_idle = not (job.paused or job.finished)
-        for stall in diagnosis.of(job):
+        for stall in stalls:
             if stall.is_early:
                 continue  # It is handled below, with the jobs that are only triggered.
             if stall.kind is kinds.HELD_UP:
                 # An older leader would end the incident, and the next one would repeat it.
                 is_hidden = self._state.schema < schemas.HELD_UP_JOBS
-                yield _Condition(f"{stall.kind.name} {job.name}", stall, True, is_hidden)
+                yield _Condition(kinds.own_cause(job.name), stall, True, is_hidden)
                 continue
             if stall.kind is kinds.NO_WORKER:
                 is_idle = False

@@ -125,6 +125,7 @@ class Stall:
     route: Route | None = None
     repair: RepairPeriod | None = None  # set if `fix` is a repair of the subject
     fixes_subject: bool = False  # `fix` acts on the subject, and so helps every job that it blocks
+    cause: str = ""  # if it explains an expired clock, its problem's key; see findings.py
 
     @property
     def repair_to_ms(self) -> int:
@@ -138,6 +139,11 @@ class Stall:
 
     def fix_for(self, job: str) -> str:
         return self.fix or self.kind.fix.format(subject=self.subject, job=job)
+
+
+def own_cause(job: str) -> str:
+    """The key of the problem that a job's own runs do not finish."""
+    return f"{HELD_UP.name} {job}"
 
 
 def of_gate(gate: ScopeLimits) -> Stall:

@@ -12,7 +12,7 @@ from itertools import chain, islice
 
 from tocsin_node.core.model import AttemptOutcome, Job, Outcome, Overlap, Run, RunState
 from tocsin_node.core.rules import lease
-from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.events import audience
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.rules.recovery import outages
 from tocsin_node.core.rules.runs import DEADLINE
@@ -58,13 +58,20 @@ class Progress:
                 return _stall(run, waiting, since_ms, limit_ms)
         return None
 
+    def holds_up(self, job: Job, run: Run) -> bool:
+        """Whether later work waits for an active run, for however long."""
+        if self._waiting(self._state.run_indexes[job.name], [run]).keys() & {run.name, _whole(run)}:
+            return True
+        times = _times_without_run(self._state, job, run, _start_ms(run))
+        return any(time_ms <= self._now_ms for time_ms in times)
+
     def _old_runs(self, own: RunIndex, age_ms: int) -> Iterator[tuple[Run, int]]:
         """Yields the active runs that started at least `age_ms` ago, with their start times."""
         children = () if own.children is None else own.children.active
         for name in chain(islice(own.active, RUNS_MAX), islice(children, RUNS_MAX)):
             run = self._state.runs[name]
             if self._has_passed(run.create_time_ms + age_ms) and not run.is_parent:
-                start_ms, is_hidden = _start_ms(run), offboarding.is_apart(self._state, run)
+                start_ms, is_hidden = _start_ms(run), audience.is_private(self._state, run)
                 if self._has_passed(start_ms + age_ms) and not is_hidden:
                     yield run, start_ms
 

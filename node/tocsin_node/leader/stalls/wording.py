@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core.model import Incident, RunState
+from tocsin_node.core.model import Incident, RunState, namespace_of
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.findings import JOBS_NAMED, Finding
@@ -19,8 +19,11 @@ def incident_of(id_: str, findings: dict[str, Finding], since_ms: int) -> Incide
     The first finding supplies the incident's kind and subject.
     """
     every = list(findings.values())
-    stall = every[0].stall
-    jobs = list(dict.fromkeys(job for finding in every for job in finding.jobs))
+    stall, main_job = every[0].stall, every[0].main_job
+    jobs = list(dict.fromkeys([main_job, *(job for finding in every for job in finding.jobs)]))
+    # The first becomes the event's `job`, so it must be of the same team as the subject.
+    team = namespace_of(main_job)
+    named = sorted(jobs[:JOBS_NAMED], key=lambda job: (namespace_of(job) != team, job))
     is_complete = all(finding.job_count == len(finding.jobs) for finding in every)
     count = len(jobs) if is_complete else sum(finding.job_count for finding in every)
     messages = [_message(key, finding) for key, finding in findings.items()]
@@ -38,7 +41,7 @@ def incident_of(id_: str, findings: dict[str, Finding], since_ms: int) -> Incide
         stall.subject,
         "; ".join(messages)[:MESSAGE_CHARS_MAX],
         fix,
-        tuple(sorted(jobs[:JOBS_NAMED])),
+        tuple(named),
         count,
         sum(finding.run_count for finding in every),
         since_ms,

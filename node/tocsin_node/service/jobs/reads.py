@@ -11,12 +11,14 @@ from itertools import chain, islice
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
+from tocsin_node.core import paces, schemas
 from tocsin_node.core.model import Cause, Job, Run, namespace_of
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import backfill
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.ledger import Ledger
+from tocsin_node.core.store.paces import pace_of
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.explain import behind, for_later
 from tocsin_node.planning.explain import Story, explain, explain_backfilled, instants_of
@@ -112,6 +114,11 @@ class JobReads(ServiceBase):
                 state, job, now_ms
             )
         state = self._replica.state
+        if state.schema >= schemas.OUTCOME_CLOCKS:
+            allowance = paces.allowance(pace_of(state, name), job.template)
+            proto.due_allowance.FromMilliseconds(allowance.due_ms)
+            proto.run_allowance.FromMilliseconds(allowance.run_ms)
+            proto.idle_allowance.FromMilliseconds(allowance.idle_ms)
         dependants = {*state.dependants.get(name, ()), *state.needed_by.get(name, ())}
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))
         failed = None

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.command import NOTIFY_SCHEMA, CancelRuns, RequestKey, RetryRuns, SweepRuns
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Extra, KeyState, Overlap, Run, RunState, changed, namespace_of
@@ -163,6 +163,7 @@ def anew(state: State, run: Run) -> Run:
         end_time_ms=None,
         end_index=0,
         extra=Extra.NO,
+        due_since_ms=state.time_ms if state.schema >= schemas.OUTCOME_CLOCKS else 0,
         hand_retry_count=run.hand_retry_count + 1,
         family=children.for_retry(run.stage.family),
         revision=state.index,

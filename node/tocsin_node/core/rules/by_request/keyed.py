@@ -30,14 +30,17 @@ from tocsin_node.core.model import (
     manual_run_name,
     new_run,
 )
+from tocsin_node.core.paces import Loss
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, lease, runs
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import turns
+from tocsin_node.core.rules.events import outcomes
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store import used_keys
+from tocsin_node.core.store.paces import due_since_ms
 from tocsin_node.core.store.runs import put_quietly, put_rescheduled, put_run, release_version
 from tocsin_node.core.store.state import State
 
@@ -104,6 +107,9 @@ def replace_run(state: State, job: Job, old: Run, origin: Origin) -> Run:
     if old.last_token:  # It keeps the record of its releases.
         pending = lease.without_backoff(old, ready_time_ms=origin.due_time_ms)
         stage = replace(pending.stage, revision=state.index, hand_retry_count=0)
+    outcomes.run_dropped(state, old, Loss.REPLACED, key=origin.key)
+    if state.schema >= schemas.OUTCOME_CLOCKS and origin.is_for_now:
+        stage = replace(stage, due_since_ms=min(due_since_ms(old), state.time_ms))
     run = new_run(job, old.name, origin, stage)
     release_version(state, old)
     state.deadlines.pop(old.name, None)
@@ -132,6 +138,7 @@ def end_earlier(state: State, job: str, key: str) -> None:
     for name in sorted(state.keyed.unfinished.get((job, key), ()))[:CANCELLED_MAX]:
         if not offboarding.ignores_key(state, state.runs[name]):
             run = _mark(state, state.runs[name], KeyState.REPLACED)
+            outcomes.run_dropped(state, run, Loss.REPLACED, key=key)
             if run.state is not RunState.LEASED:
                 runs.cancel(state, run, turns.SUPERSEDED)
             elif run.is_parent and state.schema >= schemas.PARENTS_TAKE_TURNS:

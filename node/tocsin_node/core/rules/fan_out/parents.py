@@ -26,9 +26,11 @@ from tocsin_node.core.model import (
     changed,
     namespace_of,
 )
+from tocsin_node.core.paces import Loss
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, lease, runs
 from tocsin_node.core.rules.by_request import cancel_retry, turns
+from tocsin_node.core.rules.events import outcomes
 from tocsin_node.core.rules.fan_out import children, hosts
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import capacity
@@ -322,6 +324,8 @@ def end_children(state: State, command: EndChildren) -> Result:
             when = {"now_ms": state.time_ms, "index": state.index}
             runs.settle(state, lease.finish(run, RunState.FAILED, reason=command.reason, **when))
         else:
+            if hosts.is_on_schedule(run):
+                outcomes.run_dropped(state, run, Loss.OVERLAP)
             runs.cancel(state, run, command.reason)
         count += 1
     return Applied(count)

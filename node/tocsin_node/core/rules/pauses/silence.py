@@ -47,8 +47,11 @@ def job_paused(state: State, job: Job, *, silent_until_ms: int) -> None:
 def job_resumed(state: State, job: Job) -> None:
     own = state.run_indexes.get(job.name)
     may_hold_up = state.schema >= schemas.HELD_UP_JOBS and own is not None and own.active
+    has_clock = state.schema >= schemas.OUTCOME_CLOCKS and (
+        job.name in state.owed or not state.is_idle(job)
+    )
     if state.schema >= schemas.PAUSE_TIMES and (
-        job.template.finish_within_ms or job.name in state.pause_times or may_hold_up
+        job.template.finish_within_ms or job.name in state.pause_times or may_hold_up or has_clock
     ):
         times = state.pause_times.get(job.name) or PauseTimes(job.name)
         state.pause_times[job.name] = resumed(times, state.time_ms)

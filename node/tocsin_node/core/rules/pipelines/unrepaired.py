@@ -15,6 +15,7 @@ from tocsin_node.core.command import DismissFailures
 from tocsin_node.core.model import Condition, Job, Run, RunState
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules import checks
+from tocsin_node.core.rules.events import outcomes
 from tocsin_node.core.store.results import failed_times
 from tocsin_node.core.store.state import State
 
@@ -90,7 +91,9 @@ def dismiss(state: State, command: DismissFailures) -> Result:
     first_ms, last_ms = command.from_ms, command.to_ms
     if first_ms is None and last_ms is None:
         state.dropped_runs.pop(job.name, None)
-    _mark(state, job.name, first_ms or 0, state.time_ms if last_ms is None else last_ms, True)
+    period = first_ms or 0, state.time_ms if last_ms is None else last_ms
+    _mark(state, job.name, *period, True)
+    outcomes.dismiss(state, job.name, *period)
     checks.remember(state, command.request, job.name)
     return Applied()
 

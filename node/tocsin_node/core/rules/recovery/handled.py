@@ -46,6 +46,7 @@ def skip(state: State, command: SkipHandled) -> Result:
             runs.cancel(state, changed(waiting, is_handled=True), REASON)
     for name, upstream, period in command.starts:
         dependants.start_planned(state, name, upstream, period)
+    state.owed.pop(job.name, None)  # The handled work counts as a later success.
     deadline = state.deadlines.get(job.name)
     if deadline and any(old.from_ms <= deadline.from_ms <= old.to_ms for old, _ in command.ranges):
         del state.deadlines[job.name]

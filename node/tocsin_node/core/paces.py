@@ -1,0 +1,130 @@
+"""What a job's outcomes have shown, and how long its work may therefore take.
+
+rules/events/outcomes.py keeps these records, and leader/stalls/clocks.py reads them.
+tests/leader/false_alarms measures the formula. Replicas must agree on these constants.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import DAY_MS, JobSpec, Record
+
+FLOOR_MS = 30 * 60_000  # the lowest allowance
+FACTOR = 3  # an allowance is this many times the usual duration
+OUTLIER_FACTOR = 2  # a duration that was seen only once lengthens it at most this many times
+FIRST_FACTOR = 8  # without a success, running attempts get this many times the floor
+SPELL_MS = DAY_MS // 2
+MEMORY_MS = 15 * DAY_MS  # long enough to hold two of a weekly peak
+PASSES_PER_ALLOWANCE = 10
+
+
+class Took(Record, frozen=True):
+    """How long a success took."""
+
+    due_ms: int = 0  # from its due time
+    run_ms: int = 0  # from its first assignment
+
+
+QUICK = Took()  # any success that is too short to lengthen an allowance
+ALL_QUICK = QUICK, QUICK, QUICK
+
+
+class Spell(Record, frozen=True):
+    """A slow success and all that were due until `SPELL_MS` after it, such as one slow night."""
+
+    time_ms: int
+    longest: Took
+
+
+class Pace(Record, frozen=True):
+    outcome_time_ms: int = 0  # of the last success or dead letter
+    recent: tuple[Took, ...] = ()  # the last three successes
+    spells: tuple[Spell, ...] = ()
+    # Each pair is a due time, and a time by which a run that was due then had an outcome. Runs that
+    # were due earlier were overtaken by that time. Both values rise.
+    passes: tuple[tuple[int, int], ...] = ()
+
+
+class Loss(enum.StrEnum):
+    OVERLAP = "overlap"
+    DEADLINE = "deadline"
+    REPLACED = "replaced"
+
+
+class Owed(Record, frozen=True):
+    """The due work that a job's policies have dropped since its last success."""
+
+    since_ms: int
+    from_ms: int  # the first and last of its nominal times, or else due times
+    to_ms: int
+    loss: Loss  # the latest reason
+    key: str = ""  # set if all of it had this trigger key
+
+
+class Allowance(NamedTuple):
+    due_ms: int  # for due work without an outcome, and for a run that was overtaken
+    run_ms: int  # for one run, from its first assignment
+    idle_ms: int  # for due work while no attempt runs; lower only before the first success
+
+
+def allowance(pace: Pace, spec: JobSpec) -> Allowance:
+    least_ms = max(FLOOR_MS, spec.finish_within_ms)
+    if not pace.recent:
+        first_ms = max(FIRST_FACTOR * FLOOR_MS, least_ms)
+        return Allowance(first_ms, first_ms, least_ms)
+    spells = [each.longest for each in pace.spells]
+    due_ms = _learned_ms([each.due_ms for each in pace.recent], [each.due_ms for each in spells])
+    run_ms = _learned_ms([each.run_ms for each in pace.recent], [each.run_ms for each in spells])
+    return Allowance(max(due_ms, least_ms), max(run_ms, least_ms), max(due_ms, least_ms))
+
+
+def _learned_ms(recent: list[int], spells: list[int]) -> int:
+    """A duration is usual once two of the last three successes, or two spells, have reached it."""
+    median_ms = sorted(recent)[len(recent) // 2]
+    repeated_ms = sorted(spells)[-2] if len(spells) > 1 else 0
+    usual_ms = max(FLOOR_MS // FACTOR, median_ms, repeated_ms)
+    learned_ms = FACTOR * min(max(recent + spells), OUTLIER_FACTOR * usual_ms)
+    return learned_ms - learned_ms % (FLOOR_MS // 30)  # whole minutes
+
+
+def with_success(pace: Pace, took: Took, end_ms: int) -> Pace:
+    spells = [each for each in pace.spells if each.time_ms > end_ms - MEMORY_MS]
+    if FACTOR * took.due_ms <= FLOOR_MS:
+        took = QUICK
+    elif spells and end_ms - took.due_ms < spells[-1].time_ms + SPELL_MS:
+        spells[-1] = replace(spells[-1], longest=_longer(spells[-1].longest, took))
+    else:
+        spells = _without_outdone([*spells, Spell(end_ms, took)])
+    return replace(pace, recent=(*pace.recent[-2:], took), spells=tuple(spells))
+
+
+def _longer(one: Took, other: Took) -> Took:
+    return Took(max(one.due_ms, other.due_ms), max(one.run_ms, other.run_ms))
+
+
+def _without_outdone(spells: list[Spell]) -> list[Spell]:
+    """Drops the spells that can no longer matter, because two later ones were as slow."""
+    kept = []
+    for at, spell in enumerate(spells):
+        later = (each.longest for each in spells[at + 1 :])
+        if sum(_longer(each, spell.longest) == each for each in later) < 2:
+            kept.append(spell)
+    return kept
+
+
+def with_pass(pace: Pace, spec: JobSpec, due_time_ms: int, now_ms: int) -> Pace:
+    """Notes the outcome of a run. Its time is rounded up by at most a tenth of the allowance."""
+    passes = list(pace.passes)
+    last_due_ms, last_by_ms = passes[-1] if passes else (0, 0)
+    if due_time_ms <= last_due_ms:
+        return pace
+    if now_ms <= last_by_ms:
+        passes[-1] = due_time_ms, last_by_ms
+    else:
+        passes.append((due_time_ms, now_ms + allowance(pace, spec).due_ms // PASSES_PER_ALLOWANCE))
+    # The oldest that is kept is over an allowance old, so it can stand for those before it.
+    return replace(pace, passes=tuple(passes[-PASSES_PER_ALLOWANCE - 2 :]))

@@ -1,0 +1,136 @@
+"""Records what the clocks of leader/stalls/clocks.py need, and unfinished runs do not show.
+
+That is a job's `Pace`, and the due work that a policy has dropped, which the job still "owes".
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core import paces, schemas
+from tocsin_node.core.command import Decision
+from tocsin_node.core.model import Job, KeyState, Run, RunState
+from tocsin_node.core.paces import Loss, Owed, Pace
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.store.paces import (
+    due_since_ms,
+    is_paused,
+    learn,
+    pace_of,
+    resumed_time_ms,
+    stopped_periods,
+)
+from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.state import State
+
+_SUCCEEDED = RunState.SUCCEEDED
+UPDATES_PER_FLOOR = 1_800  # a stream of quick successes updates a pace once a second
+
+
+def run_ended(state: State, run: Run, own: RunIndex) -> None:
+    """Every run passes through here, so an ordinary success returns at once."""
+    job, origin, stage, now_ms = run.job, run.origin, run.stage, state.time_ms
+    replaced_ms = _settle(state, run) if job in state.owed else 0
+    took_ms = now_ms - (replaced_ms or stage.due_since_ms or origin.due_time_ms)
+    if paces.FACTOR * took_ms <= paces.FLOOR_MS and stage.state is _SUCCEEDED and not origin.only:
+        if job in state.paces:
+            if _is_current(state.paces[job], now_ms):
+                return
+        elif not own.pending:
+            return
+    if state.schema >= schemas.OUTCOME_CLOCKS and job not in state.tombstones:
+        _update_pace(state, run, own, replaced_ms)
+
+
+def _is_current(pace: Pace, now_ms: int) -> bool:
+    is_fresh = UPDATES_PER_FLOOR * (now_ms - pace.outcome_time_ms) < paces.FLOOR_MS
+    return is_fresh and pace.recent == paces.ALL_QUICK
+
+
+def _update_pace(state: State, run: Run, own: RunIndex, replaced_ms: int) -> None:
+    pace, now_ms = pace_of(state, run.job, without=run.name), state.time_ms
+    if run.state is not RunState.CANCELLED:
+        pace = replace(learn(state, pace, run, replaced_ms), outcome_time_ms=now_ms)
+        if own.pending:
+            pace = paces.with_pass(pace, state.jobs[run.job].template, due_since_ms(run), now_ms)
+    is_plain = pace.recent == paces.ALL_QUICK and not (pace.spells or own.pending)
+    # A job that often has a backlog keeps its record, so that it is not built again and again.
+    had_backlog = bool(pace.passes) and pace.passes[-1][1] + paces.FLOOR_MS > now_ms
+    if is_plain and not had_backlog and _is_full_success(run):
+        state.paces.pop(run.job, None)
+    else:
+        state.paces[run.job] = pace
+
+
+def _is_full_success(run: Run) -> bool:
+    return run.state is _SUCCEEDED and not run.origin.only
+
+
+def _settle(state: State, run: Run) -> int:
+    """A success settles what is owed. So does cancelling the key whose inputs were replaced.
+
+    Returns since when the work of a run with a key was due, if inputs were replaced; otherwise 0.
+    """
+    owed, key = state.owed[run.job], run.origin.key
+    is_cancelled = run.cancel_requested and run.origin.key_state is not KeyState.REPLACED
+    if _is_full_success(run) or (is_cancelled and key and key == owed.key):
+        del state.owed[run.job]
+    return min(owed.since_ms, due_since_ms(run)) if key and owed.loss is Loss.REPLACED else 0
+
+
+def time_skipped(state: State, job: Job, decision: Decision, loss: Loss) -> None:
+    due_ms, nominal_ms = decision.due_time_ms, decision.occurrence_ms or 0
+    # A time from before the job's last change was kept back by a pause.
+    if due_ms >= job.update_time_ms and not _was_stopped(
+        state, job.name, job.template.queue, due_ms
+    ):
+        _owe(state, job.name, job.template.queue, Owed(due_ms, nominal_ms, nominal_ms, loss))
+
+
+def run_dropped(state: State, run: Run, loss: Loss, *, key: str = "") -> None:
+    """Call this when a policy ends a run or replaces its input. `key` is the key that does so."""
+    due_ms, queue = due_since_ms(run), run.template.queue
+    if due_ms > state.time_ms or run.cancel_requested or offboarding.is_withheld(state, run):
+        return
+    if loss is Loss.DEADLINE and _was_stopped(state, run.job, queue, due_ms):
+        return
+    from_ms, to_ms = run.covers_from_ms or due_ms, run.covers_to_ms or due_ms
+    _owe(state, run.job, queue, Owed(due_ms, from_ms, to_ms, loss, key))
+
+
+def _was_stopped(state: State, job: str, queue: str, since_ms: int) -> bool:
+    ends = [until_ms for _, until_ms in stopped_periods(state, job)]
+    return max([resumed_time_ms(state, job, queue), *ends]) > since_ms
+
+
+def _owe(state: State, job: str, queue: str, new: Owed) -> None:
+    if state.schema < schemas.OUTCOME_CLOCKS or is_paused(state, job, queue):
+        return
+    if (old := owed_by(state, job)) is not None:
+        new = Owed(
+            min(old.since_ms, new.since_ms),
+            min(old.from_ms, new.from_ms),
+            max(old.to_ms, new.to_ms),
+            new.loss,
+            new.key if new.key == old.key else "",
+        )
+    state.owed[job] = new
+
+
+def owed_by(state: State, job: str) -> Owed | None:
+    """What a job owes, unless that is an earlier team's work."""
+    owed = state.owed.get(job)
+    if owed is None or offboarding.precedes_handover(state, job, owed.since_ms):
+        return None
+    return owed
+
+
+def dismiss(state: State, job: str, from_ms: int, to_ms: int) -> None:
+    """Settles the owed work of a period, if the period includes its first time."""
+    owed = state.owed.get(job)
+    if owed is None or not from_ms <= owed.from_ms <= to_ms:
+        return
+    if to_ms >= owed.to_ms:
+        del state.owed[job]
+    else:
+        state.owed[job] = replace(owed, since_ms=max(owed.since_ms, to_ms), from_ms=to_ms + 1)

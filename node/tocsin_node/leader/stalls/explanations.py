@@ -1,0 +1,242 @@
+"""Explains why a job's clock has expired. The job is blocked whether or not a cause is found.
+
+An explanation names only runs of the job's own team. Its `Stall.cause` may refer to another team's
+job, but is never shown.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from itertools import chain, islice
+
+from tocsin_node.core import paces
+from tocsin_node.core.model import Job, Run, RunState, ScopeKind, namespace_of, utc_text
+from tocsin_node.core.paces import Loss, Owed
+from tocsin_node.core.rules import lease, stops
+from tocsin_node.core.rules.events import audience
+from tocsin_node.core.rules.resources import limits
+from tocsin_node.core.store.counters import key_scope
+from tocsin_node.core.store.paces import assigned_ms
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch import explain
+from tocsin_node.leader.dispatch.sessions import Session
+from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.stalls.clocks import Expiry, is_handed_back
+from tocsin_node.leader.stalls.kinds import BLOCKED, EXAMPLES, RUNS_MAX, Stall
+from tocsin_node.planning.needs import Gap, Judge, Why
+
+LEASES_READ = 5_000  # the holders of a limit or slot are sought among this many leases
+STEPS_MAX = 32  # how many waiting runs are followed from one job
+_WORKER = "worker"
+_LOSSES = {
+    Loss.OVERLAP: "was skipped for overlap",
+    Loss.DEADLINE: "missed its start deadline",
+    Loss.REPLACED: "was replaced before it finished",
+}
+
+# A function that returns the worker sessions that serve a queue and handler. It returns None on a
+# node that is not the leader.
+Serving = Callable[[str, str], Sequence[Session] | None]
+
+
+class Explanations:
+    """It caches results across jobs, so create one for each response or scan."""
+
+    def __init__(self, state: State, now_ms: int, serving: Serving) -> None:
+        self._state, self._now_ms, self._serving = state, now_ms, serving
+        self._slot_holders: dict[tuple[str, str], list[Run] | None] = {}
+
+    def of(self, job: Job, expiry: Expiry) -> Stall:
+        run, stall = expiry.run, None
+        if run is not None and not (expiry.owed and run.state is RunState.LEASED):
+            stall = self._of_run(run, STEPS_MAX)
+        elif run is None and expiry.owed and expiry.owed.loss is Loss.DEADLINE:
+            stall = self._of_slots(job.name, job.template.queue, job.template.handler)
+        if stall is None and expiry.owed:
+            stall = _of_owed(job.name, expiry.owed)
+        if stall is None:
+            stall = unknown(job.name) if run else _not_fired(job.name)
+        own = self._state.run_indexes.get(job.name)
+        return replace(
+            stall,
+            run_count=own.queued(self._now_ms) + len(own.active) if own and run else 0,
+            runs=(run.name,) if run and self._is_visible(job.name, run) else (),
+            since_ms=expiry.since_ms,
+        )
+
+    def _of_run(self, run: Run, steps: int) -> Stall | None:
+        """Follows what a run waits for, to the run or resource at the root."""
+        state = self._state
+        if not steps:
+            return None
+        if run.is_parent and run.state is RunState.LEASED:
+            child = self._oldest_child(run)
+            return self._of_run(child, steps - 1) if child else None
+        if is_handed_back(run, self._now_ms) and (run.lease or run.ready_time_ms > self._now_ms):
+            return _handed_back(run)
+        if run.lease or (run.state is RunState.RETRY_WAIT and run.ready_time_ms > self._now_ms):
+            return self._unfinished(run)
+        if run.awaits_needs:
+            return self._of_needs(run, steps)
+        if stop := stops.first(state, run):
+            return Stall(BLOCKED, run.job, stop.message(state, run), cause=kinds.own_cause(run.job))
+        if other := lease.excluded_by(state, run):
+            return self._of_run(state.runs[other], steps - 1)
+        spec = run.template
+        stall = self._of_limit(run) or self._of_slots(run.job, spec.queue, spec.handler)
+        if stall is None and assigned_ms(run):
+            return _handed_back(run) if is_handed_back(run, self._now_ms) else self._unfinished(run)
+        return stall
+
+    def _oldest_child(self, parent: Run) -> Run | None:
+        own = self._state.run_indexes[parent.job].children
+        names = chain(islice(own.active, RUNS_MAX), islice(own.pending, RUNS_MAX)) if own else ()
+        for run in map(self._state.runs.__getitem__, names):
+            if run.origin.child and run.origin.child.parent == parent.name:
+                return run
+        return None
+
+    def _unfinished(self, run: Run) -> Stall:
+        cause = kinds.own_cause(run.job)
+        if not self._is_visible(run.job, run):
+            message = f"a run of {run.job} from before its offboarding has not finished"
+            return Stall(BLOCKED, run.job, message, fix="ask an admin to cancel it", cause=cause)
+        if run.stage.snoozes:
+            what = "is still snoozing"
+        elif run.lease is None or run.attempt_count > 1:
+            what = "is still retrying"
+        else:
+            what = "is still running"
+        start = utc_text(assigned_ms(run) or run.due_time_ms)
+        message = f"run {run.name} started at {start} and {what} (finish_within allows longer)"
+        return _with_cancel(Stall(BLOCKED, run.job, message, cause=cause), [run.name])
+
+    def _of_needs(self, run: Run, steps: int) -> Stall | None:
+        judge = Judge(self._state)
+        gaps = chain.from_iterable(answer.gaps for answer in judge.of_run(run))
+        if (gap := min(gaps, key=Gap.order, default=None)) is None:
+            return None
+        upstream = judge.run_of(gap, run.origin.rerun) if gap.why is Why.UNFINISHED else None
+        root = None
+        if upstream is not None and upstream.end_time_ms is None:
+            root = self._of_run(upstream, steps - 1) or unknown(upstream.job)
+        cause = root.cause if root else kinds.own_cause(gap.job)
+        if namespace_of(gap.job) != namespace_of(run.job):
+            message = f"runs of {namespace_of(run.job)} wait for a job of another namespace"
+            return Stall(BLOCKED, run.job, message, cause=cause)
+        message = f"runs wait for their needs: {judge.describe(gap)}"
+        return root or Stall(BLOCKED, gap.job, message, cause=cause)
+
+    def _of_limit(self, run: Run) -> Stall | None:
+        scopes = limits.applicable(self._state, self._state.index_for(run), run)
+        if (refusal := limits.refused_by(run, scopes, self._now_ms)) is None:
+            return None
+        kind, _, name = refusal.detail["limit"].partition("/")
+        message = limits.explain(self._state, run, now_ms=self._now_ms)
+        fix = "raise the limit, or set finish_within if this wait is normal"
+        stall = Stall(BLOCKED, run.job, message, fix=fix, cause=f"limit {kind} {name}")
+        if kind == ScopeKind.JOB:
+            name = run.job  # The limit of its children has another name.
+        is_full = any(0 < most <= counter.leased for counter, most in scopes)
+        return self._with_holders(stall, self._holders.get((kind, name), []) if is_full else [])
+
+    def _of_slots(self, job: str, queue: str, handler: str) -> Stall | None:
+        if (sessions := self._serving(queue, handler)) is None:
+            return None
+        cause = f"slots {queue}"
+        if message := explain.unserved(queue, handler, (), sessions):
+            fix = kinds.NO_WORKER.fix.format(subject=queue)
+            return Stall(BLOCKED, job, message, fix=fix, cause=f"{cause} {handler}")
+        if (queue, handler) not in self._slot_holders:
+            self._slot_holders[queue, handler] = self._holders_of_slots(sessions)
+        if (holders := self._slot_holders[queue, handler]) is None:
+            return None
+        message = f"no worker on queue {queue!r} has a free slot"
+        fix = f"add workers or slots on queue {queue}, or set finish_within if this wait is normal"
+        return self._with_holders(Stall(BLOCKED, job, message, fix=fix, cause=cause), holders)
+
+    def _holders_of_slots(self, sessions: Sequence[Session]) -> list[Run] | None:
+        """The oldest runs on these workers; None if a slot is free."""
+        if any(session.free() > 0 for session in sessions):
+            return None
+        held = (self._holders.get((_WORKER, each.instance_id), []) for each in sessions)
+        return sorted(chain.from_iterable(held), key=_by_grant)[:RUNS_MAX]
+
+    def _with_holders(self, stall: Stall, holders: list[Run]) -> Stall:
+        """Adds the runs that have long held what is awaited. The oldest is then the cause."""
+        stall = replace(stall, fixes_subject=True)
+        if not holders:
+            return stall
+        stall = replace(stall, cause=kinds.own_cause(holders[0].job))
+        visible = (run.name for run in holders[:RUNS_MAX] if self._is_visible(stall.subject, run))
+        if not (names := list(islice(visible, EXAMPLES))):
+            return replace(stall, message=f"{stall.message}, because of another team's runs")
+        message = f"{stall.message}, because of {', '.join(names)}"
+        return _with_cancel(replace(stall, message=message), names)
+
+    @functools.cached_property
+    def _holders(self) -> dict[tuple[str, str], list[Run]]:
+        """By scope and by worker, the runs that were leased long ago, oldest first."""
+        runs = map(self._state.runs.__getitem__, islice(self._state.leases, LEASES_READ))
+        found: dict[tuple[str, str], list[Run]] = defaultdict(list)
+        for run in sorted(runs, key=_by_grant):
+            if run.lease and run.lease.grant_time_ms <= self._now_ms - paces.FLOOR_MS // 2:
+                found[_WORKER, run.lease.instance_id].append(run)
+                found[ScopeKind.QUEUE, run.template.queue].append(run)
+                found[ScopeKind.NAMESPACE, namespace_of(run.job)].append(run)
+                found[ScopeKind.JOB, run.job].append(run)
+                if key := key_scope(run.job, run.template):
+                    found[key].append(run)
+        return found
+
+    def _is_visible(self, job: str, run: Run) -> bool:
+        is_own = namespace_of(job) == namespace_of(run.job)
+        return is_own and not audience.is_private(self._state, run)
+
+
+def _by_grant(run: Run) -> tuple[int, str]:
+    return run.last_token, run.name
+
+
+def _with_cancel(stall: Stall, runs: list[str]) -> Stall:
+    fix = f"tocsin run cancel {' '.join(runs)}"
+    return replace(stall, fix=fix, blocked_by=runs[0], fixes_subject=True)
+
+
+def _handed_back(run: Run) -> Stall:
+    queue = run.template.queue
+    return Stall(
+        BLOCKED,
+        run.job,
+        f"workers on queue {queue!r} keep handing runs back without starting them",
+        fix=f"read the logs of the workers on queue {queue}; a handler may block their event loop",
+        fixes_subject=True,
+        cause=f"slots {queue}",
+    )
+
+
+def _of_owed(job: str, owed: Owed) -> Stall:
+    return Stall(
+        BLOCKED,
+        job,
+        f"work of {job} {_LOSSES[owed.loss]}, and no run has succeeded since",
+        fix=f"let a run succeed (tocsin job trigger {job}), or run tocsin job dismiss {job}",
+        fixes_subject=True,
+        cause=kinds.own_cause(job),
+    )
+
+
+def _not_fired(job: str) -> Stall:
+    namespace = namespace_of(job)
+    message = f"scheduled times in namespace {namespace} are due, but have not fired"
+    return Stall(BLOCKED, job, message, cause=f"unfired {namespace}")
+
+
+def unknown(job: str) -> Stall:
+    """The stall of all jobs of a namespace that have no explanation of their own."""
+    namespace = namespace_of(job)
+    message = f"due work in namespace {namespace} is not getting done"
+    return Stall(BLOCKED, job, message, cause=f"{BLOCKED.name} {namespace}")
