@@ -206,6 +206,11 @@ EXEMPT = {
         "rules.by_request.cancel_retry._RETRIES_WHEN_DUE",
     ],
     "a threshold that is already low": ["rules.events.failing_keys.REPORTED_STREAK"],
+    "part of the formula for allowances, which tests/leader/false_alarms measures": [
+        "paces.*",
+        "rules.events.outcomes.UPDATES_PER_FLOOR",
+        "store.paces.RUNS_READ",
+    ],
     "a unit": ["model.base.DAY_MS", "model.base.SECOND_MS"],
     "a threshold of an index that only the leader reads": ["store.links.SHORT_DEADLINE_MS"],
     "a marker": [
