@@ -37,6 +37,7 @@ class WorkerGroup(Worker):
                 raise error
 
     def drain(self, reason: str = "drained") -> None:
+        super().drain(reason)
         for member in self._members:
             member.drain(reason)
 

@@ -33,7 +33,7 @@ from tocsin._transport.retry import new_request_id
 from tocsin.client import Endpoints, _blocked_loop
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
-from tocsin.errors import ConfigError
+from tocsin.errors import ApiError, ConfigError
 from tocsin.worker import (
     _abandoned,
     _decorators,
@@ -219,6 +219,7 @@ class Worker(Application):
         self._services: WorkerServices | None = None
         self._collector = Collector()
         self._returned: threading.Event | None = None  # while `run` runs on the main thread
+        self._drain_time: float | None = None  # of the first call of `drain` during `run`
         self._clock = boottime
         self._environment = Environment()
         self._is_guest = True  # False under `run`, where the worker is the whole program
@@ -416,7 +417,8 @@ class Worker(Application):
         After the first signal, it takes no more runs and waits for its attempts, up to
         `drain_timeout`. A second signal stops them, and a third kills the process. Signals are
         handled only on the main thread. There, if stuck handlers keep this call from returning or
-        Python from exiting after a drain, the process is ended.
+        Python from exiting after a drain, the process is ended. After `drain_timeout`, that also
+        applies to threads that still run, such as those of `asyncio.to_thread`.
 
         Log records of level INFO and above are printed to stderr if the program has no log handler
         for them. This method also has garbage collected after attempts end, and less often while
@@ -429,6 +431,7 @@ class Worker(Application):
                 printed, and the exit code is 2.
         """
         returned, self._is_guest = threading.Event(), False
+        self._drain_time = None
         try:
             require_real_threads()
             resolve(self.endpoints, self.credentials)
@@ -518,6 +521,8 @@ class Worker(Application):
 
     def drain(self, reason: str = "drained") -> None:
         """Stops taking runs. `run` or `serve` returns once attempts are reported. Thread-safe."""
+        if self._drain_time is None:
+            self._drain_time = boottime()
         if (session := self._session) is None:
             return
         if self._drain_timeout is None:
@@ -648,7 +653,22 @@ class Worker(Application):
                 # An async handler may be blocking the loop, so also drain without it. The loop
                 # still learns of the signal, through its wakeup socket.
                 signal.signal(number, on_arrival)
-        await self.serve()
+        try:
+            await self.serve()
+        except ApiError:
+            self._exit_after_drain_timeout(code=1)
+            raise
+        self._exit_after_drain_timeout(code=0)
+
+    def _exit_after_drain_timeout(self, *, code: int) -> None:
+        """Threads can outlive their attempts, and both `asyncio.run` and Python wait for them."""
+        left = _settings.effective("drain_timeout", self.drain_timeout)
+        if left is None or self._returned is None:
+            return
+        if self._drain_time is not None:
+            left = max(0.0, self._drain_time + left - boottime())
+        with contextlib.suppress(RuntimeError):  # no thread can be started
+            _exit.ensure_exit(self._returned, within=left, code=code, spares_threads=True)
 
     async def _drain_on(self, stop: asyncio.Event) -> None:
         await stop.wait()
