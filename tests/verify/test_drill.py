@@ -1,4 +1,4 @@
-"""One short drill with real processes; `make chaos` holds all of them, with three seeds each."""
+"""Two drills with real processes; `make chaos` holds all of them, with three seeds each."""
 
 from __future__ import annotations
 
@@ -32,6 +32,21 @@ def test_a_killed_leader_and_a_frozen_worker_break_no_rule(tmp_path: Path) -> No
     assert found["broken"] == 0
     assert found["occurrences"] >= 30
     assert "<svg" in page.read_text()
+
+
+def test_every_run_succeeds_on_workers_whose_handlers_block() -> None:
+    seed = secrets.randbelow(10**6)
+    arguments = "verify", "--scenario", "busy-workers", "--seed", str(seed)
+    told = subprocess.run(
+        [sys.executable, "-m", "tocsin", *arguments],
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
+    )
+    assert told.returncode == 0, f"seed {seed}\n{told.stderr}"
+    found = json.loads(told.stdout.splitlines()[-1])
+    assert (found["drills"], found["broken"]) == (1, 0)
 
 
 def test_scenarios_are_listed_with_what_they_do() -> None:

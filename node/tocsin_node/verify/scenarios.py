@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 from tocsin import ApiError, AsyncClient, Job, OverlapPolicy
 from tocsin.types import OccurrenceOutcome
-from tocsin_node.verify import faulty_worker, host_faults, shard_scenarios
+from tocsin_node.verify import busy_workers, faulty_worker, host_faults, shard_scenarios
 from tocsin_node.verify.checker import lateness_ms, nominal_times, outcome_at
 from tocsin_node.verify.cluster import api_addresses
 from tocsin_node.verify.drill import DONE_MS, Drill, Planned, Scenario
@@ -626,6 +626,17 @@ SCENARIOS: Mapping[str, Scenario] = {
             "handlers fail twice before they succeed",
             failing_handlers,
             [TICK, Planned("third-time", schedule="3s", work={"fail": 2})],
+        ),
+        Scenario(
+            "busy-workers",
+            "async handlers of 200 runs block default workers for up to 5 s",
+            busy_workers.block_handlers,
+            [TICK],
+            workers=1,
+            settings=SHIPPED,
+            load=False,
+            check=busy_workers.each_ran_once,
+            seconds=80,
         ),
         Scenario(
             "flood",
