@@ -11,7 +11,7 @@ from tests.product_sim import actions, checks, definitions, simulation, site, sn
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
-from tests.product_sim.swarm import handlers, long, oracles, twins, watched
+from tests.product_sim.swarm import connections, handlers, long, oracles, twins, watched
 from tests.product_sim.swarm.low_bounds import LowBounds
 from tests.product_sim.swarm.oracles import BYSTANDER
 from tests.scheduler_sim.pacing import paced
@@ -39,7 +39,7 @@ LINKS = {"after", "needs", "across_teams"}
 # Each job and slot can add a run beyond the limit on pending runs. Below this limit, those few
 # would use up the quarter that is reserved for small teams.
 SHARED_LIMIT = 40
-VARIATIONS = (LowBounds,)  # of twin seeds
+VARIATIONS = (LowBounds, connections.WithStandbys)  # of twin seeds
 
 
 def play(seed, *, verbose=False):
@@ -52,8 +52,11 @@ def play(seed, *, verbose=False):
     if seed % 64 == 14:
         return long.play(seed, verbose=verbose)
     kind = Sharded if seed % 8 == 7 else Watched if seed % 16 == 3 else Swarm
+    is_paced = seed % 5 == 4
+    if kind is not Watched:  # Its thresholds are shorter than a stall.
+        kind = connections.in_some_seeds(kind, seed, is_paced=is_paced)
     with ExitStack() as stack:
-        if seed % 5 == 4:
+        if is_paced:
             # The checks allow no time for a slower pace.
             stack.enter_context(paced(interval_s=1, return_s=0.1))
             stack.enter_context(mock.patch.object(paces, "INTERVAL_MS_MAX", 1_000))
