@@ -137,6 +137,8 @@ class History:
             self._create(shown)
             return
         before, run.shown = run.shown, shown
+        if before.lease and not shown.lease:
+            self._lease_ended(run, before.lease.token)
         run.life.changed_index = self.index
         if shown.origin.key and shown.payload != before.payload and self._replace(run):
             self._set_again(run, is_for_now=not run.request.delay)
@@ -179,6 +181,14 @@ class History:
             self._tell("cancelled", run, shown.reason, before)
         if run.state in ENDS and not was_ended:
             self._end(run)
+
+    def _lease_ended(self, run, token):
+        """workers.md, "Busy workers". A withdrawn lease leaves no record."""
+        outcome = next((each.outcome for each in run.shown.attempts if each.token == token), None)
+        run.releases += outcome == "RELEASED"
+        run.may_have_started |= outcome not in (None, "RELEASED")
+        if run.releases >= 4 and not run.may_have_started:
+            run.was_assigned = False
 
     def _set_again(self, run, *, is_for_now):
         if run.life.holds_timers:
@@ -234,6 +244,7 @@ class History:
             run.life.times[time_ms] = run
 
     def _restart(self, run, before):
+        run.releases = 0
         run.life.unfinished[run.name], run.queue_index = run, self.index
         if run.parent and before.end_index:
             run.definition = run.parent.definition

@@ -62,7 +62,9 @@ class Run:
         self.times = []  # of its own job, that it stands for
         self.calls = []
         self.request = None  # the trigger or backfill that created it
-        self.was_assigned = False
+        self.was_assigned = False  # False again from the fourth release, if it never started
+        self.may_have_started = False
+        self.releases = 0  # since its last manual retry
         self.is_stopped = False  # a parent, by `stop_on_failure`
         self.set_index = 0  # of the entry in which a request set this existing run again
         self.is_set_for_now = False  # that request was a trigger for now
@@ -93,7 +95,7 @@ class Run:
     @property
     def is_next_time(self):
         """Whether it is a fixed delay's run that has not started, which an edit may remove."""
-        is_waiting = self.state == "PENDING" and not self.was_assigned
+        is_waiting = self.state in ("PENDING", "RETRY_WAIT") and not self.was_assigned
         return self.cause == "FIXED_DELAY" and is_waiting and not self.shown.hand_retry_count
 
     @property

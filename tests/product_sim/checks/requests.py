@@ -118,7 +118,7 @@ class Reschedules(Check):
             return
         is_triggered = run.cause in ("TRIGGER", "FIXED_DELAY")
         if request.reply:
-            ends_backoff = request.delay == 0 and run.was_assigned
+            ends_backoff = request.delay == 0 and (run.was_assigned or run.releases)
             assert is_triggered or ends_backoff, f"{run} was rescheduled"
         elif request.error.reason == "RUN_NOT_TRIGGERED":
             assert not is_triggered, f"{run} was triggered"

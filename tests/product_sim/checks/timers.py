@@ -25,6 +25,7 @@ class Timers(Check):
         self._doomed = {}  # by open cancellation: the runs that it has yet to cancel
         self._named = {}  # by open cancellation: the newest runs of its keys
         self._withdrawn = set()  # the runs whose keys were cancelled
+        self._ended = set()
         sim.timer_counts = self._counts = Counter()
 
     def sent(self, request):
@@ -64,6 +65,12 @@ class Timers(Check):
         if self._replaceable.get(_place(run)) is run:
             del self._replaceable[_place(run)]
 
+    def requeued(self, run):
+        is_newest = self._newest.get(_place(run)) is run
+        if is_newest and run.releases and not (run.was_assigned or run in self._ended):
+            self._replaceable[_place(run)] = run
+            self._note_answers()
+
     def cancelled(self, run, before):
         for runs in self._doomed.values():
             self._counts["cancelled"] += run in runs
@@ -71,6 +78,7 @@ class Timers(Check):
 
     def ended(self, run):
         self.assigned(run)
+        self._ended.add(run)
         for runs in self._doomed.values():
             runs.discard(run)
 

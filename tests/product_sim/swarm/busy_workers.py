@@ -1,0 +1,96 @@
+"""Workers that stall or restart often, and the check that this costs no run an attempt."""
+
+import random
+
+from tests.product_sim.checks.check import Check
+
+SHARE = 0.2  # of the seeds
+# workers.md: the errors that a worker reports without calling the handler.
+REPORTED = {"arguments-invalid", "payload-invalid", "handler-missing", "no-thread"}
+
+
+class UsedAttempts(Check):
+    """guarantees.md: a used attempt was a handler call, a reported error or an expired lease.
+
+    A restore shows as an expired lease. A move between shards also ends leases without knowing
+    whether their handlers started. Conversely, only a snooze gives back a call's attempt.
+    """
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._leases = {}  # by run
+
+    def assigned(self, run):
+        if not run.is_parent:
+            self._leases[run] = run.shown.lease
+
+    def requeued(self, run):
+        lease = self._leases.pop(run, None)
+        if lease is None:
+            return
+        attempt = next((each for each in run.shown.attempts if each.token == lease.token), None)
+        outcome = attempt.outcome if attempt else "withdrawn"
+        is_used = run.shown.attempt_count >= lease.attempt
+        if any(call.token == lease.token for call in run.calls):
+            assert is_used or outcome == "SNOOZED", f"a call of {run} used no attempt"
+        elif is_used or run.state == "FAILED":
+            is_reported = outcome == "FAILED" and attempt.error_kind in REPORTED
+            is_cancelled = outcome == run.state == "CANCELLED"
+            is_moved = outcome == "FAILED" and attempt.error_message.startswith("stopped to move")
+            assert is_reported or is_cancelled or is_moved or outcome == "LEASE_EXPIRED", (
+                f"{run} used an attempt that ended as {outcome}, without a call of its handler"
+            )
+
+    ended = requeued
+
+
+def block_loop(worker, rng):
+    seconds = rng.uniform(0.5, rng.choice((2, 2, 5)))
+    worker.handler_loop.freeze_for(seconds)
+    return seconds
+
+
+def freeze(worker, rng):
+    seconds = rng.uniform(1, 3)
+    worker.freeze_for(seconds)
+    return seconds
+
+
+def restart(worker, rng):
+    worker.away_for = rng.uniform(0, 0.3)
+    worker.worker._drain_timeout = rng.choice((0, 0.3))
+    worker.handler_loop.call_soon(worker.worker.drain)
+    return 1
+
+
+class UnsteadyWorkers(Check):
+    """A fault, which uses the hooks of a check to strike just as a worker is assigned a run."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._rng = rng = random.Random(f"unsteady workers {sim.seed}")
+        self._chance = rng.choice((0.5, 0.9, 1)) if rng.random() < SHARE else 0
+        self._faults = rng.sample((block_loop, freeze, restart), rng.randint(1, 2))
+        self._calm_time = 0.0
+
+    def assigned(self, run):
+        sim, lease = self.sim, run.shown.lease
+        if not (lease and sim.faulty and sim.allows_unsteady_workers):
+            return
+        for worker in sim.workers:
+            if worker.id == lease.worker_id and self._rng.random() < self._chance:
+                fault = self._rng.choice(self._faults)
+                sim.note(f"fault: {fault.__name__} {worker.id}")
+                self._disturb(fault(worker, self._rng))
+
+    def requeued(self, run):
+        """workers.md: from its fourth release, a run waits for 1 s, doubling up to 30 s."""
+        if run.releases >= 4:
+            self._disturb(min(1.1 * 2 ** (run.releases - 4), 30))
+
+    def _disturb(self, seconds):
+        self._calm_time = max(self._calm_time, self.sim.world.now + self.sim.lasting(seconds))
+        self.tick()
+
+    def tick(self):
+        self.sim._disturbed_time = max(self.sim._disturbed_time, self._calm_time)
