@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import timedelta
+from functools import partial
 
 from tests.product_sim import definitions, site
 from tests.product_sim.actions.runs import trigger
@@ -55,7 +56,7 @@ async def pause_namespace(sim, job):
 
 
 async def _change_policy(sim, team, queues, **quotas):
-    apply = sim.users["admin"].apply_access
+    apply = partial(sim.users["admin"].apply_access, reinstate=sim.reinstates)
     try:
         await apply(AccessPolicy(namespaces=[NamespacePolicy(team, queues, **quotas)]))
         await asyncio.sleep(sim.duration())
@@ -81,7 +82,7 @@ async def withdraw_queue(sim, job):
 
 
 async def withdraw_policy(sim, job):
-    """A slip in the access file. The team's runs stay its own, but are hidden from it."""
+    """A slip in the access file. The team keeps its runs, but sees them only if reinstated."""
     await _change_policy(sim, site.team_of(job), [])
 
 

@@ -3,6 +3,7 @@
 A fault that needs one rare thing several times in a row is likely in a seed that does little else.
 """
 
+import random
 from contextlib import ExitStack
 from dataclasses import replace
 from unittest import mock
@@ -11,9 +12,11 @@ from tests.product_sim import actions, checks, definitions, simulation, site, sn
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
-from tests.product_sim.swarm import connections, handlers, long, oracles, twins, watched
+from tests.product_sim.swarm import connections, handlers, long, oracles, sign_on, twins, watched
 from tests.product_sim.swarm.low_bounds import LowBounds
 from tests.product_sim.swarm.oracles import BYSTANDER
+from tests.product_sim.swarm.regrants import Regrants
+from tests.product_sim.users import User
 from tests.scheduler_sim.pacing import paced
 from tocsin import Calendar
 from tocsin.schedule import Cron
@@ -39,7 +42,7 @@ LINKS = {"after", "needs", "across_teams"}
 # Each job and slot can add a run beyond the limit on pending runs. Below this limit, those few
 # would use up the quarter that is reserved for small teams.
 SHARED_LIMIT = 40
-VARIATIONS = (LowBounds, connections.WithStandbys)  # of twin seeds
+VARIATIONS = (LowBounds, connections.WithStandbys, Regrants)  # of twin seeds
 
 
 def play(seed, *, verbose=False):
@@ -84,6 +87,7 @@ class Swarm(simulation.Simulation):
         self._export_index = None  # any later success of the bystander is the export
         self._draw_work()
         self._draw_site()
+        self._draw_access()
 
     def _draw_work(self):
         rng = self.rng
@@ -124,6 +128,17 @@ class Swarm(simulation.Simulation):
         if "each_host" in self.features or rng.random() < 0.2:
             self.hosts["alpha2"] = ("alpha",)
 
+    def _draw_access(self):
+        rng = random.Random(f"access {self.seed}")
+        if rng.random() < 0.05:
+            self.actions.append(contention.withdraw_policy)
+        slips = contention.withdraw_policy in self.actions
+        self.signs_on = rng.random() < (0.4 if slips else 0.05)
+        self.reinstates = self.signs_on or rng.random() < 0.2
+        self._watches_slips = slips and rng.random() < 0.7
+        if self._watches_slips:
+            self.behaviours.append(handlers.fail)
+
     # For actions, handlers and checks
 
     @property
@@ -157,6 +172,7 @@ class Swarm(simulation.Simulation):
     def play(self, script=None):
         with (
             mock.patch.multiple(site, TEAMS=self.teams, HOSTS=self.hosts),
+            sign_on.provider(),
             mock.patch.object(ready, "AGING_MS", oracles.AGING_MS),
         ):
             return super().play(script)
@@ -167,8 +183,9 @@ class Swarm(simulation.Simulation):
         self.note(f"{self.slots} slots on {self.hosts}; {', '.join(drawn)}")
         if "calendar" in self.features:
             self.do(_create_calendars)
-        # Hidden runs raise no events, which the oracle does not model.
-        if contention.withdraw_policy not in self.actions and rng.random() < 0.15:
+        if self.signs_on:
+            self.do(_sign_on)
+        if rng.random() < 0.15 or self._watches_slips:
             self.do(notifications.subscribe)
             self.actions.append(rng.choice(notifications.ACTIONS))
         if self.has_bystander:
@@ -199,6 +216,12 @@ class Sharded(busy.Simulation, Swarm):
     def play(self, script=None):
         with cluster.stand_ins(self):
             return super().play(script)
+
+
+async def _sign_on(sim, _):
+    for team in site.TEAMS:
+        token = await sign_on.replace_token(sim.users["admin"].client, team)
+        sim.users[team] = User(sim, team, token)
 
 
 async def _create_calendars(sim, _):
