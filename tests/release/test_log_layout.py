@@ -1,4 +1,4 @@
-"""A node stores run logs as an earlier release does for as long as it can return to that release."""
+"""A node stores run logs as an earlier release does while it can return to that release."""
 
 import pytest
 
