@@ -4,6 +4,11 @@ from tests.product_sim.checks.check import Check
 from tests.product_sim.model import ms
 
 
+def _was_granted(run):
+    """An edit or pause leaves an assigned run alone, even if it later counts as unassigned."""
+    return run.was_assigned or run.releases
+
+
 class FixedDelays(Check):
     def __init__(self, sim):
         super().__init__(sim)
@@ -48,6 +53,6 @@ class FixedDelays(Check):
             run = self._links.get(life)
             if life.definition.fixed_delay and not (life.paused or life.is_used_up):
                 assert run, f"{life.name} has no next run"
-                assert run.was_assigned or run.definition is life.definition, f"{run} is outdated"
+                assert _was_granted(run) or run.definition is life.definition, f"{run} is outdated"
             else:
-                assert run is None or run.was_assigned, f"{run} waits, but its job has stopped"
+                assert run is None or _was_granted(run), f"{run} waits, but its job has stopped"

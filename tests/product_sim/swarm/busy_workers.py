@@ -9,6 +9,13 @@ SHARE = 0.2  # of the seeds
 REPORTED = {"arguments-invalid", "payload-invalid", "handler-missing", "no-thread"}
 
 
+def in_some_seeds(kind, seed):
+    """Adds `UnsteadyWorkers` to a kind of simulation."""
+    if random.Random(f"unsteady workers {seed}").random() >= SHARE:
+        return kind
+    return type(kind.__name__, (kind,), {"usual_checks": (*kind.usual_checks, UnsteadyWorkers)})
+
+
 class UsedAttempts(Check):
     """guarantees.md: a used attempt was a handler call, a reported error or an expired lease.
 
@@ -68,14 +75,14 @@ class UnsteadyWorkers(Check):
 
     def __init__(self, sim):
         super().__init__(sim)
-        self._rng = rng = random.Random(f"unsteady workers {sim.seed}")
-        self._chance = rng.choice((0.5, 0.9, 1)) if rng.random() < SHARE else 0
-        self._faults = rng.sample((block_loop, freeze, restart), rng.randint(1, 2))
+        self._rng = rng = random.Random(f"worker faults {sim.seed}")
+        self._chance = rng.choice((0.5, 0.9, 1))
+        self._faults = rng.sample((block_loop, freeze, restart, restart), rng.randint(1, 2))
         self._calm_time = 0.0
 
     def assigned(self, run):
         sim, lease = self.sim, run.shown.lease
-        if not (lease and sim.faulty and sim.allows_unsteady_workers):
+        if not (lease and sim.faulty):
             return
         for worker in sim.workers:
             if worker.id == lease.worker_id and self._rng.random() < self._chance:

@@ -12,7 +12,16 @@ from tests.product_sim import actions, checks, definitions, simulation, site, sn
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
-from tests.product_sim.swarm import connections, handlers, long, oracles, sign_on, twins, watched
+from tests.product_sim.swarm import (
+    busy_workers,
+    connections,
+    handlers,
+    long,
+    oracles,
+    sign_on,
+    twins,
+    watched,
+)
 from tests.product_sim.swarm.low_bounds import LowBounds
 from tests.product_sim.swarm.oracles import BYSTANDER
 from tests.product_sim.swarm.regrants import Regrants
@@ -58,6 +67,7 @@ def play(seed, *, verbose=False):
     is_paced = seed % 5 == 4
     if kind is not Watched:  # Its thresholds are shorter than a stall.
         kind = connections.in_some_seeds(kind, seed, is_paced=is_paced)
+        kind = busy_workers.in_some_seeds(kind, seed)
     with ExitStack() as stack:
         if is_paced:
             # The checks allow no time for a slower pace.
@@ -67,7 +77,7 @@ def play(seed, *, verbose=False):
 
 
 def play_with(kind, seed, *, script=None, verbose=False):
-    usual = *kind.usual_checks, snoozes.Snoozes, snoozes.TimerOrder
+    usual = *kind.usual_checks, snoozes.Snoozes, snoozes.TimerOrder, busy_workers.UsedAttempts
     return kind(seed, oracles.with_oracles(usual), verbose).play(script)
 
 

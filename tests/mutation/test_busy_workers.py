@@ -1,0 +1,31 @@
+"""Swarm seeds find the ways in which release 0.7.0 used an attempt without calling a handler."""
+
+import pytest
+
+from tests.mutation.mutant import Mutation, assert_caught
+from tests.mutation.test_swarm import _by
+from tests.scheduler_sim.simulation import Violation
+from tocsin.worker._attempt import Attempt
+from tocsin_node.core.rules import lease
+
+MUTATIONS = (
+    Mutation(
+        "releases count from the fourth",
+        lease.release,
+        "state.schema < schemas.UNCOUNTED_RELEASES",
+        "run.release_count >= RELEASES_MAX",
+        noticed_by=_by("UsedAttempts"),
+    ),
+    Mutation(
+        "an attempt that is stopped before its call fails",
+        Attempt._unstarted,
+        "isinstance(self._cause, Cancelled)",
+        "self._cause",
+        noticed_by=_by("UsedAttempts"),
+    ),
+)
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    assert_caught(mutation, caplog, failures=Violation)
