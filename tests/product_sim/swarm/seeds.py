@@ -22,9 +22,11 @@ from tests.product_sim.swarm import (
     twins,
     watched,
 )
+from tests.product_sim.swarm.explained import Explained
 from tests.product_sim.swarm.low_bounds import LowBounds
 from tests.product_sim.swarm.oracles import BYSTANDER
 from tests.product_sim.swarm.regrants import Regrants
+from tests.product_sim.swarm.repairing import Repairing
 from tests.product_sim.users import User
 from tests.scheduler_sim.pacing import paced
 from tocsin import Calendar
@@ -58,12 +60,15 @@ def play(seed, *, verbose=False):
     """One seed in eight has shards, one in 16 reports blocked jobs, and one in 64 has 400 days.
 
     In one of five, the workers are paced and hold standbys. One in eight plays twins.
+    One in 16 repairs namespaces and jobs.
     """
     if seed % 8 == 1:
         return twins.play(seed, VARIATIONS[seed // 8 % len(VARIATIONS)], verbose=verbose)
     if seed % 64 == 14:
         return long.play(seed, verbose=verbose)
     kind = Sharded if seed % 8 == 7 else Watched if seed % 16 == 3 else Swarm
+    if seed % 16 == 10:
+        kind = Repaired
     is_paced = seed % 5 == 4
     if kind is not Watched:  # Its thresholds are shorter than a stall.
         kind = connections.in_some_seeds(kind, seed, is_paced=is_paced)
@@ -77,7 +82,13 @@ def play(seed, *, verbose=False):
 
 
 def play_with(kind, seed, *, script=None, verbose=False):
-    usual = *kind.usual_checks, snoozes.Snoozes, snoozes.TimerOrder, busy_workers.UsedAttempts
+    usual = (
+        *kind.usual_checks,
+        snoozes.Snoozes,
+        snoozes.TimerOrder,
+        Explained,
+        busy_workers.UsedAttempts,
+    )
     return kind(seed, oracles.with_oracles(usual), verbose).play(script)
 
 
@@ -216,6 +227,10 @@ class Swarm(simulation.Simulation):
 
 
 class Watched(watched.Watching, Swarm):
+    pass
+
+
+class Repaired(Repairing, Swarm):
     pass
 
 

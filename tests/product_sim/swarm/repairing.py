@@ -1,0 +1,41 @@
+"""Swarm seeds in which several jobs fail, and users repair namespaces and single jobs."""
+
+import random
+from datetime import timedelta
+
+from tests.product_sim import site
+from tests.product_sim.actions import backfills
+from tests.scheduler_sim.workers import fail
+
+DAY = timedelta(days=1)
+
+
+async def repair_job(sim, job):
+    if job in _scheduled(sim, site.team_of(job)):
+        await sim.user_of(job).repair(job, sim.yesterday)
+
+
+async def repair_namespace(sim, job):
+    """As `tocsin job repair NAMESPACE/` does."""
+    if names := _scheduled(sim, site.team_of(job)):
+        await sim.user_of(job).repair(names[0], sim.yesterday, other_jobs=names[1:])
+
+
+def _scheduled(sim, team):
+    jobs = (life.definition for life in sim.history.jobs.values())
+    return sorted(job.name for job in jobs if job.schedules and site.team_of(job.name) == team)
+
+
+class Repairing:
+    """A mixin for `Swarm`."""
+
+    def __init__(self, seed, checks, verbose):
+        super().__init__(seed, checks, verbose)
+        rng = random.Random(f"repairs {seed}")
+        self.yesterday = self.now() - DAY
+        self.jobs = sorted({*self.jobs, *site.JOBS[:2]}, key=site.JOBS.index)
+        self.periods = (2, 3, 4)
+        self.behaviours += [fail] * len(self.behaviours) * rng.choice((1, 4))
+        # The checks cannot tell a repair's runs from those of a backfill beside it.
+        self.actions = [each for each in self.actions if each not in backfills.ACTIONS]
+        self.actions += [repair_namespace, repair_job, backfills.repair] * rng.choice((1, 2))
