@@ -23,6 +23,7 @@ LONG_FIRST = (
     "cluster/test_survival",
     "properties/test_histories",
     "fuzz/",
+    "leader/false_alarms/",
     "scheduler_sim/",
     "product_sim/",
     "cluster/test_bench",

@@ -165,6 +165,7 @@ BROAD_FILES = (
     "inputs/test_variables.py",
     "leader/test_attempts.py",
     "leader/test_histories.py",
+    "leader/test_outcome_clocks.py",
     "product_sim/sharded/test_sharded_found.py",
     "product_sim/swarm/test_swarm_seeds.py",
     "product_sim/test_found.py",

@@ -1,6 +1,7 @@
 """A run that keeps its job's later work from running blocks the job (troubleshooting.md).
 
 Time cannot jump while a run is leased, so a "minute" lasts two seconds in these tests.
+Allowances keep their real length, so that this rule is tested alone.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -109,14 +110,15 @@ async def test_the_run_is_named_after_30_minutes_and_its_fix_works(shop, cause, 
     assert (await shop.stalls(), shop.kinds()) == ([], [BLOCKED, UNBLOCKED])
 
 
-async def test_a_daily_job_is_blocked_only_once_its_next_day_waits(shop, monkeypatch):
+async def test_a_daily_job_is_held_up_only_once_its_next_day_waits(shop, monkeypatch):
     monkeypatch.undo()
     await shop.open(9 * DAY, schedules=[Cron("5 0 * * *")])
-    await shop.advance(DAY + timedelta(minutes=33))
-    assert shop.kinds() == []
+    await shop.advance(DAY)
+    assert await shop.stalls() == [("blocked", shop.runs[0])]
     await shop.advance(DAY / 2)
+    assert await shop.stalls() == [("held_up", shop.runs[0])]
     (event,) = shop.events["default/ops"]
-    assert f"{event.time:%d %H:%M}" == "02 00:36"
+    assert f"{event.time:%d %H:%M}" == "01 00:36"
 
 
 @pytest.mark.parametrize("delay", [None, MINUTE / 2])

@@ -138,10 +138,12 @@ class Incidents(LeaderLoop):
             yield from scan.steps(self._by_route)
         self._timers.begin_pass(now_ms)
         self._timers.next_ms = min(filter(None, scan.next_times_ms()), default=None)
-        self._expired.begin_pass()
+        self._expired.begin_pass(now_ms)
         for name, audience in audiences.items():
             yield from audience.choose_handler_keys()
-            counts = Counter(_quota(parts[0].incident) for parts in opened[name].values())
+            current = [parts[0].incident for parts in opened[name].values()]
+            counts = Counter(map(_quota, current))
+            yield from self._expired.take_over(state, audience, current)
             beginning = yield from self._beginning(audience, counts)
             is_early = self._sessions.returns.awaits_fleet()
             yield from self._expired.add_findings(

@@ -29,6 +29,7 @@ def dismiss(
     The times stay failed, so they can still be repaired, and runs that need them still wait.
     Without --from, the job's page also stops counting the triggered runs that had failed by the
     end of the range. Without a range, the count of dropped runs is reset too.
+    Work in the range that was skipped or replaced no longer blocks the job.
 
     \b
     Examples:

@@ -9,25 +9,49 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import islice
 
 from tocsin_node.core import paces
-from tocsin_node.core.model import namespace_of
+from tocsin_node.core.model import EventKind, Incident, namespace_of
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls import explanations
 from tocsin_node.leader.stalls.findings import Audience, Expired, Finding, clock_key
 from tocsin_node.leader.stalls.kinds import Stall
 from tocsin_node.leader.stalls.timers import Timers
 
 CAUSES_MAX = 50  # a team's further causes share one incident
+DELIVERIES_READ = 100
 
 
 class ExpiredJobs:
     def __init__(self) -> None:
-        # The subscriptions and expired jobs for which another incident is or was open.
-        self._covered: set[tuple[str, str]] = set()
-        self._before: set[tuple[str, str]] = set()
+        # By subscription and expired job, when another incident stopped reporting the job. It is
+        # None while that incident still does.
+        self._covered: dict[tuple[str, str], int | None] = {}
+        self._before: dict[tuple[str, str], int | None] = {}
+        self._pass_count = self._now_ms = 0
 
-    def begin_pass(self) -> None:
-        self._before, self._covered = self._covered, set()
+    def begin_pass(self, now_ms: int) -> None:
+        self._before, self._covered, self._now_ms = self._covered, {}, now_ms
+        self._pass_count += 1
+
+    def take_over(self, state: State, audience: Audience, opened: list[Incident]) -> Iterator[None]:
+        """In a new leader's first pass, finds the jobs that the last one let catch up.
+
+        The subscription's retained deliveries show that. Without them, a job is reported early.
+        """
+        if self._pass_count > 1 or not audience.expired:
+            return
+        name = audience.subscription.name
+        for incident in opened:
+            self._before.update({(name, job): None for job in incident.jobs})
+        ended = list(_ended(state, name, self._now_ms - paces.FLOOR_MS))
+        for job, stall, _ in audience.expired:
+            for incident, end_ms in ended:
+                may_include = job in incident.jobs or incident.job_count > len(incident.jobs)
+                if may_include and (stall.since_ms or 0) + paces.FLOOR_MS <= end_ms:
+                    self._before.setdefault((name, job), end_ms)
+            yield
 
     def add_findings(
         self,
@@ -60,12 +84,23 @@ class ExpiredJobs:
     def _is_covered(self, audience: Audience, expired: Expired, timers: Timers) -> bool:
         """Whether another incident reports the job, or has ended and the job may be catching up."""
         pair = audience.subscription.name, expired.job
-        is_covered = any(key in audience.told or key in audience.beginning for key in expired.keys)
-        if not is_covered and pair in self._before:
-            is_covered = not timers.has_lasted((pair, "catches up"), paces.FLOOR_MS)
-        if is_covered:
-            self._covered.add(pair)
-        return is_covered
+        if any(key in audience.told or key in audience.beginning for key in expired.keys):
+            self._covered[pair] = None
+            return True
+        if pair not in self._before:
+            return False
+        since_ms = self._covered[pair] = self._before[pair] or self._now_ms
+        return not timers.has_passed(since_ms + paces.FLOOR_MS)
+
+
+def _ended(state: State, subscription: str, since_ms: int) -> Iterator[tuple[Incident, int]]:
+    """The incidents whose end a subscription was sent since a time, newest first."""
+    own = state.run_indexes.get(subscription)
+    for name in islice(reversed(own.runs), DELIVERIES_READ) if own else ():
+        event = state.runs[name].event
+        is_end = event and event.kind is EventKind.UNBLOCKED and event.time_ms > since_ms
+        if event and event.incident and is_end:
+            yield event.incident, event.time_ms
 
 
 def _add(

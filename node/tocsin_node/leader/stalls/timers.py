@@ -25,7 +25,9 @@ class Timers:
         return self._since.setdefault(key, self._before.get(key, self._now_ms))
 
     def has_lasted(self, key: Hashable, length_ms: int) -> bool:
-        end_ms = self.since_ms(key) + length_ms
+        return self.has_passed(self.since_ms(key) + length_ms)
+
+    def has_passed(self, end_ms: int) -> bool:
         if end_ms > self._now_ms:
             self.next_ms = min(end_ms, self.next_ms or end_ms)
         return end_ms <= self._now_ms

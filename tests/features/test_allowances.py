@@ -1,0 +1,64 @@
+"""The clocks of blocked jobs with real workers and leaders. A "minute" lasts two seconds."""
+
+from datetime import timedelta
+
+import pytest
+
+from tests.features.test_blocked_events import BLOCKED, UNBLOCKED, Site
+from tests.support.recovery_site import running
+from tocsin import Every, Worker
+from tocsin.testing import Cluster
+from tocsin_node.core import paces
+from tocsin_node.leader import incidents
+
+pytestmark = pytest.mark.slow
+
+MINUTE = timedelta(seconds=2)
+
+
+async def test_hung_runs_that_fill_the_slots_are_one_incident_across_a_failover(monkeypatch):
+    monkeypatch.setattr(paces, "FLOOR_MS", paces.FLOOR_MS // 30)
+    for name in ("LOOK_MS", "LASTS_MS", "GONE_MS"):
+        monkeypatch.setattr(incidents, name, getattr(incidents, name) // 30)
+    async with Cluster.embedded(nodes=3) as cluster:
+        site, worker = Site(cluster), Worker(slots=2)
+
+        @worker.handler
+        async def work(ctx):
+            if ctx.job == "default/hangs":
+                await cluster.sleep(86_000)
+
+        await site.start()
+        await site.subscribe()
+        await cluster.serve(worker)
+        await site.job("hangs", overlap_policy="ALLOW")
+        await site.job("starves", schedules=[Every(5 * MINUTE)])
+        await site.advance(19 * MINUTE)
+        runs = [(await site.client.trigger("hangs")).name for _ in range(2)]
+        await site.advance(30 * MINUTE)
+        assert (site.kinds(), list(await site.client.list_stalls())) == ([], [])
+        await site.advance(3 * MINUTE)
+        (incident,), (group,) = site.incidents(), await site.client.list_stalls()
+        for each in incident, group.stall:
+            assert sorted(each.fix.removeprefix("tocsin run cancel ").split()) == sorted(runs)
+
+        await site.change_leader()
+        assert (await site.client.get_job("starves")).stalls
+        await site.advance(10 * MINUTE)
+        assert site.kinds() == [BLOCKED]
+        await site.client.cancel_runs(runs)
+        await site.advance(3 * MINUTE)
+        assert site.kinds() == [BLOCKED, UNBLOCKED]
+
+
+def test_job_get_shows_the_allowance():
+    with running() as site:
+        site.job("a")
+        first = "4h for due work, 4h for one run, 30m while no attempt runs"
+        assert first in site("job get a").stdout
+        site.client.trigger("a")
+        site.advance("20m")
+        site.serve()
+        site.advance(1)
+        assert "1h for due work, 30m for one run\n" in site("job get a").stdout
+        assert site.json("job get a")["runAllowance"] == "1800s"
