@@ -8,7 +8,7 @@ from tests.features.test_blocked_events import BLOCKED, UNBLOCKED, Site
 from tests.support.recovery_site import running
 from tocsin import Every, Worker
 from tocsin.testing import Cluster
-from tocsin_node.core import paces
+from tocsin_node.core import allowances
 from tocsin_node.leader import incidents
 
 pytestmark = pytest.mark.slow
@@ -17,7 +17,7 @@ MINUTE = timedelta(seconds=2)
 
 
 async def test_hung_runs_that_fill_the_slots_are_one_incident_across_a_failover(monkeypatch):
-    monkeypatch.setattr(paces, "FLOOR_MS", paces.FLOOR_MS // 30)
+    monkeypatch.setattr(allowances, "FLOOR_MS", allowances.FLOOR_MS // 30)
     for name in ("LOOK_MS", "LASTS_MS", "GONE_MS"):
         monkeypatch.setattr(incidents, name, getattr(incidents, name) // 30)
     async with Cluster.embedded(nodes=3) as cluster:

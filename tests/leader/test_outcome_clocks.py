@@ -302,7 +302,7 @@ def test_the_allowance_starts_from_retained_runs_and_outlives_them():
     t = Timeline(schemas.OUTCOME_CLOCKS - 1)
     t.job(A, NIGHTLY, keep_runs=3)
     nights(t, 50, 50, 1)
-    assert t.state.paces == {}
+    assert t.state.baselines == {}
     t.done(c.UseSchema(c.SCHEMA))
     assert t.allowance(A) == (150, 150)
     assert nights(t, 1, 1, 1, 1) == 150
@@ -313,5 +313,5 @@ def test_the_allowance_starts_from_retained_runs_and_outlives_them():
 def test_a_quick_job_stores_nothing_and_is_not_new_once_its_runs_are_evicted(t):
     t.limits(finished_runs=1)
     healthy(t, A, B, "default/c")
-    assert (t.state.paces, t.state.owed, t.runs(A)) == ({}, {}, [])
+    assert (t.state.baselines, t.state.owed, t.runs(A)) == ({}, {}, [])
     assert t.allowance(A) == (30, 30)

@@ -207,9 +207,9 @@ EXEMPT = {
     ],
     "a threshold that is already low": ["rules.events.failing_keys.REPORTED_STREAK"],
     "part of the formula for allowances, which tests/leader/false_alarms measures": [
-        "paces.*",
+        "allowances.*",
         "rules.events.outcomes.UPDATES_PER_FLOOR",
-        "store.paces.RUNS_READ",
+        "store.baselines.RUNS_READ",
     ],
     "a unit": ["model.base.DAY_MS", "model.base.SECOND_MS"],
     "a threshold of an index that only the leader reads": ["store.links.SHORT_DEADLINE_MS"],

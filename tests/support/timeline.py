@@ -10,14 +10,14 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 from tests.support.machine import Machine
+from tocsin_node.core import allowances, snapshot
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
-from tocsin_node.core import paces, snapshot
 from tocsin_node.core.result import Applied
 from tocsin_node.core.rules import lease
 from tocsin_node.core.rules.fan_out import parents
 from tocsin_node.core.rules.resources import limits
-from tocsin_node.core.store.paces import pace_of
+from tocsin_node.core.store.baselines import baseline_of
 from tocsin_node.leader.backfills import Backfills
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.leader.incidents import Incidents
@@ -117,7 +117,7 @@ class Timeline(Machine):
         return diagnosis.of(self.state.jobs[name])
 
     def allowance(self, name):
-        found = paces.allowance(pace_of(self.state, name), self.state.jobs[name].template)
+        found = allowances.of(baseline_of(self.state, name), self.state.jobs[name].template)
         return found.due_ms // MINUTE_MS, found.run_ms // MINUTE_MS
 
     def events(self, name="default/ops"):
@@ -157,7 +157,7 @@ class Timeline(Machine):
         for run in map(state.runs.get, state.waiting):
             yield run.ready_time_ms
             yield (lease.deadline_ms(state, run) or 0) + 1
-        yield from (state.runs[name].create_time_ms + paces.FLOOR_MS for name in state.leases)
+        yield from (state.runs[name].create_time_ms + allowances.FLOOR_MS for name in state.leases)
         for gate in state.gates.values():
             yield gate.rate_runs and limits.permit_time_ms(gate, self.now_ms)
 

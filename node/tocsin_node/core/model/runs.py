@@ -216,7 +216,7 @@ class RunProgress(Record, frozen=True):
     is_handled: Annotated[bool, Since(8)] = False  # why it is cancelled; see recovery/handled.py
     snoozes: Annotated[Snoozes | None, Since(9)] = None
     releases: Annotated[Releases | None, Since(11)] = None
-    # Set by a manual retry, and by a trigger that replaces a due run; see store/paces.py.
+    # Set by a manual retry, and by a trigger that replaces a due run; see store/baselines.py.
     due_since_ms: Annotated[int, Since(11)] = 0
 
 

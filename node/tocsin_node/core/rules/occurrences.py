@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
+from tocsin_node.core.allowances import Loss
 from tocsin_node.core.batch import Fires
 from tocsin_node.core.command import Decision, Fire, Plan, SettleJob
 from tocsin_node.core.model import (
@@ -29,7 +30,6 @@ from tocsin_node.core.model import (
     first_stage,
     utc_name,
 )
-from tocsin_node.core.paces import Loss
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, covering, runs
 from tocsin_node.core.rules.auth import offboarding

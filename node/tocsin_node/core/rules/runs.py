@@ -10,6 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas, shares
+from tocsin_node.core.allowances import Loss
 from tocsin_node.core.batch import Grants, Successes
 from tocsin_node.core.command import (
     Complete,
@@ -30,7 +31,6 @@ from tocsin_node.core.model import (
     RunState,
     changed,
 )
-from tocsin_node.core.paces import Loss
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks
 from tocsin_node.core.rules import lease as leases

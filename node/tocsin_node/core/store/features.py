@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from tocsin_node.core.allowances import Baseline, Owed
 from tocsin_node.core.cluster_records import Alarm, Restored
 from tocsin_node.core.incidents import OpenIncidents
 from tocsin_node.core.model import (
@@ -28,7 +29,6 @@ from tocsin_node.core.model import (
     UsedKeys,
     ZoneRules,
 )
-from tocsin_node.core.paces import Owed, Pace
 from tocsin_node.core.rerun import Rerun
 from tocsin_node.core.shares import Holdings
 from tocsin_node.core.silence import PauseTimes, Withheld
@@ -55,13 +55,13 @@ from tocsin_node.core.store.versions import PastVersions
 
 class FeatureState:
     __slots__ = (
-        "access", "alarms", "alerts", "alone_index", "backup_time_ms", "byte_limits",
+        "access", "alarms", "alerts", "alone_index", "backup_time_ms", "baselines", "byte_limits",
         "calendar_jobs", "calendar_uses", "calendar_versions", "calendars", "chains",
         "changed_calendars", "changed_gates", "changed_wide", "changed_zones", "counters",
         "deadlines", "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
         "entry_events", "extras", "failed", "failed_count", "failing", "families", "gates",
         "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed", "last_runs",
-        "limits", "links", "moves", "namespace_leases", "needed_by", "outages", "owed", "paces",
+        "limits", "links", "moves", "namespace_leases", "needed_by", "outages", "owed",
         "pause_times", "pauses", "queue_leases", "relay", "removed", "reported", "reruns",
         "restored", "retention", "roster", "run_drops_left", "sharding", "strays", "streaks",
         "subscriptions", "successes", "transfers", "tzdata", "usage", "used_keys", "wide",
@@ -94,7 +94,7 @@ class FeatureState:
         self.chains: dict[str, Chain] = {}  # by job
 
         # -- outcomes, by job; see rules/events/outcomes.py
-        self.paces: dict[str, Pace] = {}
+        self.baselines: dict[str, Baseline] = {}
         self.owed: dict[str, Owed] = {}
 
         # -- pipelines

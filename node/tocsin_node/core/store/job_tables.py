@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_origin
 
+from tocsin_node.core.allowances import Baseline, Owed
 from tocsin_node.core.model import Chain, Dropped, LastRun, UsedKeys
-from tocsin_node.core.paces import Owed, Pace
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.last_runs import put_last_runs
 from tocsin_node.core.store.state import State
@@ -41,6 +41,6 @@ JOB_TABLES = (
     JobTable("dismissed", tuple[str, tuple[int, ...]], size=lambda row: 9 * len(row[1])),
     JobTable("used_keys", UsedKeys, size=lambda used: len(used.digests)),
     JobTable("chains", Chain),
-    JobTable("paces", tuple[str, Pace]),
+    JobTable("baselines", tuple[str, Baseline]),
     JobTable("owed", tuple[str, Owed]),
 )

@@ -8,7 +8,7 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from tocsin_node.core import paces, schemas
+from tocsin_node.core import allowances, schemas
 from tocsin_node.core.model import (
     CONCURRENT,
     Cause,
@@ -18,13 +18,13 @@ from tocsin_node.core.model import (
     RunState,
 )
 from tocsin_node.core.store import used_keys
+from tocsin_node.core.store.baselines import keep_baseline
 from tocsin_node.core.store.counters import key_name
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
 from tocsin_node.core.store.large_dict import STAGGER_EVERY, stagger
 from tocsin_node.core.store.last_runs import index_failed, last_stored, note_eviction
-from tocsin_node.core.store.paces import keep_pace
 from tocsin_node.core.store.results import covering_run_evicted, run_evicted
 from tocsin_node.core.store.run_index import RunIndex, added, without
 from tocsin_node.core.store.sorted_ints import NamedInts
@@ -98,8 +98,11 @@ def retire_run(state: State, name: str, *, is_replaced: bool = False) -> None:
     """
     state.run_drops_left -= 1
     run = state.runs[name]
-    if paces.FACTOR * ((run.stage.end_time_ms or 0) - run.origin.due_time_ms) > paces.FLOOR_MS:
-        keep_pace(state, run.job)
+    if (
+        allowances.FACTOR * ((run.stage.end_time_ms or 0) - run.origin.due_time_ms)
+        > allowances.FLOOR_MS
+    ):
+        keep_baseline(state, run.job)
     drop_run(state, name)
     if state.schema < schemas.LAST_RESULTS:
         return

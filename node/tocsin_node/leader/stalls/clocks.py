@@ -13,17 +13,17 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import NamedTuple
 
-from tocsin_node.core import paces, schemas
+from tocsin_node.core import allowances, schemas
+from tocsin_node.core.allowances import Allowance, Baseline, Owed
 from tocsin_node.core.model import AttemptOutcome, Job, Run
-from tocsin_node.core.paces import Allowance, Owed, Pace
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import outcomes
 from tocsin_node.core.rules.sharding import halts
-from tocsin_node.core.store.paces import (
+from tocsin_node.core.store.baselines import (
     assigned_ms,
+    baseline_of,
     due_since_ms,
     is_paused,
-    pace_of,
     resumed_time_ms,
     stopped_periods,
 )
@@ -62,13 +62,13 @@ class Clocks:
             return None
         runs, owed = self._due_runs(job), outcomes.owed_by(state, job.name)
         times = [*map(due_since_ms, runs[:1]), *self._times_without_run(job, owed)]
-        if not times or not self._has_passed(min(times) + paces.FLOOR_MS):
+        if not times or not self._has_passed(min(times) + allowances.FLOOR_MS):
             return None
-        pace = pace_of(state, job.name)
-        allowance = paces.allowance(pace, job.template)
-        if expiry := self._second_clock(job, runs, pace, allowance):
+        baseline = baseline_of(state, job.name)
+        allowance = allowances.of(baseline, job.template)
+        if expiry := self._second_clock(job, runs, baseline, allowance):
             return expiry
-        return self._first_clock(job, runs, owed, pace, allowance)
+        return self._first_clock(job, runs, owed, baseline, allowance)
 
     def _due_runs(self, job: Job) -> list[Run]:
         """The job's unfinished runs that are due and not excused, oldest first."""
@@ -106,7 +106,7 @@ class Clocks:
         return times if times and not is_paused(self._state, job.name, job.template.queue) else []
 
     def _second_clock(
-        self, job: Job, runs: list[Run], pace: Pace, allowance: Allowance
+        self, job: Job, runs: list[Run], baseline: Baseline, allowance: Allowance
     ) -> Expiry | None:
         for run in runs:
             due_ms = due_since_ms(run)
@@ -115,19 +115,19 @@ class Clocks:
             start_ms = assigned_ms(run)
             if start_ms and self._has_lasted(job, run, start_ms, allowance.run_ms):
                 return Expiry(start_ms, allowance.run_ms, run)
-            passed_ms = next((by_ms for later_ms, by_ms in pace.passes if later_ms > due_ms), 0)
+            passed_ms = next((by_ms for later_ms, by_ms in baseline.passes if later_ms > due_ms), 0)
             if passed_ms and self._has_lasted(job, run, passed_ms, allowance.due_ms):
                 return Expiry(due_ms, allowance.due_ms, run)
         return None
 
     def _first_clock(
-        self, job: Job, runs: list[Run], owed: Owed | None, pace: Pace, allowance: Allowance
+        self, job: Job, runs: list[Run], owed: Owed | None, baseline: Baseline, allowance: Allowance
     ) -> Expiry | None:
         oldest = runs[0] if runs else None
         due_ms = min([*map(due_since_ms, runs[:1]), *self._times_without_run(job, owed)])
         if owed and owed.since_ms > due_ms:
             owed = None
-        since_ms = max(due_ms, pace.outcome_time_ms)
+        since_ms = max(due_ms, baseline.outcome_time_ms)
         if self._has_lasted(job, oldest, since_ms, allowance.due_ms):
             return Expiry(since_ms, allowance.due_ms, oldest, owed)
         if allowance.idle_ms < allowance.due_ms:

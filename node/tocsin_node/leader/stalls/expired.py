@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
 
-from tocsin_node.core import paces
-from tocsin_node.core.model import EventKind, Incident, namespace_of
+from tocsin_node.core import allowances
+from tocsin_node.core.model import EventKind, Incident, namesbaseline_of
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls import explanations
 from tocsin_node.leader.stalls.findings import Audience, Expired, Finding, clock_key
@@ -45,11 +45,11 @@ class ExpiredJobs:
         name = audience.subscription.name
         for incident in opened:
             self._before.update({(name, job): None for job in incident.jobs})
-        ended = list(_ended(state, name, self._now_ms - paces.FLOOR_MS))
+        ended = list(_ended(state, name, self._now_ms - allowances.FLOOR_MS))
         for job, stall, _ in audience.expired:
             for incident, end_ms in ended:
                 may_include = job in incident.jobs or incident.job_count > len(incident.jobs)
-                if may_include and (stall.since_ms or 0) + paces.FLOOR_MS <= end_ms:
+                if may_include and (stall.since_ms or 0) + allowances.FLOOR_MS <= end_ms:
                     self._before.setdefault((name, job), end_ms)
             yield
 
@@ -90,7 +90,7 @@ class ExpiredJobs:
         if pair not in self._before:
             return False
         since_ms = self._covered[pair] = self._before[pair] or self._now_ms
-        return not timers.has_passed(since_ms + paces.FLOOR_MS)
+        return not timers.has_passed(since_ms + allowances.FLOOR_MS)
 
 
 def _ended(state: State, subscription: str, since_ms: int) -> Iterator[tuple[Incident, int]]:
@@ -107,7 +107,7 @@ def _add(
     audience: Audience, counts: Counter[tuple[str, str]], job: str, stall: Stall, *, is_due: bool
 ) -> None:
     if stall.cause not in audience.told and stall.cause not in audience.findings:
-        quota = stall.kind.name, namespace_of(job)
+        quota = stall.kind.name, namesbaseline_of(job)
         counts[quota] += 1
         if counts[quota] > CAUSES_MAX:
             stall = replace(explanations.unknown(job), run_count=stall.run_count)
@@ -121,6 +121,6 @@ def _add(
 def _finding(audience: Audience, key: str, job: str, stall: Stall) -> Finding:
     if (finding := audience.findings.get(key)) is None:
         finding = audience.findings[key] = Finding(stall)
-    finding.namespaces[namespace_of(job)] = None
+    finding.namespaces[namesbaseline_of(job)] = None
     finding.is_blocking = True
     return finding

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from tocsin_node.core import paces
+from tocsin_node.core import allowances
 from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
@@ -61,7 +61,7 @@ def _waiting_or_paused(state: State, batches: Iterable[list[str]]) -> Iterator[s
 
 def _with_old_leased_run(state: State, now_ms: int) -> Iterator[str | None]:
     names = [*state.leases, *state.families.started]
-    old_ms = now_ms - min(progress.FLOOR_MS, paces.FLOOR_MS)
+    old_ms = now_ms - min(progress.FLOOR_MS, allowances.FLOOR_MS)
     for start in range(0, len(names), NAMES_PER_STEP):
         runs = filter(None, map(state.runs.get, names[start : start + NAMES_PER_STEP]))
         yield from [run.job for run in runs if run.origin.create_time_ms <= old_ms]
@@ -80,7 +80,7 @@ def suspects(state: State, now_ms: int, batches: Iterable[list[str]]) -> Iterato
     yield from _waiting_or_paused(state, batches)
     yield from _with_old_leased_run(state, now_ms)
     yield from list(state.owed)
-    for unfired in state.due.walk(now_ms - paces.FLOOR_MS, NAMES_PER_STEP):
+    for unfired in state.due.walk(now_ms - allowances.FLOOR_MS, NAMES_PER_STEP):
         yield from [job.name for job in unfired]
         yield None
     for upstream in list(state.needed_by):

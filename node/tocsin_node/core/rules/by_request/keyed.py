@@ -17,6 +17,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
+from tocsin_node.core.allowances import Loss
 from tocsin_node.core.command import CancelKey, TriggerJob
 from tocsin_node.core.model import (
     Job,
@@ -30,7 +31,6 @@ from tocsin_node.core.model import (
     manual_run_name,
     new_run,
 )
-from tocsin_node.core.paces import Loss
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, lease, runs
 from tocsin_node.core.rules.auth import offboarding
@@ -40,7 +40,7 @@ from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store import used_keys
-from tocsin_node.core.store.paces import due_since_ms
+from tocsin_node.core.store.baselines import due_since_ms
 from tocsin_node.core.store.runs import put_quietly, put_rescheduled, put_run, release_version
 from tocsin_node.core.store.state import State
 

@@ -1,22 +1,22 @@
 """Records what the clocks of leader/stalls/clocks.py need, and unfinished runs do not show.
 
-That is a job's `Pace`, and the due work that a policy has dropped, which the job still "owes".
+That is a job's `Baseline`, and the due work that a policy has dropped, which the job still "owes".
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core import paces, schemas
+from tocsin_node.core import allowances, schemas
+from tocsin_node.core.allowances import Baseline, Loss, Owed
 from tocsin_node.core.command import Decision
 from tocsin_node.core.model import Job, KeyState, Run, RunState
-from tocsin_node.core.paces import Loss, Owed, Pace
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.store.paces import (
+from tocsin_node.core.store.baselines import (
+    baseline_of,
     due_since_ms,
     is_paused,
     learn,
-    pace_of,
     resumed_time_ms,
     stopped_periods,
 )
@@ -24,7 +24,7 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 
 _SUCCEEDED = RunState.SUCCEEDED
-UPDATES_PER_FLOOR = 1_800  # a stream of quick successes updates a pace once a second
+UPDATES_PER_FLOOR = 1_800  # a stream of quick successes updates a baseline once a second
 
 
 def run_ended(state: State, run: Run, own: RunIndex) -> None:
@@ -32,34 +32,40 @@ def run_ended(state: State, run: Run, own: RunIndex) -> None:
     job, origin, stage, now_ms = run.job, run.origin, run.stage, state.time_ms
     replaced_ms = _settle(state, run) if job in state.owed else 0
     took_ms = now_ms - (replaced_ms or stage.due_since_ms or origin.due_time_ms)
-    if paces.FACTOR * took_ms <= paces.FLOOR_MS and stage.state is _SUCCEEDED and not origin.only:
-        if job in state.paces:
-            if _is_current(state.paces[job], now_ms):
+    if (
+        allowances.FACTOR * took_ms <= allowances.FLOOR_MS
+        and stage.state is _SUCCEEDED
+        and not origin.only
+    ):
+        if job in state.baselines:
+            if _is_current(state.baselines[job], now_ms):
                 return
         elif not own.pending:
             return
     if state.schema >= schemas.OUTCOME_CLOCKS and job not in state.tombstones:
-        _update_pace(state, run, own, replaced_ms)
+        _update_baseline(state, run, own, replaced_ms)
 
 
-def _is_current(pace: Pace, now_ms: int) -> bool:
-    is_fresh = UPDATES_PER_FLOOR * (now_ms - pace.outcome_time_ms) < paces.FLOOR_MS
-    return is_fresh and pace.recent == paces.ALL_QUICK
+def _is_current(baseline: Baseline, now_ms: int) -> bool:
+    is_fresh = UPDATES_PER_FLOOR * (now_ms - baseline.outcome_time_ms) < allowances.FLOOR_MS
+    return is_fresh and baseline.recent == allowances.ALL_QUICK
 
 
-def _update_pace(state: State, run: Run, own: RunIndex, replaced_ms: int) -> None:
-    pace, now_ms = pace_of(state, run.job, without=run.name), state.time_ms
+def _update_baseline(state: State, run: Run, own: RunIndex, replaced_ms: int) -> None:
+    baseline, now_ms = baseline_of(state, run.job, without=run.name), state.time_ms
     if run.state is not RunState.CANCELLED:
-        pace = replace(learn(state, pace, run, replaced_ms), outcome_time_ms=now_ms)
+        baseline = replace(learn(state, baseline, run, replaced_ms), outcome_time_ms=now_ms)
         if own.pending:
-            pace = paces.with_pass(pace, state.jobs[run.job].template, due_since_ms(run), now_ms)
-    is_plain = pace.recent == paces.ALL_QUICK and not (pace.spells or own.pending)
+            baseline = allowances.with_pass(
+                baseline, state.jobs[run.job].template, due_since_ms(run), now_ms
+            )
+    is_plain = baseline.recent == allowances.ALL_QUICK and not (baseline.spells or own.pending)
     # A job that often has a backlog keeps its record, so that it is not built again and again.
-    had_backlog = bool(pace.passes) and pace.passes[-1][1] + paces.FLOOR_MS > now_ms
+    had_backlog = bool(baseline.passes) and baseline.passes[-1][1] + allowances.FLOOR_MS > now_ms
     if is_plain and not had_backlog and _is_full_success(run):
-        state.paces.pop(run.job, None)
+        state.baselines.pop(run.job, None)
     else:
-        state.paces[run.job] = pace
+        state.baselines[run.job] = baseline
 
 
 def _is_full_success(run: Run) -> bool:

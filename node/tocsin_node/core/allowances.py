@@ -40,7 +40,7 @@ class Spell(Record, frozen=True):
     longest: Took
 
 
-class Pace(Record, frozen=True):
+class Baseline(Record, frozen=True):
     outcome_time_ms: int = 0  # of the last success or dead letter
     recent: tuple[Took, ...] = ()  # the last three successes
     spells: tuple[Spell, ...] = ()
@@ -71,14 +71,18 @@ class Allowance(NamedTuple):
     idle_ms: int  # for due work while no attempt runs; lower only before the first success
 
 
-def allowance(pace: Pace, spec: JobSpec) -> Allowance:
+def of(baseline: Baseline, spec: JobSpec) -> Allowance:
     least_ms = max(FLOOR_MS, spec.finish_within_ms)
-    if not pace.recent:
+    if not baseline.recent:
         first_ms = max(FIRST_FACTOR * FLOOR_MS, least_ms)
         return Allowance(first_ms, first_ms, least_ms)
-    spells = [each.longest for each in pace.spells]
-    due_ms = _learned_ms([each.due_ms for each in pace.recent], [each.due_ms for each in spells])
-    run_ms = _learned_ms([each.run_ms for each in pace.recent], [each.run_ms for each in spells])
+    spells = [each.longest for each in baseline.spells]
+    due_ms = _learned_ms(
+        [each.due_ms for each in baseline.recent], [each.due_ms for each in spells]
+    )
+    run_ms = _learned_ms(
+        [each.run_ms for each in baseline.recent], [each.run_ms for each in spells]
+    )
     return Allowance(max(due_ms, least_ms), max(run_ms, least_ms), max(due_ms, least_ms))
 
 
@@ -91,15 +95,15 @@ def _learned_ms(recent: list[int], spells: list[int]) -> int:
     return learned_ms - learned_ms % (FLOOR_MS // 30)  # whole minutes
 
 
-def with_success(pace: Pace, took: Took, end_ms: int) -> Pace:
-    spells = [each for each in pace.spells if each.time_ms > end_ms - MEMORY_MS]
+def with_success(baseline: Baseline, took: Took, end_ms: int) -> Baseline:
+    spells = [each for each in baseline.spells if each.time_ms > end_ms - MEMORY_MS]
     if FACTOR * took.due_ms <= FLOOR_MS:
         took = QUICK
     elif spells and end_ms - took.due_ms < spells[-1].time_ms + SPELL_MS:
         spells[-1] = replace(spells[-1], longest=_longer(spells[-1].longest, took))
     else:
         spells = _without_outdone([*spells, Spell(end_ms, took)])
-    return replace(pace, recent=(*pace.recent[-2:], took), spells=tuple(spells))
+    return replace(baseline, recent=(*baseline.recent[-2:], took), spells=tuple(spells))
 
 
 def _longer(one: Took, other: Took) -> Took:
@@ -116,15 +120,15 @@ def _without_outdone(spells: list[Spell]) -> list[Spell]:
     return kept
 
 
-def with_pass(pace: Pace, spec: JobSpec, due_time_ms: int, now_ms: int) -> Pace:
+def with_pass(baseline: Baseline, spec: JobSpec, due_time_ms: int, now_ms: int) -> Baseline:
     """Notes the outcome of a run. Its time is rounded up by at most a tenth of the allowance."""
-    passes = list(pace.passes)
+    passes = list(baseline.passes)
     last_due_ms, last_by_ms = passes[-1] if passes else (0, 0)
     if due_time_ms <= last_due_ms:
-        return pace
+        return baseline
     if now_ms <= last_by_ms:
         passes[-1] = due_time_ms, last_by_ms
     else:
-        passes.append((due_time_ms, now_ms + allowance(pace, spec).due_ms // PASSES_PER_ALLOWANCE))
+        passes.append((due_time_ms, now_ms + of(baseline, spec).due_ms // PASSES_PER_ALLOWANCE))
     # The oldest that is kept is over an allowance old, so it can stand for those before it.
-    return replace(pace, passes=tuple(passes[-PASSES_PER_ALLOWANCE - 2 :]))
+    return replace(baseline, passes=tuple(passes[-PASSES_PER_ALLOWANCE - 2 :]))

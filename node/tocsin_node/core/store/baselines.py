@@ -1,7 +1,7 @@
-"""Measures runs, and finds a job's `Pace`.
+"""Measures runs, and finds a job's `Baseline`.
 
-A job whose runs just succeed quickly stores no `Pace`, because its retained runs or its last result
-show the same. That is also how every job starts after an upgrade.
+A job whose runs just succeed quickly stores no `Baseline`, because its retained runs or its last
+result show the same. That is also how every job starts after an upgrade.
 """
 
 from __future__ import annotations
@@ -10,51 +10,51 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from tocsin_node.core import paces, schemas
-from tocsin_node.core.model import AttemptOutcome, Run, RunState, ScopeKind, namespace_of
-from tocsin_node.core.paces import Pace, Took
+from tocsin_node.core import allowances, schemas
+from tocsin_node.core.allowances import Baseline, Took
+from tocsin_node.core.model import AttemptOutcome, Run, RunState, ScopeKind, namesbaseline_of
 from tocsin_node.core.store.state import State
 
-RUNS_READ = 200  # a `Pace` starts from this many of the newest retained runs
+RUNS_READ = 200  # a `Baseline` starts from this many of the newest retained runs
 
 
-def pace_of(state: State, job: str, *, without: str = "") -> Pace:
-    """A job's pace. `without` names a run that has just ended, and is not counted yet."""
-    if (stored := state.paces.get(job)) is not None:
+def baseline_of(state: State, job: str, *, without: str = "") -> Baseline:
+    """A job's baseline. `without` names a run that has just ended, and is left out."""
+    if (stored := state.baselines.get(job)) is not None:
         return stored
-    pace, times = Pace(), [0]
+    baseline, times = Baseline(), [0]
     for last in state.last_runs.get(job, ()):
         if last.state is not RunState.CANCELLED:
             times.append(last.end_time_ms)
         if last.state is RunState.SUCCEEDED:
-            pace = Pace(recent=(paces.QUICK,))
+            baseline = Baseline(recent=(allowances.QUICK,))
     if (own := state.run_indexes.get(job)) is not None:
         names = [*islice(reversed(own.done), RUNS_READ), *islice(reversed(own.failed), 1)]
         for run in map(state.runs.__getitem__, reversed(names)):
             if run.name != without and run.state is not RunState.CANCELLED:
                 times.append(run.end_time_ms or 0)
-                pace = learn(state, pace, run)
-    return replace(pace, outcome_time_ms=max(times))
+                baseline = learn(state, baseline, run)
+    return replace(baseline, outcome_time_ms=max(times))
 
 
-def keep_pace(state: State, job: str) -> None:
-    """Stores a job's pace, before a run that shows it is evicted."""
+def keep_baseline(state: State, job: str) -> None:
+    """Stores a job's baseline, before a run that shows it is evicted."""
     if state.schema >= schemas.OUTCOME_CLOCKS and job not in state.tombstones:
-        state.paces[job] = pace_of(state, job)
+        state.baselines[job] = baseline_of(state, job)
 
 
-def learn(state: State, pace: Pace, run: Run, since_ms: int = 0) -> Pace:
+def learn(state: State, baseline: Baseline, run: Run, since_ms: int = 0) -> Baseline:
     """Adds a finished run's durations, if it is a success of the whole job.
 
     `since_ms` is the due time of any earlier input that the run has replaced.
     """
     if run.state is not RunState.SUCCEEDED or run.origin.only:
-        return pace
+        return baseline
     end_ms, due_ms = run.end_time_ms or 0, due_since_ms(run)
     due_ms = min(due_ms, since_ms or due_ms)
-    if paces.FACTOR * (end_ms - due_ms) <= paces.FLOOR_MS:
-        is_same = pace.recent == paces.ALL_QUICK and not pace.spells
-        return pace if is_same else paces.with_success(pace, paces.QUICK, end_ms)
+    if allowances.FACTOR * (end_ms - due_ms) <= allowances.FLOOR_MS:
+        is_same = baseline.recent == allowances.ALL_QUICK and not baseline.spells
+        return baseline if is_same else allowances.with_success(baseline, allowances.QUICK, end_ms)
     start_ms = assigned_ms(run) or due_ms
     if (resumed_ms := resumed_time_ms(state, run.job, run.template.queue)) <= end_ms:
         # A pause does not delay an attempt that is already running.
@@ -65,7 +65,7 @@ def learn(state: State, pace: Pace, run: Run, since_ms: int = 0) -> Pace:
         _time_outside(periods, due_ms, end_ms),
         _time_outside(periods, max(start_ms, due_ms), end_ms),
     )
-    return paces.with_success(pace, took, end_ms)
+    return allowances.with_success(baseline, took, end_ms)
 
 
 def due_since_ms(run: Run) -> int:
@@ -107,7 +107,7 @@ def _ended_attempt_count(run: Run) -> int:
 
 def is_paused(state: State, job: str, queue: str) -> bool:
     """Whether a job, its namespace or a queue is paused."""
-    scopes = (ScopeKind.QUEUE, queue), (ScopeKind.NAMESPACE, namespace_of(job))
+    scopes = (ScopeKind.QUEUE, queue), (ScopeKind.NAMESPACE, namesbaseline_of(job))
     gates = filter(None, map(state.gates.get, scopes))
     return state.jobs[job].paused or any(gate.paused for gate in gates)
 
@@ -117,7 +117,7 @@ def resumed_time_ms(state: State, job: str, queue: str) -> int:
     records = (
         state.pause_times.get(job),
         state.gates.get((ScopeKind.QUEUE, queue)),
-        state.gates.get((ScopeKind.NAMESPACE, namespace_of(job))),
+        state.gates.get((ScopeKind.NAMESPACE, namesbaseline_of(job))),
     )
     return max((each.resume_time_ms for each in records if each), default=0)
 
@@ -125,7 +125,7 @@ def resumed_time_ms(state: State, job: str, queue: str) -> int:
 def stopped_periods(state: State, job: str) -> list[tuple[int, int]]:
     """The past outages and shard moves that stopped a job, in order and without overlaps."""
     periods, end_ms = [], 0
-    halts = state.transfers.halts.get(namespace_of(job), ())
+    halts = state.transfers.halts.get(namesbaseline_of(job), ())
     for from_ms, until_ms in sorted((*state.outages, *halts)):
         if until_ms > end_ms:
             periods.append((max(from_ms, end_ms), until_ms))
