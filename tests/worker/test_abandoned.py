@@ -1,8 +1,10 @@
 """What becomes of the subprocesses of a handler that a drain interrupts."""
 
 import asyncio
+import contextvars
 import subprocess
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -67,3 +69,26 @@ async def test_only_the_interrupted_handlers_processes_end(
     assert "a/job/dump: stopping its subprocess" in caplog.text
     for text in "a/job/dump: abandoning", 'executor="process"':
         assert (text in caplog.text) == (handler == "plain")
+
+
+@pytest.mark.parametrize("captures", [True, False])
+async def test_a_pools_process_ends_with_capture_or_with_the_handlers_context(
+    kit, tmp_path, monkeypatch, captures
+):
+    monkeypatch.setattr(_drain, "ABORT_WITHIN", 0.5)
+    node = await kit.node()
+    worker = Worker([node.address], drain_timeout="0s", capture_logging=captures)
+
+    @worker.handler
+    def work(ctx):
+        in_context = [] if captures else [contextvars.copy_context().run]
+        with ThreadPoolExecutor() as pool:
+            pool.submit(*in_context, subprocess.run, DUMP, cwd=tmp_path)
+
+    served, stream = kit.serve(worker), await node.accept()
+    stream.welcome()
+    stream.assign(kit.item("a/job/dump", 1))
+    pid = await kit.until(lambda: pid_in(tmp_path / "pid"))
+    worker.drain()
+    await served.finished()
+    assert not is_running(pid)
