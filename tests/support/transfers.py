@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from tests.properties.test_histories import usage
 from tocsin_node.core import machine, transfer
-from tocsin_node.core.model import namesbaseline_of
+from tocsin_node.core.model import namespace_of
 from tocsin_node.core.rules.sharding.fence_ties import fence_namespace
 from tocsin_node.core.sharding import Ownership, Phase
 from tocsin_node.core.snapshot import restore, snapshot
@@ -111,10 +111,10 @@ def view(state, namespace):
     """What can be observed of a namespace, by snapshot table. Ids of operations may change."""
 
     def own(table):
-        return {name: row for name, row in table.items() if namesbaseline_of(name) == namespace}
+        return {name: row for name, row in table.items() if namespace_of(name) == namespace}
 
     def by_name(table):
-        return {key: row for key, row in table.items() if namesbaseline_of(key[0]) == namespace}
+        return {key: row for key, row in table.items() if namespace_of(key[0]) == namespace}
 
     jobs, operations = own(state.jobs), {id_: each.time_ms for id_, each in state.reruns.items()}
     indexes = [each for job in jobs for each in _indexes(state, job) if each.runs]
@@ -159,18 +159,18 @@ def view(state, namespace):
         "wide": [
             replace(each, id=0)
             for each in state.wide.values()
-            if namesbaseline_of(each.subject) == namespace
+            if namespace_of(each.subject) == namespace
         ],
         "reruns": [
             replace(each, id=0)
             for each in state.reruns.values()
-            if namesbaseline_of(each.jobs[0].job) == namespace
+            if namespace_of(each.jobs[0].job) == namespace
         ],
         "hosts": {
             (key, missed)
             for key, host in state.roster.hosts.items()
             for missed in host.missed
-            if namesbaseline_of(missed.job) == namespace
+            if namespace_of(missed.job) == namespace
         },
         "evicted": own(state.retention.evicted),
         "halts": own(state.transfers.halts),

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import allowances, schemas
 from tocsin_node.core.allowances import Baseline, Took
-from tocsin_node.core.model import AttemptOutcome, Run, RunState, ScopeKind, namesbaseline_of
+from tocsin_node.core.model import AttemptOutcome, Run, RunState, ScopeKind, namespace_of
 from tocsin_node.core.store.state import State
 
 RUNS_READ = 200  # a `Baseline` starts from this many of the newest retained runs
@@ -107,7 +107,7 @@ def _ended_attempt_count(run: Run) -> int:
 
 def is_paused(state: State, job: str, queue: str) -> bool:
     """Whether a job, its namespace or a queue is paused."""
-    scopes = (ScopeKind.QUEUE, queue), (ScopeKind.NAMESPACE, namesbaseline_of(job))
+    scopes = (ScopeKind.QUEUE, queue), (ScopeKind.NAMESPACE, namespace_of(job))
     gates = filter(None, map(state.gates.get, scopes))
     return state.jobs[job].paused or any(gate.paused for gate in gates)
 
@@ -117,7 +117,7 @@ def resumed_time_ms(state: State, job: str, queue: str) -> int:
     records = (
         state.pause_times.get(job),
         state.gates.get((ScopeKind.QUEUE, queue)),
-        state.gates.get((ScopeKind.NAMESPACE, namesbaseline_of(job))),
+        state.gates.get((ScopeKind.NAMESPACE, namespace_of(job))),
     )
     return max((each.resume_time_ms for each in records if each), default=0)
 
@@ -125,7 +125,7 @@ def resumed_time_ms(state: State, job: str, queue: str) -> int:
 def stopped_periods(state: State, job: str) -> list[tuple[int, int]]:
     """The past outages and shard moves that stopped a job, in order and without overlaps."""
     periods, end_ms = [], 0
-    halts = state.transfers.halts.get(namesbaseline_of(job), ())
+    halts = state.transfers.halts.get(namespace_of(job), ())
     for from_ms, until_ms in sorted((*state.outages, *halts)):
         if until_ms > end_ms:
             periods.append((max(from_ms, end_ms), until_ms))

@@ -12,7 +12,7 @@ from dataclasses import replace
 from itertools import islice
 
 from tocsin_node.core import allowances
-from tocsin_node.core.model import EventKind, Incident, namesbaseline_of
+from tocsin_node.core.model import EventKind, Incident, namespace_of
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls import explanations
 from tocsin_node.leader.stalls.findings import Audience, Expired, Finding, clock_key
@@ -107,7 +107,7 @@ def _add(
     audience: Audience, counts: Counter[tuple[str, str]], job: str, stall: Stall, *, is_due: bool
 ) -> None:
     if stall.cause not in audience.told and stall.cause not in audience.findings:
-        quota = stall.kind.name, namesbaseline_of(job)
+        quota = stall.kind.name, namespace_of(job)
         counts[quota] += 1
         if counts[quota] > CAUSES_MAX:
             stall = replace(explanations.unknown(job), run_count=stall.run_count)
@@ -121,6 +121,6 @@ def _add(
 def _finding(audience: Audience, key: str, job: str, stall: Stall) -> Finding:
     if (finding := audience.findings.get(key)) is None:
         finding = audience.findings[key] = Finding(stall)
-    finding.namespaces[namesbaseline_of(job)] = None
+    finding.namespaces[namespace_of(job)] = None
     finding.is_blocking = True
     return finding

@@ -14,7 +14,7 @@ from itertools import chain, islice
 
 from tocsin_node.core import allowances
 from tocsin_node.core.allowances import Loss, Owed
-from tocsin_node.core.model import Job, Run, RunState, ScopeKind, namesbaseline_of, utc_text
+from tocsin_node.core.model import Job, Run, RunState, ScopeKind, namespace_of, utc_text
 from tocsin_node.core.rules import lease, stops
 from tocsin_node.core.rules.events import audience
 from tocsin_node.core.rules.resources import limits
@@ -124,8 +124,8 @@ class Explanations:
         if upstream is not None and upstream.end_time_ms is None:
             root = self._of_run(upstream, steps - 1) or unknown(upstream.job)
         cause = root.cause if root else kinds.own_cause(gap.job)
-        if namesbaseline_of(gap.job) != namesbaseline_of(run.job):
-            message = f"runs of {namesbaseline_of(run.job)} wait for a job of another namespace"
+        if namespace_of(gap.job) != namespace_of(run.job):
+            message = f"runs of {namespace_of(run.job)} wait for a job of another namespace"
             return Stall(BLOCKED, run.job, message, cause=cause)
         message = f"runs wait for their needs: {judge.describe(gap)}"
         return root or Stall(BLOCKED, gap.job, message, cause=cause)
@@ -186,14 +186,14 @@ class Explanations:
             if run.lease and run.lease.grant_time_ms <= self._now_ms - allowances.FLOOR_MS // 2:
                 found[_WORKER, run.lease.instance_id].append(run)
                 found[ScopeKind.QUEUE, run.template.queue].append(run)
-                found[ScopeKind.NAMESPACE, namesbaseline_of(run.job)].append(run)
+                found[ScopeKind.NAMESPACE, namespace_of(run.job)].append(run)
                 found[ScopeKind.JOB, run.job].append(run)
                 if key := key_scope(run.job, run.template):
                     found[key].append(run)
         return found
 
     def _is_visible(self, job: str, run: Run) -> bool:
-        is_own = namesbaseline_of(job) == namesbaseline_of(run.job)
+        is_own = namespace_of(job) == namespace_of(run.job)
         return is_own and not audience.is_private(self._state, run)
 
 
@@ -230,13 +230,13 @@ def _of_owed(job: str, owed: Owed) -> Stall:
 
 
 def _not_fired(job: str) -> Stall:
-    namespace = namesbaseline_of(job)
+    namespace = namespace_of(job)
     message = f"scheduled times in namespace {namespace} are due, but have not fired"
     return Stall(BLOCKED, job, message, cause=f"unfired {namespace}")
 
 
 def unknown(job: str) -> Stall:
     """The stall of all jobs of a namespace that have no explanation of their own."""
-    namespace = namesbaseline_of(job)
+    namespace = namespace_of(job)
     message = f"due work in namespace {namespace} is not getting done"
     return Stall(BLOCKED, job, message, cause=f"{BLOCKED.name} {namespace}")

@@ -12,7 +12,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import allowances, schemas
-from tocsin_node.core.model import Cause, Job, Run, namesbaseline_of
+from tocsin_node.core.model import Cause, Job, Run, namespace_of
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import backfill
@@ -190,7 +190,7 @@ class JobReads(ServiceBase):
                 if at % CHECK_EVERY == 0:
                     await pace.pause_if_expired()
                 if restricted and not caller.sees(name):
-                    name = f"{namesbaseline_of(name)}/~"  # noqa: PLW2901 -- skips the whole namespace
+                    name = f"{namespace_of(name)}/~"  # noqa: PLW2901 -- skips the whole namespace
                     break
                 yield name
 
@@ -298,7 +298,7 @@ class JobReads(ServiceBase):
         if local is not None:
             instants, note = instants_of(job, local)
         response = job_pb2.ExplainOccurrenceResponse()
-        is_operator = context.caller.has(Role.OPERATOR, namesbaseline_of(name))
+        is_operator = context.caller.has(Role.OPERATOR, namespace_of(name))
         for instant_ms in instants:
             # Look the job up again, because it may have changed while `_backfilled` paused.
             job = require_job(self._replica.state, name)

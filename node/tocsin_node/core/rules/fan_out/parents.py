@@ -25,7 +25,7 @@ from tocsin_node.core.model import (
     RunProgress,
     RunState,
     changed,
-    namesbaseline_of,
+    namespace_of,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, lease, runs
@@ -63,7 +63,7 @@ def limit_reason(state: State, run: Run) -> str:
         return f"job {run.job} is at its concurrency limit of {most}"
     if is_crowded(state, run.job):
         return (
-            f"namespace {namesbaseline_of(run.job)} has too many pending runs, and children of an "
+            f"namespace {namespace_of(run.job)} has too many pending runs, and children of an "
             "earlier run are still waiting"
         )
     return ""
@@ -82,7 +82,7 @@ def is_crowded(state: State, job: str) -> bool:
         or len(own.pending) + len(own.active) == own.leased
     ):
         return False
-    return capacity.must_coalesce(state, namesbaseline_of(job))
+    return capacity.must_coalesce(state, namespace_of(job))
 
 
 def is_ending(state: State, parent: Run) -> bool:
@@ -108,7 +108,7 @@ def step_size(state: State, parent: Run) -> int:
         return min(STEP, family.count - family.swept)
     if family.created == family.count:
         return 0
-    room = capacity.room_for_children(state, namesbaseline_of(parent.job))
+    room = capacity.room_for_children(state, namespace_of(parent.job))
     # A parent with no unfinished child may create one even if there is no room. Otherwise waiting
     # parents could fill the limit on pending runs, and none of them could ever finish.
     return min(STEP, family.count - family.created, max(room, 0 if family.unfinished else 1))
