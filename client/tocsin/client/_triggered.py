@@ -11,7 +11,7 @@ import dataclasses
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Protocol, Self
+from typing import Any, Protocol, Self
 
 from tocsin import _convert
 from tocsin._convert.params import default_args, put_input, put_key, repeats_key, to_only
@@ -21,9 +21,6 @@ from tocsin.client._later import put_due
 from tocsin.errors import ApiError
 from tocsin.types import ItemResult, Run, Trigger
 from tocsin.v1 import job_pb2, run_pb2
-
-if TYPE_CHECKING:
-    from tocsin.client._runs import RunCalls
 
 __all__ = [
     "AsyncTriggeredRun",
@@ -93,10 +90,16 @@ for _field in dataclasses.fields(Run):
     setattr(_Handle, _field.name, _LazyField(_field.name))
 
 
+class _AsyncClient(_waiting.Source, Protocol):
+    async def wait_for_runs(
+        self, runs: Iterable[Run], timeout: float | None = None, *, check: bool = False
+    ) -> list[Run]: ...
+
+
 class AsyncTriggeredRun(_Handle):
     """The `Run` that `AsyncClient.trigger` created, as it was then. Await `wait` for its end."""
 
-    _client: RunCalls
+    _client: _AsyncClient
 
     async def wait(self, timeout: float | None = None, *, check: bool = False) -> Run:
         """Waits for the run to end and returns it, like `TriggeredRun.wait`."""
@@ -154,7 +157,7 @@ class AsyncTriggeredRuns(list[AsyncTriggeredRun]):
     """
 
     def __init__(
-        self, runs: Iterable[AsyncTriggeredRun], refused: Sequence[ItemResult], client: RunCalls
+        self, runs: Iterable[AsyncTriggeredRun], refused: Sequence[ItemResult], client: _AsyncClient
     ) -> None:
         super().__init__(runs)
         self.refused = list(refused)
@@ -201,7 +204,7 @@ Send = Callable[[job_pb2.TriggerJobsRequest], Awaitable[job_pb2.TriggerJobsRespo
 
 
 async def trigger_all(
-    client: RunCalls, send: Send, triggers: Sequence[Trigger], request_id: str
+    client: _AsyncClient, send: Send, triggers: Sequence[Trigger], request_id: str
 ) -> AsyncTriggeredRuns:
     """See AsyncClient.trigger_many."""
     made: list[AsyncTriggeredRun] = []
