@@ -11,7 +11,7 @@ from tests.product_sim import definitions, site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.model import ms
 
-REPEATING = ("repair", "backfill", "retry_runs", "retry_matching")
+REPEATING = ("repair", "backfill", "retry_runs", "retry_matching", "move_runs")
 
 
 class Explained(Check):
@@ -114,13 +114,16 @@ class Explained(Check):
 
 def _selects(request, context):
     """Whether a request that names the call's job also includes its run or its times."""
-    if request.method == "retry_matching":
+    if request.method in ("retry_matching", "move_runs"):
         return True
     if request.method == "retry_runs":
         return context.run.startswith(tuple(request.names))  # A child's name extends its parent's.
     if context.nominal_time is None:
         return bool(context.upstream_run)
-    ends_before = request.to_time is not None and request.to_time < context.covers_from
+    to_time = request.to_time
+    if request.method == "repair" and request.reply:
+        to_time = to_time or request.reply.to_time  # The default is the time of the request.
+    ends_before = to_time is not None and to_time < context.covers_from
     return ms(request.from_time) <= ms(context.covers_to) and not ends_before
 
 
