@@ -14,6 +14,8 @@ def finish(s):
         return
     late, s.in_flight = s.in_flight, []
     s.apply(*late, c.UseSchema(c.SCHEMA))
+    if state.is_time_provisional:
+        leader.agree_on_time(s)
     s.apply(*(c.DeleteGate(NO_REQUEST, *scope, 0) for scope in state.gates))
     if state.gates:  # Those of queues are copies, which the home shard has deleted by now.
         moves.exchange(s)

@@ -9,6 +9,7 @@ from tests.release.mixed_history import MINUTE_MS, NO_REQUEST, QUEUES, seen
 from tocsin_node.admission import Parent
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
+from tocsin_node.core import schemas
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.incidents import IncidentStep
 from tocsin_node.core.rules import checks, lease
@@ -160,6 +161,16 @@ def elect(s):
     begin = c.BeginTerm(s.state.term + 1, "n1", limits, "wall", FIRST_TZDATA, s.now_ms - outage_ms)
     s.apply(for_schema(begin, s.state.schema))
     s.apply(c.SetByteLimits(random_byte_limits(s.rng)), c.ClockBase("majority"))
+    if s.state.is_time_provisional:
+        agree_on_time(s)
+    elif s.state.schema >= schemas.PROVISIONAL_TIME and s.state.index % 2:
+        s.apply(c.BeginTerm(s.state.term + 1, "n1", limits, "none", FIRST_TZDATA))
+        s.cluster.now_ms += 1
+
+
+def agree_on_time(s):
+    s.apply(c.ClockBase("majority", agreed_time_ms=s.now_ms + MINUTE_MS))
+    s.cluster.now_ms += MINUTE_MS
 
 
 def upgrade(s):

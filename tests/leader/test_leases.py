@@ -339,6 +339,23 @@ async def test_after_the_attempt_timeout_renewal_stops_at_the_grace_under_any_le
     assert worker.call.done()
 
 
+@virtual
+async def test_the_step_to_an_agreed_time_does_not_count_toward_an_attempt_timeout():
+    async with Node() as node:
+        replica = node.replica
+        await replica.execute(c.UseSchema(c.SCHEMA))
+        await replica.execute(c.BeginTerm(1, "n1", replica.state.limits, "none"))
+        _, lease = await leased(node, attempt_timeout_ms=20_000)
+        agreed_ms = replica.clock.now_ms() + 3_600_000
+        await replica.execute(c.ClockBase("majority", agreed_time_ms=agreed_ms))
+        assert replica.clock.now_ms() == agreed_ms
+        await node.depose()
+        node.elect()
+        back = node.worker(held=[lease])
+        await back.greet(credit=0)
+        assert not (await back.heartbeat(lease)).lost
+
+
 def _grant_time_ms(node: Node, run: str) -> int:
     lease = node.run(run).lease
     assert lease is not None
