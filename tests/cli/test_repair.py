@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shlex
 from contextlib import nullcontext
 from types import SimpleNamespace
 
@@ -26,7 +27,7 @@ class Site:
 
     def __call__(self, line):
         settings = Settings(open_client=lambda _: nullcontext(self.client))
-        return CliRunner().invoke(cli, line.split(), obj=settings, catch_exceptions=False)
+        return CliRunner().invoke(cli, shlex.split(line), obj=settings, catch_exceptions=False)
 
     def advance(self, to):
         asyncio.run(self.cluster.advance(to))

@@ -113,7 +113,8 @@ def test_dropped_runs_are_reported_until_they_are_dismissed(tocsin):
     assert "3 failed triggered runs" in tocsin("run retry --filter state=FAILED --dry-run").stderr
     for filter_, count in ("job=mail", 3), ("job=sms", 0), ("state=CANCELLED", 0), ("queue=q", 0):
         assert client.retry_matching(filter_, validate_only=True).dropped_count == count
-    assert undone(client)["default/mail"] == ("dropped_runs", 3)
+    stalls = [each.stall for each in client.list_stalls(undone=True) if "default/mail" in each.jobs]
+    assert {each.kind: each.run_count for each in stalls} == {"dropped_runs": 3, "failed_runs": 2}
     assert tocsin("job dismiss mail").exit_code == 0
     assert "default/mail" not in undone(client)
     with pytest.raises(NotFound):

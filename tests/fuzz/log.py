@@ -106,6 +106,9 @@ def _indexes(state):
     return derived(state) | {
         "leases": (state.leases, state.strays, held_in(state)),
         "extras": (extras.aged, extras.undone, extras.bytes.total),
+        "failed runs": {
+            job: (ends.by_run, list(ends.times)) for job, ends in state.failed_runs.jobs.items()
+        },
         "keys": {key: (keyed.names(*key), set(keyed.unfinished.get(key, ()))) for key in keys},
         "keyless": {name for own in state.run_indexes.values() for name in own.keyless},
         "reruns": {job: own.pending_reruns for job, own in state.run_indexes.items() if own.runs},

@@ -19,6 +19,7 @@ EXEMPT = {
         Stall.blocked_by Job.skipped_run_count Job.skipped_timer_count Job.held_for_restore
         Job.dropped_run_count Job.last_dropped_run_time Job.unrepaired_count
         Job.first_unrepaired_time Job.last_unrepaired_time
+        Job.failed_run_count Job.first_failed_run_time
         Job.deferred_run_count Job.next_deferred_time Job.only_deferred Queue.deferred_run_count
         Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time

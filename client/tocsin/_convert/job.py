@@ -252,6 +252,8 @@ def from_job(message: job_pb2.Job) -> Job:
         dead_letter_count=message.dead_letter_count,
         dropped_run_count=message.dropped_run_count,
         last_dropped_run_time=optional_time(message, "last_dropped_run_time"),
+        failed_run_count=message.failed_run_count,
+        first_failed_run_time=optional_time(message, "first_failed_run_time"),
         unrepaired_count=message.unrepaired_count,
         first_unrepaired_time=optional_time(message, "first_unrepaired_time"),
         last_unrepaired_time=optional_time(message, "last_unrepaired_time"),

@@ -15,7 +15,7 @@ from tocsin.types import Job, RunUpdate
 from tocsin.v1 import job_pb2
 
 UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender", "blocked_unwatched")
-UNDONE_KINDS = ("unrepaired", "dropped_runs")
+UNDONE_KINDS = ("unrepaired", "failed_runs", "dropped_runs")
 SCRIPT_KINDS = (
     "ignored_shebang",
     "unusable_shebang",
@@ -44,7 +44,8 @@ class StallCalls(ServiceCalls):
             parent: A namespace. Default: all that the caller may view.
             notifications: Instead, list the failing jobs that no subscription watches, and the
                 subscriptions whose deliveries fail or have no worker, or that leave out `blocked`.
-            undone: Instead, list the jobs with an `unrepaired_count` or a `dropped_run_count`.
+            undone: Instead, list the jobs with an `unrepaired_count`, a `failed_run_count` or a
+                `dropped_run_count`.
             short_leases: Instead, list the jobs that have run for 5 minutes or more and have a
                 lease under 5 minutes. A brief outage of the cluster would stop their attempts.
             ignored_shebangs: Instead, list the shell jobs whose `#!` line is ignored.
@@ -90,7 +91,7 @@ class StallCalls(ServiceCalls):
         """Stops listing a job's failed times as unrepaired, and returns the job.
 
         The times stay failed, and one that fails again is listed again. Without a period, this also
-        resets the job's `dropped_run_count`. Needs release 0.5.0 on every node.
+        resets `failed_run_count` and `dropped_run_count`. Needs release 0.5.0 on every node.
 
         Args:
             from_time, to_time: Nominal times, both inclusive. Default: all up to now.

@@ -152,6 +152,7 @@ class Event:
             and has not succeeded since, and how many there are.
         needed_by: For RECOVERED, up to 10 jobs of the same namespace that one of those times blocks
             or will block.
+        failed_run_count: For RECOVERED, the job's triggered runs that are still failed.
         incident: For BLOCKED and UNBLOCKED, the cause and its jobs. `job` is the first of them.
         output: For SUCCEEDED with `Notify.include_output`, the masked end of the command's output.
     """
@@ -181,6 +182,7 @@ class Event:
     failed_time: Sequence[datetime] = ()
     failed_time_count: int = 0
     needed_by: Sequence[str] = ()
+    failed_run_count: int = 0
     output: str = ""
 
 
@@ -225,7 +227,7 @@ class Job:
         jitter: Delays each run by a fixed offset within this window, derived from the job's name.
             At most 24 hours.
         must_succeed_within: Raises an alert if no run succeeds for this long, even during a pause.
-        last_success_time: Output only. Tracked only for jobs with `must_succeed_within`.
+        last_success_time: Output only. When a run last succeeded, if that is on record.
         alert: Output only. Set if the job has not succeeded in time or cannot be planned.
         max_runs: The job finishes once this many occurrences have run or been covered by a run. 0
             means no limit.
@@ -252,6 +254,9 @@ class Job:
             were neither repaired nor dismissed.
         first_unrepaired_time: Output only. The earliest of those times.
         last_unrepaired_time: Output only. The latest of those times.
+        failed_run_count: Output only. Failed triggered runs that were neither retried nor
+            dismissed.
+        first_failed_run_time: Output only. When the earliest of those runs failed.
         waits_for: Output only. Why its oldest waiting run has not started. Only `get_job` sets it.
         stalls: Output only. What keeps the job from running until someone acts.
         warnings: Output only. Likely mistakes in the definition. Only the calls that create or
@@ -357,6 +362,8 @@ class Job:
     dead_letter_count: int = 0
     dropped_run_count: int = 0
     last_dropped_run_time: datetime | None = None
+    failed_run_count: int = 0
+    first_failed_run_time: datetime | None = None
     unrepaired_count: int = 0
     first_unrepaired_time: datetime | None = None
     last_unrepaired_time: datetime | None = None

@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from tocsin import _display
+from tocsin import _display, _failed_runs
 from tocsin.types import Event, EventKind
 
 OUTPUT_CHARS_MIN = 100  # even where the service's limit leaves less
@@ -82,6 +82,8 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         more = event.failed_time_count - len(times[-3:])
         listed = ", ".join(map(_time, times[-3:])) + (f" and {more} earlier" if more else "")
         lines.append(f"Still failed: {listed}")
+    if event.failed_run_count:
+        lines.append(f"Still failed: {_failed_runs.counted(event.failed_run_count)}")
     if event.needed_by:
         lines.append(f"Blocks: {', '.join(event.needed_by)}")
     if link:

@@ -47,6 +47,7 @@ class Baseline(Record, frozen=True):
     # Each pair is a due time, and a time by which a run that was due then had an outcome. Runs that
     # were due earlier were overtaken by that time. Both values rise.
     passes: tuple[tuple[int, int], ...] = ()
+    success_time_ms: int = 0  # read it through `last_success_ms` of store/baselines.py
 
 
 class Loss(enum.StrEnum):

@@ -252,3 +252,5 @@ PASSES_MANY_RETRIES = 11
 COVERS_FORGOTTEN_TIMES = 11
 # Only a known cause blocked a job. No allowance was learned, and dropped work was not recorded.
 OUTCOME_CLOCKS = 11
+# A `recovered` event did not count the triggered runs that were still failed.
+FAILED_RUNS_IN_EVENTS = 11

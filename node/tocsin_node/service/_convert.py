@@ -47,11 +47,13 @@ from tocsin_node.core.model import (
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.definitions.jobs import active_count
+from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.events.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.alerts import PlanFailure
+from tocsin_node.core.store.baselines import last_success_ms
 from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import pause_causes
@@ -126,11 +128,16 @@ def job(state: State, stored: Job, now_ms: int = 0) -> job_pb2.Job:
     if (last := last_finished(state, stored.name)) is not None:
         proto.last_run, proto.last_run_state = last.name, RUN_STATE[last.state]
         put_time(proto.last_run_time, last.end_time_ms)
+    if not proto.HasField("last_success_time"):
+        put_time(proto.last_success_time, last_success_ms(state, stored.name) or None)
     proto.dead_letter_count = dead_letter_count(state, stored.name)
     if (times := unrepaired.of(state, stored)) is not None:
         proto.unrepaired_count = min(times.time_count, 2**31 - 1)
         put_time(proto.first_unrepaired_time, times.first_ms)
         put_time(proto.last_unrepaired_time, times.last_ms)
+    if count := failed_runs.count(state, stored.name):
+        proto.failed_run_count = count
+        put_time(proto.first_failed_run_time, failed_runs.first_end_ms(state, stored.name))
     if (dropped := state.dropped_runs.get(stored.name)) is not None:
         proto.dropped_run_count = dropped.count
         put_time(proto.last_dropped_run_time, dropped.time_ms)
@@ -409,6 +416,7 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
         put_time(proto.failed_time.add(), time_ms)
     proto.failed_time_count = stored.failed_time_count
     proto.needed_by.extend(stored.needed_by)
+    proto.failed_run_count = stored.failed_run_count
     proto.upstream = stored.upstream
     put_period(proto, stored.period)
     for each in stored.events:

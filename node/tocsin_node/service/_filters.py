@@ -45,6 +45,7 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
 from tocsin_node.core.store.state import State
@@ -93,7 +94,8 @@ RUN_TERMS = (
 )
 JOB_TERMS = (
     "job=, namespace=, queue=, handler=, key=, result=, calendar=, label.{key}=, and paused, "
-    "finished, alert, dead_letters, dropped_runs, unrepaired or subscription with =true or =false"
+    "finished, alert, dead_letters, dropped_runs, failed_runs, unrepaired or subscription with "
+    "=true or =false"
 )
 
 QUEUE_TERMS = "paused or limited with =true or =false"
@@ -406,6 +408,7 @@ _JOB_FLAGS: Mapping[str, JobTest] = {
     "alert": lambda job, state: state.alerts.has(job.name),
     "dead_letters": lambda job, state: dead_letter_count(state, job.name) > 0,
     "dropped_runs": lambda job, state: job.name in state.dropped_runs,
+    "failed_runs": lambda job, state: failed_runs.count(state, job.name) > 0,
     "unrepaired": lambda job, state: unrepaired.of(state, job) is not None,
 }
 

@@ -7,6 +7,7 @@ from datetime import datetime
 
 import click
 
+from tocsin import _failed_runs
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json, instant_json
@@ -24,10 +25,10 @@ JOBS_SHOWN = 5
 def dismiss(
     settings: Settings, /, *, name: str, from_time: datetime | None, to_time: datetime | None
 ) -> None:
-    """Stop listing a job's failed times as unrepaired.
+    """Stop listing a job's failed times and triggered runs.
 
     The times stay failed, so they can still be repaired, and runs that need them still wait.
-    Without --from, the job's page also stops counting the triggered runs that had failed by the
+    Without --from, this also dismisses the triggered runs that had failed by the
     end of the range. Without a range, the count of dropped runs is reset too.
     Work in the range that was skipped or replaced no longer blocks the job.
 
@@ -41,6 +42,8 @@ def dismiss(
     with settings.client() as client:
         job = client.dismiss_failures(name, from_time, to_time)
     text = f"{job.name} now has {_times(job)}"
+    if job.dead_letter_count:
+        text += f", and {_failed_runs.counted(job.failed_run_count)} still failed"
     _output.show_object(
         settings, lambda: as_json(job), name=job.name, text=lambda: click.echo(text)
     )
@@ -49,13 +52,18 @@ def dismiss(
 def undone_fields(job: Job) -> Iterator[tuple[str, str]]:
     if job.unrepaired_count:
         yield "to repair", f"{_times(job)}: {_repair_command(job)}"
+    if first := job.first_failed_run_time:
+        runs = _failed_runs.counted(job.failed_run_count)
+        yield "still failed", f"{runs}: {_failed_runs.retry_command(job.name, first)}"
     if count := job.dropped_run_count:
         last = shown_instant(job.last_dropped_run_time)
         yield "dropped runs", f"{count} failed triggered run{'s' * (count != 1)}, the last {last}"
 
 
 def shown_result(job: Job) -> str:
-    result = job.last_run_state or "-"
+    result: str = job.last_run_state or "-"
+    if job.failed_run_count > (job.last_run_state == "FAILED"):
+        result += f", {job.failed_run_count} still failed"
     return f"{result}, {job.unrepaired_count} unrepaired" if _is_hidden(job) else result
 
 

@@ -62,6 +62,7 @@ def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, s
 
 def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
     later = Column[Job]("LATER", lambda job: str(job.deferred_run_count), right=True)
+    success = Column[Job]("LAST SUCCESS", lambda job: shown_instant(job.last_success_time))
     _output.show_list(
         settings,
         jobs,
@@ -75,6 +76,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
             *([later] if any(job.deferred_run_count for job in jobs) else []),
             Column("HANDLER", lambda job: job.handler),
             Column("QUEUE", lambda job: job.queue),
+            *([success] if any(job.last_success_time for job in jobs) else []),
             Column("PRIORITY", lambda job: str(job.priority), right=True, wide=True),
             Column("OVERLAP", lambda job: job.overlap_policy.lower(), wide=True),
             Column("LABELS", shown_labels, wide=True),
@@ -84,7 +86,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         to_json=as_json,
         name=lambda job: job.name,
         empty="no jobs",
-        spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN"),
+        spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN", "LAST SUCCESS"),
     )
     if settings.output in ("table", "wide"):
         _stalls.note_blocked(jobs)

@@ -369,6 +369,9 @@ class Event(Record, frozen=True):
     output: Annotated[str, Since(9)] = ""  # see `Notify.include_output`
     # When the run or its parent was created, if that was before the namespace's offboarding.
     input_time_ms: Annotated[int, Since(11)] = 0
+    # For a `recovered` event: the triggered runs that are still failed, and when the last one did.
+    failed_run_count: Annotated[int, Since(11)] = 0
+    failed_run_time_ms: Annotated[int, Since(11)] = 0
 
     @property
     def is_success(self) -> bool:

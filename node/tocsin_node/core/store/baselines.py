@@ -34,7 +34,27 @@ def baseline_of(state: State, job: str, *, without: str = "") -> Baseline:
             if run.name != without and run.state is not RunState.CANCELLED:
                 times.append(run.end_time_ms or 0)
                 baseline = learn(state, baseline, run)
-    return replace(baseline, outcome_time_ms=max(times))
+    return replace(
+        baseline, outcome_time_ms=max(times), success_time_ms=last_success_ms(state, job)
+    )
+
+
+def last_success_ms(state: State, job: str) -> int:
+    """When the whole job last succeeded; 0 if no success is on record.
+
+    Any other end of a run stores the job's baseline, so this time outlives the run's eviction.
+    """
+    evicted = state.last_runs.get(job, ())
+    times = [last.end_time_ms for last in evicted if last.state is RunState.SUCCEEDED]
+    if (baseline := state.baselines.get(job)) is not None:
+        times.append(baseline.success_time_ms)
+    if (own := state.run_indexes.get(job)) is not None:
+        for name in islice(reversed(own.done), RUNS_READ):
+            run = state.runs[name]
+            if run.state is RunState.SUCCEEDED and not run.origin.only:
+                times.append(run.end_time_ms or 0)
+                break
+    return max(times, default=0)
 
 
 def keep_baseline(state: State, job: str) -> None:

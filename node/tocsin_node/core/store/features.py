@@ -37,6 +37,7 @@ from tocsin_node.core.store.alerts import Alerts
 from tocsin_node.core.store.children import Families, Roster
 from tocsin_node.core.store.counters import LeaseCounters
 from tocsin_node.core.store.extras import Extras
+from tocsin_node.core.store.failed_runs import FailedRuns
 from tocsin_node.core.store.keyed import KeyedRuns
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.links import Links
@@ -59,8 +60,8 @@ class FeatureState:
         "calendar_jobs", "calendar_uses", "calendar_versions", "calendars", "chains",
         "changed_calendars", "changed_gates", "changed_wide", "changed_zones", "counters",
         "deadlines", "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
-        "entry_events", "extras", "failed", "failed_count", "failing", "families", "gates",
-        "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed", "last_runs",
+        "entry_events", "extras", "failed", "failed_count", "failed_runs", "failing", "families",
+        "gates", "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed", "last_runs",
         "limits", "links", "moves", "namespace_leases", "needed_by", "outages", "owed",
         "pause_times", "pauses", "queue_leases", "relay", "removed", "reported", "reruns",
         "restored", "retention", "roster", "run_drops_left", "sharding", "strays", "streaks",
@@ -116,6 +117,7 @@ class FeatureState:
         # By the name of a job or namespace, the subscriptions that watch it.
         self.subscriptions: dict[str, OrderedSet] = {}
         self.successes = SuccessIndex()
+        self.failed_runs = FailedRuns()
         # For each job that has had a failed run and no success since, the log index of the first
         # such failure. It is maintained only while there are subscriptions.
         self.failing: dict[str, int] = {}

@@ -34,6 +34,7 @@ from tocsin_node.core.store.usage import without_output
 _BACKFILL = Cause.BACKFILL  # a global is faster than an enum attribute
 _TRIGGER = Cause.TRIGGER
 _SUCCEEDED = RunState.SUCCEEDED
+_FAILED = RunState.FAILED
 
 
 def put_run(state: State, run: Run) -> None:
@@ -58,6 +59,8 @@ def put_run(state: State, run: Run) -> None:
         if run.origin.cause is _TRIGGER and not len(state.waiting) % STAGGER_EVERY and own.pending:
             stagger(state.runs, state.waiting, own.runs, own.pending, state.keyed.of_job(run.job))
     elif before.stage.state is run.stage.state:
+        if run.stage.state is _FAILED:
+            state.failed_runs.put(run)
         return
     else:
         LEAVE[before.stage.state](state, own, before)
@@ -168,6 +171,8 @@ def put_quietly(state: State, run: Run) -> None:
     """Stores a run that keeps its state and revision, so that watches do not report it."""
     state.usage.change_run(state.run_indexes[run.job].namespace, state.runs[run.name], run)
     state.runs[run.name] = run
+    if run.stage.state is _FAILED:
+        state.failed_runs.put(run)
     if run.name in state.changed_runs:
         state.changed_runs[run.name] = run
 
@@ -470,6 +475,7 @@ def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
         _enter_extra(state, run)
     if run.origin.child is None:  # a failed child does not count as a dead letter
         state.failed[run.job] = own.failed
+        state.failed_runs.put(run)
         state.failed_count += 1
         own.namespace.failed += 1
 
@@ -484,6 +490,7 @@ def _leave_failed(state: State, own: RunIndex, run: Run) -> None:
         _leave_extra(state, run)
     if run.origin.child is not None:
         return
+    state.failed_runs.remove(run)
     state.failed_count -= 1
     own.namespace.failed -= 1
     if not own.failed:

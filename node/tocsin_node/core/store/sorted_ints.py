@@ -31,6 +31,10 @@ class _Chunked:
         """The lowest value. There must be one."""
         return self._chunks[0][0]
 
+    def last(self) -> int:
+        """The highest value. There must be one."""
+        return self._chunks[-1][-1]
+
     def first_from(self, value: int) -> int | None:
         """The lowest stored value that is at least `value`; None if there is none."""
         at = bisect_left(self._chunks, value, key=_last)

@@ -145,6 +145,7 @@ FIELDS = {
     "extras": DERIVED,
     "failed": DERIVED,
     "failed_count": DERIVED,
+    "failed_runs": DERIVED,
     "families": DERIVED,
     "feed": DERIVED,
     "fences": MOVED,

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from tocsin.v1 import job_pb2, log_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import Run, namespace_of
+from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Replica
@@ -44,6 +45,13 @@ def hides_last(state: State, run: Run | EvictedRun, caller: Caller) -> bool:
     if isinstance(run, Run):
         return caller.is_hidden(state, run)
     return state.access.is_earlier(run.job, run.end_time_ms) and not caller.has(Role.ADMIN)
+
+
+def hides_failed_runs(state: State, job: str, caller: Caller) -> Iterator[bool]:
+    """Yields whether each of a job's still failed runs is hidden, or nothing if none can be."""
+    if state.access.offboarded_ms(namespace_of(job)) and not caller.has(Role.ADMIN):
+        for run in map(state.runs.get, failed_runs.names(state, job)):
+            yield run is not None and caller.is_hidden(state, run)
 
 
 class _Hider:
@@ -80,6 +88,13 @@ class _Hider:
         if (last := last_finished(state, job.name)) and hides_last(state, last, self._caller):
             for name in ("last_run", "last_run_state", "last_run_time"):
                 job.ClearField(name)
+        if state.access.is_earlier(job.name, job.last_success_time.ToMilliseconds()):
+            job.ClearField("last_success_time")
+        for is_hidden in hides_failed_runs(state, job.name, self._caller):
+            job.failed_run_count = max(0, job.failed_run_count - is_hidden)
+            yield
+        if not job.failed_run_count:
+            job.ClearField("first_failed_run_time")
         if job.dead_letter_count:
             for name in [*state.failed.get(job.name, ()), *state.extras.undone_of(job.name)]:
                 job.dead_letter_count = max(0, job.dead_letter_count - self._is_hidden(name))

@@ -1,23 +1,28 @@
-"""Lists failed work that is still undone: unrepaired times, and dropped triggered runs."""
+"""Lists work that is still undone: unrepaired times, and failed or dropped triggered runs."""
 
 from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Iterator
+from datetime import UTC
 
+from tocsin import _failed_runs
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.needs import time_text
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.access.earlier import hides_failed_runs
 from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
 
 # By kind, the message and the fix for a caller who may see counts but no job names.
 _UNNAMED = {
     "unrepaired": ("pipelines have unrepaired times", "tocsin job list --filter unrepaired=true"),
+    "failed_runs": ("triggered runs are still failed", "tocsin job list --filter failed_runs=true"),
     "dropped_runs": (
         "failed triggered runs were dropped",
         "tocsin job list --filter dropped_runs=true",
@@ -35,6 +40,7 @@ async def scan(
         if not (job and namespace in ("", namespace_of(name)) and caller.sees_counts(name)):
             continue
         stalls = list(_of_job(state, job))
+        stalls += await _still_failed(state, name, caller, pace)
         response.job_count += bool(stalls)
         for stall in stalls:
             if caller.sees(name):
@@ -58,6 +64,22 @@ def _candidates(state: State) -> Iterator[str]:
         for name in list(table):
             yield "" if name in seen else name
             seen.add(name)
+
+
+async def _still_failed(
+    state: State, job: str, caller: Caller, pace: TimeSlice
+) -> list[job_pb2.Stall]:
+    count = failed_runs.count(state, job)
+    if not count:
+        return []
+    stall = job_pb2.Stall(kind="failed_runs", subject=job)
+    put_time(stall.since_time, failed_runs.first_end_ms(state, job))
+    async for hidden in pace.parts(hides_failed_runs(state, job, caller)):
+        count -= sum(hidden)
+    stall.run_count = count
+    stall.message = f"job {job} has {_failed_runs.counted(count)} still failed"
+    stall.fix = _failed_runs.retry_command(job, stall.since_time.ToDatetime(UTC))
+    return [stall] if count > 0 else []
 
 
 def _of_job(state: State, job: Job) -> Iterator[job_pb2.Stall]:

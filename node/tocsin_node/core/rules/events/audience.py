@@ -69,4 +69,5 @@ def _redacted(event: Event) -> Event:
         failed_times_ms=event.failed_times_ms,
         failed_time_count=event.failed_time_count,
         needed_by=event.needed_by,
+        failed_run_count=event.failed_run_count,
     )

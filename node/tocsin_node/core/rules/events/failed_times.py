@@ -1,4 +1,4 @@
-"""Adds to a `recovered` event the job's times that remain failed, and the jobs that need them.
+"""Adds to a `recovered` event the job's work that remains failed, and the jobs that need it.
 
 The state machine cannot evaluate schedules, so the upstream times that a run needs are estimated
 from the times in the ledger and in stored runs. planning/needs.py computes them exactly.
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import SCHEDULED_CAUSES, Event, Job, RunState, namespace_of
+from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.results import failed_times
 from tocsin_node.core.store.state import State
@@ -22,13 +23,19 @@ LISTED_MAX = 10  # the most failed times, and the most jobs, that one event list
 
 
 def added_to(state: State, event: Event) -> Event:
-    """Returns the event with its job's failed times, and the jobs that need those times.
+    """Returns the event with its job's failed runs and times, and the jobs that need those times.
 
     Only jobs in the namespace of the event's job are listed, because the subscriber may lack access
     to other namespaces.
     """
     if state.schema < schemas.FAILED_TIMES_IN_EVENTS:
         return event
+    if state.schema >= schemas.FAILED_RUNS_IN_EVENTS:
+        event = replace(
+            event,
+            failed_run_count=failed_runs.count(state, event.job),
+            failed_run_time_ms=failed_runs.last_end_ms(state, event.job),
+        )
     times, inherited = failed_times(state, event.job), _failed_after(state, event.job)
     newest = sorted({ms for each in (times, *inherited) for ms in each[-LISTED_MAX:]})
     if not newest:

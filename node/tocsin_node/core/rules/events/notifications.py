@@ -349,8 +349,9 @@ def send(state: State, subscription: Job, event: Event) -> None:
         return
     if not (receives(notify, event.kind) and _deliver(state, subscription, notify, shown)):
         return
-    # A `dead_letter` lists failed times only if its series of failures has already ended.
-    if notify.after_failures and event.kind is EventKind.DEAD_LETTER and not event.failed_times_ms:
+    # A `dead_letter` lists failed work only if its series of failures has already ended.
+    has_ended = event.failed_times_ms or event.failed_run_count
+    if notify.after_failures and event.kind is EventKind.DEAD_LETTER and not has_ended:
         known = {identity(state.subscription(name)) for name in watchers(state, event.job)}
         reported = filter(known.__contains__, state.reported.get(event.job, ()))
         state.reported[event.job] = (*reported, identity(subscription))

@@ -55,6 +55,8 @@ def _update_baseline(state: State, run: Run, own: RunIndex, replaced_ms: int) ->
     baseline, now_ms = baseline_of(state, run.job, without=run.name), state.time_ms
     if run.state is not RunState.CANCELLED:
         baseline = replace(learn(state, baseline, run, replaced_ms), outcome_time_ms=now_ms)
+        if _is_full_success(run):
+            baseline = replace(baseline, success_time_ms=now_ms)
         if own.pending:
             baseline = allowances.with_pass(
                 baseline, state.jobs[run.job].template, due_since_ms(run), now_ms

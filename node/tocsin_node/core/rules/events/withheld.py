@@ -80,9 +80,8 @@ class Backlog:
         if is_end and not has_heard:
             return False
         if must_wait:
-            period = event.period if event.kind is EventKind.DEAD_LETTER else None
-            if period is not None and self._state.schema >= schemas.REPORTS_OPEN_TIMES:
-                failed_from_ms = min(period.from_ms, failed_from_ms or period.from_ms)
+            if from_ms := _failed_from_ms(self._state, event):
+                failed_from_ms = min(from_ms, failed_from_ms or from_ms)
             recipient = Recipient(subscription.name, subscription.uid, has_heard, failed_from_ms)
             self._kept[key] = event, recipient
         return not must_wait
@@ -104,9 +103,18 @@ class Backlog:
             self._state.withheld.pop(self._job, None)
 
 
+def _failed_from_ms(state: State, event: Event) -> int:
+    """The first scheduled time of a `dead_letter`, or without one, when it failed. Otherwise 0."""
+    if event.kind is not EventKind.DEAD_LETTER or state.schema < schemas.REPORTS_OPEN_TIMES:
+        return 0
+    if event.period is not None:
+        return event.period.from_ms
+    return event.time_ms if state.schema >= schemas.FAILED_RUNS_IN_EVENTS else 0
+
+
 def names_open_time(event: Event, recipient: Recipient) -> bool:
-    """Whether an event's failed times may include one whose `dead_letter` was held back."""
-    return 0 < recipient.failed_from_ms <= max(event.failed_times_ms, default=0)
+    """Whether an event's failed times or runs may include one whose `dead_letter` was held back."""
+    return 0 < recipient.failed_from_ms <= max((event.failed_run_time_ms, *event.failed_times_ms))
 
 
 def _report_of_open_times(
