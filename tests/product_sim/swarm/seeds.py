@@ -22,11 +22,13 @@ from tests.product_sim.swarm import (
     twins,
     watched,
 )
+from tests.product_sim.swarm.durations import NoEarlyEnd
 from tests.product_sim.swarm.explained import Explained
 from tests.product_sim.swarm.low_bounds import LowBounds
 from tests.product_sim.swarm.oracles import BYSTANDER
 from tests.product_sim.swarm.regrants import Regrants
 from tests.product_sim.swarm.repairing import Repairing
+from tests.product_sim.swarm.restarts import Restarting
 from tests.product_sim.users import User
 from tests.scheduler_sim.pacing import paced
 from tocsin import Calendar
@@ -61,6 +63,7 @@ def play(seed, *, verbose=False):
 
     In one of five, the workers are paced and hold standbys. One in eight plays twins.
     One in 16 repairs namespaces and jobs.
+    In one of 16, the whole cluster restarts without an agreed time.
     """
     if seed % 8 == 1:
         return twins.play(seed, VARIATIONS[seed // 8 % len(VARIATIONS)], verbose=verbose)
@@ -73,6 +76,8 @@ def play(seed, *, verbose=False):
     if kind is not Watched:  # Its thresholds are shorter than a stall.
         kind = connections.in_some_seeds(kind, seed, is_paced=is_paced)
         kind = busy_workers.in_some_seeds(kind, seed)
+    if seed % 16 == 2:  # A full restart may cost the leases that stalled connections must keep.
+        kind = busy_workers.in_some_seeds(Restarted, seed)
     with ExitStack() as stack:
         if is_paced:
             # The checks allow no time for a slower pace.
@@ -86,6 +91,7 @@ def play_with(kind, seed, *, script=None, verbose=False):
         *kind.usual_checks,
         snoozes.Snoozes,
         snoozes.TimerOrder,
+        NoEarlyEnd,
         Explained,
         busy_workers.UsedAttempts,
     )
@@ -231,6 +237,10 @@ class Watched(watched.Watching, Swarm):
 
 
 class Repaired(Repairing, Swarm):
+    pass
+
+
+class Restarted(Restarting, Swarm):
     pass
 
 
