@@ -49,7 +49,7 @@ def test_a_success_does_not_hide_failed_runs(tocsin, reminders):
     reminders.send("other")
     assert "SUCCEEDED, 3 still failed" in tocsin("job list").stdout
     assert tocsin("job list --filter failed_runs=true -o name").stdout == "default/remind\n"
-    assert json.loads(tocsin("job get remind -o json").stdout)["failedRunCount"] == 3
+    assert json.loads(tocsin("job get remind -o json").stdout)["failedRunCount"] == "3"
     assert undone(tocsin.client) == {"default/remind": ("failed_runs", 3)}
     event = reminders.events[-1]
     assert (event.kind, event.failed_run_count) == (EventKind.RECOVERED, 3)
