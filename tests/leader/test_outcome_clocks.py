@@ -2,10 +2,11 @@
 
 import pytest
 
+from tests.support import transfers
 from tests.support.timeline import DAY, FOREVER, HOUR, START_MS, Does, Timeline, ms
 from tocsin_node.core import command as c
 from tocsin_node.core import schemas
-from tocsin_node.core.access import NamespacePolicy
+from tocsin_node.core.access import NamespacePolicy, Offboarding
 from tocsin_node.core.model import FanOut, Need, Overlap, RetryPolicy, ScopeKind
 from tocsin_node.leader import incidents
 from tocsin_node.leader.stalls import expired
@@ -308,6 +309,30 @@ def test_the_allowance_starts_from_retained_runs_and_outlives_them():
     assert nights(t, 1, 1, 1, 1) == 150
     t.fail_over()
     assert t.allowance(A) == (150, 150)
+
+
+def test_the_allowance_and_what_is_owed_move_to_another_shard(t):
+    t.job(A, NIGHTLY, keep_runs=1, start_deadline_ms=ms(5))
+    nights(t, 50, 50, 1)
+    t.is_stranded = lambda _: True
+    nights(t, 1)
+    t.state = transfers.move(t.state)
+    t.fail_over()
+    nights(t, 1)
+    assert (t.allowance(A), t.events()) == ((150, 150), [("blocked", 3 * DAY + 151)])
+
+
+def test_an_earlier_teams_work_starts_no_clock(t):
+    t.job(A)
+    t.job(B, start_deadline_ms=ms(1))
+    t.is_stranded = lambda _: True
+    t.send(A)
+    t.send(B)
+    t.until(5)
+    t.done(c.EnableAuth())
+    t.state.access.put(Offboarding("default", t.now_ms))
+    t.until(DAY)
+    assert [each.kind.name for each in t.stalls(A) + t.stalls(B)] == ["withheld"]
 
 
 def test_a_quick_job_stores_nothing_and_is_not_new_once_its_runs_are_evicted(t):

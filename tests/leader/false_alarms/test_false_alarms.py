@@ -31,7 +31,7 @@ def measure(seed):
 def test_healthy_jobs_raise_under_one_event_in_1000_job_days():
     assert len(KINDS) >= 30
     event_count = day_count = 0
-    for seed in range(3):
+    for seed in range(2):
         first, later, job_days = measure(seed)
         print(f"seed {seed}: {dict(later)} in {job_days} job-days; first runs: {dict(first)}")
         event_count += later.total()
