@@ -73,6 +73,18 @@ def test_a_run_keeps_its_turn_while_it_backs_off(m):
     assert m.refused(c.Grant(m.runs()[1].name, "w2", "w2")) is Reason.BLOCKED
 
 
+def test_released_runs_of_a_schedule_do_not_pile_up_beyond_the_limit(m):
+    m.limits(pending_runs=5)
+    m.create(overlap=Overlap.ALLOW)
+    for _ in range(20):
+        m.due()
+        name = m.runs()[-1].name
+        if not lease.not_ready(m.state, m.state.waiting[name], m.state.runs[name], m.now_ms):
+            release(m, name, 4)
+    assert len(m.runs()) <= 6
+    assert sum(run.covers_count for run in m.runs()) == 20
+
+
 def test_the_start_deadline_applies_from_the_fourth_release(m):
     name = scheduled(m, start_deadline_ms=5_000)
     release(m, name, 3)

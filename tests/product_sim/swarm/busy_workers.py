@@ -70,6 +70,16 @@ def restart(worker, rng):
     return 1
 
 
+def restart_while_blocked(worker, rng):
+    """A signal starts the drain without the handlers' loop."""
+    worker.worker._drain_timeout = 0.1
+    worker.session_loop.call_later(rng.uniform(0, 0.5), worker.worker.drain)
+    return block_loop(worker, rng) + 1
+
+
+FAULTS = (block_loop, freeze, restart, restart, restart_while_blocked)
+
+
 class UnsteadyWorkers(Check):
     """A fault, which uses the hooks of a check to strike just as a worker is assigned a run."""
 
@@ -77,7 +87,7 @@ class UnsteadyWorkers(Check):
         super().__init__(sim)
         self._rng = rng = random.Random(f"worker faults {sim.seed}")
         self._chance = rng.choice((0.5, 0.9, 1))
-        self._faults = rng.sample((block_loop, freeze, restart, restart), rng.randint(1, 2))
+        self._faults = rng.sample(FAULTS, rng.randint(1, 2))
         self._calm_time = 0.0
 
     def assigned(self, run):
