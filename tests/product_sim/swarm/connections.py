@@ -35,8 +35,9 @@ class Stalling:
         rng = random.Random(f"stall {seed}")
         self.lease_s = rng.choice(LEASES_S)
         self.stall_time = -math.inf
-        self._calls_before_stall = rng.randrange(6)
-        self._stall_after = rng.choice((0, 0.1, 3, 3)) * rng.random()
+        self._calls_before_stall = rng.choice((0, 0, 1, 2, 5))
+        # Workers take a few seconds to open their standbys.
+        self._stall_after = rng.choice((0, 4, 4, 4)) + rng.choice((0.1, 3)) * rng.random()
 
     @property
     def is_calm(self):
