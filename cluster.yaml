@@ -32,6 +32,11 @@ archive:
   retention: 90d
   size: 20GiB               # of records on each node; the write-ahead log is extra
 
+# Prometheus gets a series for each job that needs attention: see docs/operations/paging.md.
+metrics:
+  jobs: true                # the default is false
+  # job_labels: [owner, severity]
+
 # The values below are the defaults, except the examples for certs, first_index and attempt_timeout.
 raft:
   # The profile sets how quickly a silent leader is replaced. lan uses the two timings shown;

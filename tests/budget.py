@@ -49,6 +49,8 @@ OUTSIDE_SYSTEMS = (
     "kubernetes/test_worker.py::test_the_next_worker_finds_what_a_killed_one_left",
     "system/test_deploy_files.py",
     "system/test_django.py::test_the_example_runs_and_is_redeployed",
+    "system/test_paging.py",
+    "system/test_paging_rules.py",
     "system/test_postgres.py",
     "system/test_systemd_import.py",
     "workers/test_http_servers.py",

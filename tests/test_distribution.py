@@ -29,9 +29,7 @@ def test_the_source_archive_has_nothing_of_a_cluster_that_was_made_in_the_checko
 
 
 def test_the_chart_has_its_own_copy_of_the_alert_rules():
-    copy, rules = (
-        ROOT / "deploy/helm/tocsin/files/alerts.yml",
-        ROOT / "deploy/prometheus/alerts.yml",
-    )
-    assert not copy.is_symlink()
-    assert copy.read_text() == rules.read_text(), f"run: cp {rules} {copy}"
+    for name in "alerts.yml", "paging.yml":
+        copy, rules = ROOT / "deploy/helm/tocsin/files" / name, ROOT / "deploy/prometheus" / name
+        assert not copy.is_symlink()
+        assert copy.read_text() == rules.read_text(), f"run: cp {rules} {copy}"

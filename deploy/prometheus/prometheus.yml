@@ -3,6 +3,7 @@ global:
   scrape_interval: 15s
   evaluation_interval: 15s
 
+# To page each team for its own jobs, add paging.yml: see docs/operations/paging.md.
 rule_files: [alerts.yml]
 
 scrape_configs:

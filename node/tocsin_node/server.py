@@ -232,6 +232,7 @@ class Server:
             self.metrics.archive_status = self.group.archive.status
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)
+            self._services.job_series.export(self.metrics)
             series = partial(expiry.series, self.group.replica)
             self.metrics.export_while_leading(series, every_s=expiry.EXPORT_S)
             self.metrics.export_while_leading(self._services.stalls.series, every_s=60.0)

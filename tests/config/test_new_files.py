@@ -2,7 +2,9 @@
 
 import pytest
 
+from tests.docs.pages import ROOT
 from tests.support.api import config_text
+from tocsin_node.config import load
 from tocsin_node.security import provision
 
 
@@ -22,6 +24,13 @@ def test_a_moved_cluster_keeps_its_limits(tmp_path, more, kept):
     moved = provision.init(tmp_path / "prod", ["n1=a.example"], source=source)
     assert history(moved) == (kept, 1_000_000)
     assert not moved.archive.enabled
+    assert not moved.metrics.jobs
+
+
+def test_new_files_turn_the_series_of_jobs_on(tmp_path):
+    assert provision.init(tmp_path / "prod", ["n1=a.example"]).metrics.jobs
+    assert provision.local_node(tmp_path / "cluster.yaml", "n1").metrics.jobs
+    assert load(ROOT / "cluster.yaml", env={}).metrics.jobs
 
 
 def test_new_files_turn_the_archive_on(tmp_path):

@@ -181,6 +181,13 @@ def test_the_examples_of_the_manual_render(render):
     assert {"Deployment/tocsin-worker-web", "Ingress/tocsin"} <= render(**values).keys()
 
 
+def test_the_paging_rules_are_optional(render):
+    name = "PrometheusRule/tocsin-paging"
+    rules = yaml.safe_load((ROOT / "deploy/prometheus/paging.yml").read_text())
+    assert render(alertRules={"paging": True})[name]["spec"] == rules
+    assert name not in render(alertRules={"enabled": True})
+
+
 def test_monitoring_covers_every_shard_with_the_shipped_rules(render):
     items = render(**EVERYTHING)
     rules = yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text())

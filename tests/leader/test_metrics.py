@@ -20,6 +20,7 @@ from tocsin_node.monitoring.metrics import QUEUES_MAX, Load, Metrics
 from tocsin_node.replica import Changes
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.service._pages import Slices
+from tocsin_node.service.paging.series import JobSeries
 from tocsin_node.service.stalls.service import Stalls
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
@@ -197,8 +198,9 @@ async def test_what_the_pages_name_is_measured() -> None:
         families += await expiry.series(node.replica)
         stalls = Stalls(node.replica, slices, None, node.dispatcher.serving, lambda: None)
         families += await stalls.series()
+        families += await JobSeries(node.replica, slices, node.dispatcher, lambda: None).compute()
         measured = {each.name + "_total" * (each.type == "counter") for each in families}
-    for page in ("operations/monitoring", "guide/notifications"):
+    for page in ("operations/monitoring", "operations/paging", "guide/notifications"):
         text = (ROOT / "docs" / f"{page}.md").read_text()
         named = set(re.findall(r"`(tocsin_[a-z_]+)", text))
         assert named

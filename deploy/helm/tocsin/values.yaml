@@ -135,4 +135,6 @@ serviceMonitor:
   labels: {}
 alertRules:
   enabled: false
+  # One alert for each job that needs attention. Needs Prometheus 2.42 or later.
+  paging: false
   labels: {}

@@ -32,9 +32,11 @@ from tocsin_node.config._values import (
     read_hashes,
     read_host_names,
     read_instant,
+    read_job_labels,
     read_listen,
     read_log_index,
     read_name,
+    series_label,
     size_bytes,
     whole_number,
 )
@@ -447,6 +449,19 @@ class MetricsConfig(Section):
         description="Export the usage, quotas and lateness of each namespace. This adds about ten "
         "series per namespace, for at most 10,000 namespaces.",
     )
+    jobs: Annotated[bool, BeforeValidator(read_boolean)] = Field(
+        default=False,
+        description="Export a series for each job that needs attention, for central paging. This "
+        "shows the names of those jobs to the `monitor` role. New cluster files set it.",
+    )
+    job_labels: Annotated[tuple[str, ...], BeforeValidator(read_job_labels)] | None = Field(
+        default=None,
+        description="The keys of up to 10 job labels that those series carry, as `label_KEY`.",
+    )
+
+    def label_names(self) -> dict[str, str]:
+        """The name in Prometheus of each selected job label, by its key."""
+        return {key: series_label(key) for key in self.job_labels or ()}
 
 
 class WebConfig(Section):

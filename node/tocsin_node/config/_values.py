@@ -16,6 +16,7 @@ from tocsin._transport.credentials import format_hash, parse_hash
 
 DAY_MS = 24 * 60 * 60 * 1000
 FIRST_INDEX_MAX = 2**60
+JOB_LABELS_MAX = 10
 LISTENERS = ("raft", "api", "http", "web")
 
 
@@ -155,6 +156,25 @@ def read_host_names(value: object) -> tuple[str, ...]:
     ):
         raise ValueError(mismatch(value, "a list of host names without a scheme or port"))
     return tuple(name.lower() for name in value)
+
+
+def read_job_labels(value: object) -> tuple[str, ...]:
+    if not isinstance(value, list) or len(value) > JOB_LABELS_MAX:
+        raise ValueError(mismatch(value, f"a list of at most {JOB_LABELS_MAX} label keys"))
+    keys: dict[str, str] = {}
+    for key in value:
+        if not (isinstance(key, str) and key.isprintable() and re.fullmatch("[^ =]{1,63}", key)):
+            raise ValueError(mismatch(key, "1 to 63 printable characters without spaces or ="))
+        name = series_label(key)
+        if name in keys:
+            raise ValueError(f"got {shown(keys[name])} and {shown(key)}, which both become {name}")
+        keys[name] = key
+    return tuple(value)
+
+
+def series_label(key: str) -> str:
+    """The name of a job's label in Prometheus."""
+    return "label_" + re.sub("[^A-Za-z0-9]", "_", key)
 
 
 def read_hashes(value: object) -> tuple[str, ...]:

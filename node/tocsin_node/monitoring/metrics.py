@@ -1,8 +1,8 @@
 """A node's Prometheus metrics, served at `/metrics` on its `http` address.
 
 Only the current leader counts runs, so sums over all nodes are correct. Labels are queues and
-outcomes, never jobs or runs, whose number is unbounded. Without an `http` address, nothing is
-measured.
+outcomes, because the number of jobs and runs is unbounded. Only service/paging names jobs. Without
+an `http` address, nothing is measured.
 """
 
 from __future__ import annotations
@@ -197,10 +197,14 @@ class Metrics:
         )
 
     def export_while_leading(
-        self, compute: Callable[[], Awaitable[list[Metric]]], *, every_s: float
+        self,
+        compute: Callable[[], Awaitable[list[Metric]]],
+        *,
+        every_s: float,
+        every_s_max: float = 0,
     ) -> None:
         """Adds series that take some work to compute. Call it before `start`."""
-        series = LeaderSeries(self._replica, compute, every_s=every_s)
+        series = LeaderSeries(self._replica, compute, every_s=every_s, every_s_max=every_s_max)
         self._leader_series.append(series)
         self.registry.register(series)
 

@@ -41,7 +41,12 @@ PORT_STEP = 100  # between nodes that share a host
 # node with 2 GB once jobs may keep this many: a finished run takes up to about 1.5 KB.
 NEW_LIMITS = {"runs_per_job": 1_000, "finished_runs": 250_000}
 # The archive is off by default, because an existing cluster may rely on its limits to erase data.
-NEW_SETTINGS: dict[str, Any] = {"limits": NEW_LIMITS, "archive": {"enabled": True}}
+# So are the series of jobs, because it may rely on the monitor role seeing no job names.
+NEW_SETTINGS: dict[str, Any] = {
+    "limits": NEW_LIMITS,
+    "archive": {"enabled": True},
+    "metrics": {"jobs": True},
+}
 
 _WITH_PORT = re.compile(r"(\[.*\]|[^:]*):[0-9]{1,9}")
 

@@ -21,6 +21,7 @@ from tocsin_node.service.jobs.service import JobService
 from tocsin_node.service.jobs.writes import ClaimQueues
 from tocsin_node.service.members import ShardHooks
 from tocsin_node.service.overview.service import OverviewService
+from tocsin_node.service.paging.series import JobSeries
 from tocsin_node.service.queues import QueueService, Sharing
 from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.runs.service import RunService
@@ -84,6 +85,7 @@ class Services:
         self.queues = QueueService(replica, slices, workers=lambda: list(dispatcher.sessions))
         self.usage = UsageService(replica, slices, dispatcher.sessions.awaits_slot)
         self.usage_metrics = UsageMetrics(self.usage, slices)
+        self.job_series = JobSeries(replica, slices, dispatcher, self.jobs.names)
         self.access = AccessService(replica, slices)
         self.logs = LogService(replica, open_archive)
         self.fences = FenceService(replica)

@@ -36,3 +36,12 @@ metadata:
   labels: {{ toJson (merge (fromYaml $labels) .Values.alertRules.labels) }}
 spec: {{- .Files.Get "files/alerts.yml" | required "files/alerts.yml is missing" | nindent 2 }}
 {{- end }}
+{{- if .Values.alertRules.paging }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: tocsin-paging
+  labels: {{ toJson (merge (fromYaml $labels) .Values.alertRules.labels) }}
+spec: {{- .Files.Get "files/paging.yml" | required "files/paging.yml is missing" | nindent 2 }}
+{{- end }}

@@ -1,0 +1,33 @@
+# Sends each team the alerts of its own namespace. Replace the example teams and their receivers.
+# Set-up: docs/operations/paging.md
+route:
+  # Gets the cluster's own alerts, and those of namespaces that have no route.
+  receiver: platform
+  # One message lists all of a team's jobs that have the same alert.
+  group_by: [job, tocsin_namespace, alertname]
+  group_wait: 30s
+  group_interval: 5m
+  repeat_interval: 4h
+  # Match the namespace first. Any team can give its jobs any label.
+  routes:
+    - matchers: ['tocsin_namespace="pay"']
+      receiver: pay
+      routes:
+        - matchers: ['label_severity="page"']
+          receiver: pay-oncall
+    - matchers: ['tocsin_namespace="data"']
+      receiver: data
+    - matchers: ['tocsin_namespace="shop"']
+      receiver: shop
+
+receivers:
+  - name: platform
+    webhook_configs: [{url: "https://pager.example/platform"}]
+  - name: pay
+    webhook_configs: [{url: "https://pager.example/pay"}]
+  - name: pay-oncall
+    webhook_configs: [{url: "https://pager.example/pay-oncall"}]
+  - name: data
+    webhook_configs: [{url: "https://pager.example/data"}]
+  - name: shop
+    webhook_configs: [{url: "https://pager.example/shop"}]

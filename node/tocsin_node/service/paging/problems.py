@@ -1,0 +1,110 @@
+"""Finds the jobs that need attention, from the indexes of unfinished and failed work.
+
+A problem's kind identifies its alert, so it must be the same on every leader. Its cause may change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from typing import NamedTuple
+
+from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.rules.events import failed_runs, overdue
+from tocsin_node.core.rules.pauses import silence
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.leader.stalls.explanations import Serving
+from tocsin_node.leader.stalls.suspects import Seen, suspects
+from tocsin_node.service.access.caller import ANONYMOUS
+from tocsin_node.service.overview._runs import failure_since_success
+
+# These count only once a run waits. Until then, a worker may just have scaled to zero.
+_EARLY_KINDS = kinds.NO_WORKER, kinds.QUEUE_PAUSED, kinds.NAMESPACE_PAUSED, kinds.NOT_GRANTED
+
+
+class Problem(NamedTuple):
+    job: Job
+    kind: str
+    cause: str
+
+
+class ProblemScan:
+    """One pass. Each method that is named after a kind returns its cause, or "" for none."""
+
+    def __init__(self, state: State, now_ms: int, serving: Serving) -> None:
+        self._state = state
+        self._now_ms = now_ms
+        self._diagnosis = Diagnosis(state, now_ms, serving, lambda job: True)
+
+    def steps(self, batches: Iterable[list[str]]) -> Iterator[Problem | None]:
+        """Yields None between steps, so that the caller can pause. The state may change then.
+
+        Args:
+            batches: As for `suspects`.
+        """
+        state = self._state
+        yield from self._examine(
+            chain(suspects(state, self._now_ms, batches), self._running_with_deadline()),
+            blocked=self._blocked,
+            overdue=self._overdue,
+        )
+        yield from self._examine([*state.failed, *state.dropped_runs], failing=self._failing)
+        alerts = state.alerts
+        yield from self._examine([*alerts.raised, *alerts.unplannable], alert=self._alert)
+
+    def _running_with_deadline(self) -> Iterator[str | None]:
+        state = self._state
+        for run in map(state.runs.get, [*state.leases, *state.families.started]):
+            yield run.job if run is not None and run.template.finish_within_ms else None
+
+    def _examine(
+        self, names: Iterable[str | None], **checks: Callable[[Job], str]
+    ) -> Iterator[Problem | None]:
+        done = Seen()
+        for name in names:
+            job = self._state.job(name) if name and done.add(name) else None
+            if job is not None and self._is_reportable(job):
+                problems = [Problem(job, kind, check(job)) for kind, check in checks.items()]
+                yield from (problem for problem in problems if problem.cause)
+            yield None
+        yield from done.free()
+
+    def _is_reportable(self, job: Job) -> bool:
+        is_here = self._state.sharding.owns(namespace_of(job.name))
+        return is_here and not self._is_silenced(job)
+
+    def _is_silenced(self, job: Job | None) -> bool:
+        return job is not None and silence.covers(self._state, job, self._now_ms)
+
+    def _blocked(self, job: Job) -> str:
+        for stall in self._diagnosis.of(job):
+            is_early = stall.kind in _EARLY_KINDS and not stall.run_count
+            root = self._state.job(stall.subject) if stall.kind.about_job else None
+            if not (is_early or self._is_silenced(root)):
+                return stall.kind.name
+        return ""
+
+    def _overdue(self, job: Job) -> str:
+        is_late = overdue.oldest_late(self._state, job) is not None
+        return "finish_within" if is_late and not self._may_catch_up(job) else ""
+
+    def _failing(self, job: Job) -> str:
+        state = self._state
+        last = failure_since_success(state, job.name, ANONYMOUS)
+        if last is not None and (last.end_time_ms or 0) >= failed_runs.from_ms(state, job.name):
+            return "dead_letter"
+        if failed_runs.count(state, job.name):
+            return "failed_runs"
+        return "dropped_runs" if job.name in state.dropped_runs else ""
+
+    def _alert(self, job: Job) -> str:
+        alerts = self._state.alerts
+        if job.name in alerts.unplannable:
+            return "planning"
+        is_late = job.name in alerts.raised
+        return "must_succeed_within" if is_late and not self._may_catch_up(job) else ""
+
+    def _may_catch_up(self, job: Job) -> bool:
+        return silence.excuses_delay(self._state, job, self._now_ms)

@@ -1,0 +1,188 @@
+"""Which jobs get a series, with which labels, and how the series are shared (paging.md)."""
+
+import asyncio
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.api import config
+from tests.support.recovery_site import at, running
+from tests.support.timeline import FOREVER, Does, Timeline, ms
+from tocsin_node.config import ConfigError
+from tocsin_node.core import command as c
+from tocsin_node.core.model import RetryPolicy
+from tocsin_node.service.paging import shares
+from tocsin_node.service.paging.problems import Problem, ProblemScan
+
+A, OFTEN = "default/a", "*/5 * * * *"
+FAIL, ONCE = Does(1, "fail"), RetryPolicy(1)
+
+
+@pytest.fixture
+def t():
+    return Timeline()
+
+
+@pytest.fixture
+def site():
+    with running() as site:
+        site.serve()
+        yield site
+
+
+def steps(t):
+    return list(ProblemScan(t.state, t.now_ms, t.fleet.serving).steps([list(t.state.jobs)]))
+
+
+def problems(t, minute):
+    t.until(minute)
+    return [(each.kind, each.cause) for each in steps(t) if each]
+
+
+def exported(site):
+    embedded = site.cluster._embedded
+    families = asyncio.run(embedded.call(embedded._leader()._services.job_series.compute()))
+    return [family.samples for family in families]
+
+
+def causes(site):
+    named, *_ = exported(site)
+    return sorted(each.labels["cause"] for each in named)
+
+
+def test_a_hung_job_keeps_its_kind_when_its_leader_and_cause_change(t):
+    t.job(A, OFTEN)
+    t.until(19)
+    t.handlers[A] = FOREVER
+    assert problems(t, 49) == []
+    assert problems(t, 51) == [("blocked", "held_up")]
+    t.fail_over(outage=5)
+    t.worker.queues = ()
+    assert problems(t, 56) == [("blocked", "no_worker")]
+
+
+def test_a_missing_worker_counts_once_a_run_waits(t):
+    t.job(A, "30 * * * *", queue="empty")
+    t.send(A, delay_ms=ms(60))
+    assert problems(t, 29) == []
+    assert problems(t, 31) == [("blocked", "no_worker")]
+
+
+def test_a_scheduled_job_is_failing_until_it_succeeds_or_is_dismissed(t):
+    t.job(A, OFTEN, FAIL, retry=ONCE)
+    assert problems(t, 2) == [("failing", "dead_letter")]
+    t.done(c.DismissFailures(t.request(), A, None, None))
+    assert problems(t, 3) == []
+    assert problems(t, 7) == [("failing", "dead_letter")]
+    t.handlers[A] = 1
+    assert problems(t, 10.5) == [("failing", "dead_letter")]
+    assert problems(t, 12) == []
+
+
+def test_another_success_does_not_settle_a_failed_triggered_run(t):
+    t.job(A, does=FAIL, retry=ONCE)
+    t.send(A)
+    t.until(2)
+    t.handlers[A] = 1
+    t.send(A)
+    assert problems(t, 4) == [("failing", "failed_runs")]
+    t.done(c.DismissFailures(t.request(), A, None, None))
+    assert problems(t, 5) == []
+
+
+def test_a_running_run_is_overdue_until_it_ends(t):
+    t.job(A, does=10, finish_within_ms=ms(5))
+    run = t.send(A)
+    assert problems(t, 4) == []
+    t.until(6)
+    t.done(c.RaiseOverdue(run))
+    assert problems(t, 7) == [("overdue", "finish_within")]
+    assert problems(t, 11) == []
+
+
+def test_a_job_that_cannot_be_planned_has_an_alert(t):
+    t.job(A, OFTEN)
+    t.state.alerts.plan_failed(t.state.jobs[A], "unknown zone", t.now_ms)
+    assert [(each.kind, each.cause) for each in steps(t) if each] == [("alert", "planning")]
+
+
+def test_healthy_jobs_add_no_step_to_a_scan(t):
+    counts = []
+    for minute, job_count in (3, 3), (8, 50):
+        for number in range(job_count):
+            t.job(f"team{minute}/j{number}", OFTEN)
+        assert problems(t, minute) == []
+        counts.append(len(steps(t)))
+    assert counts[0] == counts[1]
+
+
+def test_a_silent_pause_hides_problems_and_a_deletion_ends_them(site):
+    site("job create a --cron '0 1 * * *' --command true --must-succeed-within 40m")
+    site.advance(at(1, 20))
+    assert causes(site) == ["must_succeed_within", "no_worker"]
+    site("queue pause default --until 2027-03-01T02:20:00Z --silent")
+    assert causes(site) == []
+    site.advance(at(2, 40))
+    assert causes(site) == ["must_succeed_within", "no_worker"]
+    site("job delete a --yes --cancel-running")
+    assert causes(site) == []
+
+
+def test_a_scan_is_incomplete_while_workers_are_expected_back(site):
+    assert exported(site)[-1][0].value == 1
+    site.cluster._embedded._leader().group.dispatcher.sessions.returns.expect_unknown(0)
+    assert exported(site)[-1][0].value == 0
+
+
+def test_jobs_beyond_the_limit_are_counted(site, monkeypatch):
+    monkeypatch.setattr(shares, "SHARE_MAX", 1)
+    for name in "big/c", "big/a", "big/b", "small/a":
+        site.job(name, queue="empty")
+        site.client.trigger(name)
+    named, (omitted,), _ = exported(site)
+    assert [each.labels["tocsin_job"] for each in named] == ["big/a", "small/a"]
+    assert (omitted.labels, omitted.value) == ({"tocsin_namespace": "big", "kind": "blocked"}, 2)
+
+
+@pytest.mark.parametrize(
+    ("most", "expected"),
+    [
+        (1_000, [("a", 1, 1), ("a", 100, 300), ("b", 40, 40), ("c", 2, 2)]),
+        (23, [("a", 1, 1), ("a", 10, 300), ("b", 10, 40), ("c", 2, 2)]),
+        (22, [("a", 1, 1), ("a", 9, 300), ("b", 9, 40), ("c", 2, 2)]),
+        (2, [("a", 1, 1), ("a", 1, 300), ("", 0, 42)]),
+    ],
+)
+def test_the_largest_shares_shrink_first_in_any_order(monkeypatch, most, expected):
+    monkeypatch.setattr(shares, "SERIES_MAX", most)
+    needs = ("a", "blocked", 1), ("a", "failing", 300), ("b", "failing", 40), ("c", "failing", 2)
+    found = [
+        Problem(SimpleNamespace(name=f"{team}/{number:03}"), kind, "")
+        for team, kind, count in needs
+        for number in range(count)
+    ]
+    random.Random(most).shuffle(found)
+    divider = shares.Shares()
+    for problem in found:
+        divider.add(problem)
+    divided = list(divider.divided())
+    assert [(each.namespace, len(each.named), each.count) for each in divided] == expected
+    for share in divided:
+        assert [int(each.job.name[2:]) for each in share.named] == list(range(len(share.named)))
+
+
+@pytest.mark.parametrize(
+    ("labels", "words"),
+    [
+        ("owner", "a list of at most 10"),
+        (list("abcdefghijk"), "a list of at most 10"),
+        (["a=b"], "without spaces or ="),
+        ([""], "1 to 63"),
+        ([["a"]], "1 to 63"),
+        (["on-call", "on.call"], "both become label_on_call"),
+    ],
+)
+def test_bad_job_labels_are_refused(tmp_path, labels, words):
+    with pytest.raises(ConfigError, match=rf"metrics\.job_labels.*{words}"):
+        config(tmp_path, more=f"metrics: {{job_labels: {labels}}}")

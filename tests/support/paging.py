@@ -1,0 +1,104 @@
+"""Prometheus and Alertmanager on loopback with the shipped files, and a receiver for their pages.
+
+Only addresses and waits are changed.
+"""
+
+import json
+import re
+import subprocess
+import threading
+import urllib.parse
+import urllib.request
+from contextlib import ExitStack, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import yaml
+
+from tests.docs.pages import ROOT, block
+from tests.support.programs import require
+from tocsin_node.runtime.ports import free_ports
+
+SHIPPED = ROOT / "deploy/prometheus"
+WAIT_S = 3  # replaces the two minutes of the rules
+
+
+class Receiver(BaseHTTPRequestHandler):
+    def do_POST(self):
+        message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.pages += [(self.path.strip("/"), alert) for alert in message["alerts"]]
+        self.send_response(200)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+class Paging:
+    """`pages` has each delivered alert, with its receiver."""
+
+    def __init__(self, prometheus, pages):
+        self._prometheus = prometheus
+        self.pages = pages
+
+    def query(self, expression):
+        query = urllib.parse.urlencode({"query": expression})
+        url = f"http://{self._prometheus}/api/v1/query?{query}"
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return json.load(response)["data"]["result"]
+
+
+@contextmanager
+def paging(folder, targets):
+    prometheus, alertmanager = (f"127.0.0.1:{port}" for port in free_ports(2))
+    with ExitStack() as stack:
+        receiver = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Receiver))
+        receiver.pages = []
+        thread = threading.Thread(target=receiver.serve_forever)
+        thread.start()
+        stack.callback(thread.join)
+        stack.callback(receiver.shutdown)
+
+        def start(program, *arguments):
+            log = stack.enter_context((folder / f"{program}.log").open("wb"))
+            process = subprocess.Popen([require(program), *arguments], stdout=log, stderr=log)
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+
+        start(
+            "prometheus-alertmanager",
+            f"--config.file={_alertmanager_file(folder, receiver.server_port)}",
+            f"--storage.path={folder / 'alertmanager'}",
+            f"--web.listen-address={alertmanager}",
+            "--cluster.listen-address=",
+        )
+        start(
+            "prometheus",
+            f"--config.file={_prometheus_file(folder, targets, alertmanager)}",
+            f"--storage.tsdb.path={folder / 'tsdb'}",
+            f"--web.listen-address={prometheus}",
+            "--rules.alert.resend-delay=10s",
+        )
+        yield Paging(prometheus, receiver.pages)
+
+
+def _alertmanager_file(folder, port):
+    config = yaml.safe_load((SHIPPED / "alertmanager.yml").read_text())
+    config["route"] |= {"group_wait": "0s", "group_interval": "1s"}
+    for receiver in config["receivers"]:
+        (webhook,) = receiver["webhook_configs"]
+        webhook["url"] = f"http://127.0.0.1:{port}{urllib.parse.urlsplit(webhook['url']).path}"
+    (path := folder / "alertmanager.yml").write_text(yaml.safe_dump(config))
+    return path
+
+
+def _prometheus_file(folder, targets, alertmanager):
+    config = yaml.safe_load(block("operations/paging.md", "rule_files"))
+    for name in config["rule_files"]:
+        rules = re.sub(r"for: 2m\b", f"for: {WAIT_S}s", (SHIPPED / name).read_text())
+        (folder / name).write_text(rules)
+    (manager,) = config["alerting"]["alertmanagers"]
+    manager["static_configs"] = [{"targets": [alertmanager]}]
+    config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
+    config["scrape_configs"] = [{"job_name": "tocsin", "static_configs": [{"targets": targets}]}]
+    (path := folder / "prometheus.yml").write_text(yaml.safe_dump(config))
+    return path

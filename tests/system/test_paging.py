@@ -1,0 +1,142 @@
+"""Three teams are paged through real nodes, workers, Prometheus and Alertmanager."""
+
+import pytest
+import yaml
+
+from tests.docs.pages import block
+from tests.support.cluster import PATIENCE_S, ProcessCluster
+from tests.support.paging import WAIT_S, paging
+from tests.support.waiting import until
+from tocsin import Client
+from tocsin_node.runtime.ports import free_ports
+from tocsin_node.verify.scratch import Scratch
+
+# A node that allows a first run 8 seconds instead of 4 hours, and looks twice a second.
+HASTY_NODE = """
+import runpy
+from tocsin_node.core import allowances
+from tocsin_node.service.paging import series
+allowances.FLOOR_MS = 1_000
+series.EVERY_S = series.EVERY_S_MAX = 0.5
+runpy.run_module("tocsin_node", run_name="__main__")
+"""
+SETTINGS = "leases: {default: 5m}\nraft: {segment: 4MiB, disk_reserve: 1MiB}\n"
+OWNER = 'pay",tocsin_namespace="pay"} \\n {{ é }}'
+PROBLEMS = [
+    ("data", "TocsinJobBlocked", "data/extract"),
+    ("pay-oncall", "TocsinJobFailing", "pay/close"),
+    ("shop", "TocsinJobBlocked", "shop/stock"),
+]
+
+
+@pytest.fixture
+def scratch(tmp_path):
+    settings = SETTINGS + block("operations/paging.md", "job_labels")
+    scratch = Scratch(tmp_path, ["n1", "n2", "n3"], settings)
+    yield scratch
+    scratch.stop()
+
+
+@pytest.fixture
+def pager(scratch):
+    config = yaml.safe_load(scratch.config.read_text())
+    for node, port in zip(config["nodes"], free_ports(3), strict=True):
+        node["http"] = f"127.0.0.1:{port}"
+    scratch.config.write_text(yaml.safe_dump(config))
+    with paging(scratch.folder, [node["http"] for node in config["nodes"]]) as pager:
+        yield pager
+
+
+@pytest.fixture
+def client(scratch, pager):
+    for node in scratch.node_ids:
+        start_node(scratch, node)
+    ProcessCluster(scratch).until_listening(*scratch.node_ids)
+    with Client(scratch.config, timeout=PATIENCE_S) as client:
+        yield client
+
+
+def start_node(scratch, node):
+    scratch.start(node, ["-c", HASTY_NODE, "--node", node, "-c", str(scratch.config)])
+
+
+def start_worker(scratch, queue):
+    command = ["-m", "tocsin", "-c", str(scratch.config), "worker", "shell"]
+    scratch.start(queue, [*command, "--queue", queue, "--slots", "4"])
+
+
+def delivered(pager, status):
+    """Everything that teams received, and anything about a team that the platform received."""
+    return sorted(
+        (receiver, alert["labels"]["alertname"], alert["labels"].get("tocsin_job"))
+        for receiver, alert in pager.pages
+        if alert["status"] == status
+        if receiver != "platform" or "tocsin_namespace" in alert["labels"]
+    )
+
+
+def until_lasting(pager, expression):
+    """Waits until an expression has held for long enough that any page would have been sent."""
+    seconds = WAIT_S + 3
+    query = f"count_over_time(({expression})[{seconds}s:1s]) >= {seconds}"
+    until(lambda: pager.query(query), query)
+
+
+def test_each_team_gets_its_own_page_once_until_the_fix(scratch, pager, client):
+    fixed = scratch.folder / "fixed"
+    start_worker(scratch, "default")
+    start_worker(scratch, "shop")
+    client.apply_job(
+        "data/extract",
+        command=f"until [ -e {fixed} ]; do sleep 0.5; done",
+        labels={"owner": OWNER, "severity": "page", "customer": "private"},
+    )
+    client.apply_job(
+        "pay/close",
+        command=f"test -e {fixed}",
+        max_attempts=1,
+        finish_within="1h",
+        labels={"severity": "page"},
+    )
+    client.apply_job("pay/healthy", command="true", finish_within="1h")
+    client.apply_job("shop/stock", command="true", queue="shop", finish_within="1h")
+    until(lambda: len(list(client.list_workers())) == 2)
+    client.trigger("data/extract")
+    failed = client.trigger("pay/close")
+    for name in "pay/healthy", "shop/stock":
+        client.trigger(name).wait(timeout=PATIENCE_S, check=True)
+    scratch.kill("shop")
+    until(lambda: len(list(client.list_workers())) == 1)
+    client.trigger("shop/stock")
+
+    until(lambda: len(delivered(pager, "firing")) >= 3, logs=lambda: str(pager.pages))
+    assert delivered(pager, "firing") == PROBLEMS
+    assert dict(pager.pages)["data"]["labels"] == {
+        "alertname": "TocsinJobBlocked",
+        "job": "tocsin",
+        "severity": "warning",
+        "tocsin_namespace": "data",
+        "tocsin_job": "data/extract",
+        "kind": "blocked",
+        "label_owner": OWNER,
+        "label_severity": "page",
+    }
+
+    # Without a quorum, this failover lasts longer than the rules' `keep_firing_for`.
+    leader = until(lambda: client.cluster_status().leader_id)
+    follower = next(node for node in scratch.node_ids if node != leader)
+    scratch.kill(follower)
+    scratch.kill(leader)
+    until_lasting(pager, "absent(tocsin_job_needs_attention)")
+    start_node(scratch, follower)
+    until_lasting(pager, "tocsin_job_scan_complete == 1")
+    assert (delivered(pager, "firing"), delivered(pager, "resolved")) == (PROBLEMS, [])
+    platform = {alert["labels"]["alertname"] for to, alert in pager.pages if to == "platform"}
+    assert "TocsinNodeDown" in platform
+
+    fixed.touch()
+    client.retry(failed.name)
+    start_worker(scratch, "shop")
+    until(lambda: len(delivered(pager, "resolved")) >= 3, logs=lambda: str(pager.pages))
+    assert (delivered(pager, "firing"), delivered(pager, "resolved")) == (PROBLEMS, PROBLEMS)
+    assert pager.query("tocsin_job_needs_attention") == []

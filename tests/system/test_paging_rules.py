@@ -1,0 +1,110 @@
+"""The paging rules with their real waits, and the routes, checked by promtool and amtool."""
+
+import shlex
+
+import pytest
+import yaml
+
+from tests.docs.pages import ROOT, block
+from tests.system.test_deploy_files import run
+
+MINUTES = 40
+BLOCKED, UNKNOWN = "TocsinJobBlocked", "TocsinJobsUnknown"
+
+
+def series(name, first=0, last=MINUTES, *, value=1, node="a", **labels):
+    """A series that exists from its first minute to its last."""
+    labels |= {"job": "tocsin", "instance": node, "pod": node}
+    pairs = ",".join(f'{key}="{text}"' for key, text in labels.items())
+    values = "_ " * first + f"{value}x{last - first} stale"
+    return {"series": f"tocsin_{name}{{{pairs}}}", "values": values}
+
+
+def problem(*minutes, kind="blocked", **labels):
+    names = {"tocsin_namespace": "pay", "tocsin_job": "pay/close"}
+    return series("job_needs_attention", *minutes, kind=kind, **names, **labels)
+
+
+def scanned(*minutes, **labels):
+    return series("job_scan_complete", *minutes, **labels)
+
+
+def check(folder, inputs, firing, minutes=range(MINUTES), every="1m"):
+    """`firing` has the first and last minute of each alert. It must fire once, and no other may."""
+    checks = [
+        {
+            "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+            "eval_time": f"{minute}m",
+            "exp_samples": [
+                {"labels": f'{{alertname="{name}"}}', "value": 1}
+                for name, (first, last) in firing.items()
+                if first <= minute <= last
+            ],
+        }
+        for minute in minutes
+    ]
+    tests = [{"interval": "1m", "input_series": inputs, "promql_expr_test": checks}]
+    plan = {"rule_files": [str(ROOT / "deploy/prometheus/paging.yml")], "tests": tests}
+    plan["evaluation_interval"] = every
+    (folder / "test.yml").write_text(yaml.safe_dump(plan))
+    assert "SUCCESS" in run("promtool", "test", "rules", folder / "test.yml").stdout
+
+
+TWO_SHARDS = [scanned(shard=0), series("shard_active", id=1, shard=0)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "alert", "first"),
+    [
+        ("blocked", BLOCKED, 2),
+        ("failing", "TocsinJobFailing", 0),
+        ("overdue", "TocsinJobOverdue", 0),
+        ("alert", "TocsinJobNotSucceeding", 0),
+    ],
+)
+def test_an_alert_outlasts_an_outage_and_the_return_of_workers(tmp_path, kind, alert, first):
+    old = [scanned(0, 5), problem(0, 5, kind=kind, cause="one")]
+    waiting = scanned(15, 19, value=0, node="b")
+    new = [scanned(20, node="c"), problem(20, 30, kind=kind, cause="other", node="c")]
+    check(tmp_path, [*old, waiting, *new], {alert: (first, 32), UNKNOWN: (11, 19)})
+
+
+def test_a_worker_that_restarts_pages_nobody_even_before_an_election(tmp_path):
+    check(tmp_path, [scanned(0, 5), problem(4, 5), scanned(9, node="b")], {})
+
+
+def test_an_alert_outlasts_the_outage_of_its_shard(tmp_path):
+    shard = [scanned(0, 5, shard=1), problem(0, 5, shard=1), scanned(20, shard=1, node="b")]
+    check(tmp_path, TWO_SHARDS + shard, {BLOCKED: (2, 21), UNKNOWN: (11, 19)})
+
+
+def test_an_alert_follows_a_move_and_ends_after_the_old_shard_is_removed(tmp_path):
+    old = [series("shard_active", 0, 10, id=1), scanned(0, 10, shard=1), problem(0, 5, shard=1)]
+    check(tmp_path, [*old, scanned(shard=0), problem(7, 20, shard=0)], {BLOCKED: (2, 22)})
+
+
+@pytest.mark.parametrize(("namespace", "last"), [("pay", 22), ("other", 7)])
+def test_a_job_that_may_have_been_omitted_does_not_resolve(tmp_path, namespace, last):
+    omitted = series("omitted_jobs", 6, 20, tocsin_namespace=namespace, kind="blocked")
+    firing = {BLOCKED: (2, last), "TocsinJobsOmitted": (8, 22)}
+    check(tmp_path, [scanned(), problem(0, 5), omitted], firing)
+
+
+@pytest.mark.parametrize(
+    "inputs", [TWO_SHARDS, [series("raft_is_leader")]], ids=["shard not scraped", "setting off"]
+)
+def test_an_incomplete_set_up_is_reported(tmp_path, inputs):
+    check(tmp_path, inputs, {UNKNOWN: (5, MINUTES)})
+
+
+def test_a_cluster_that_is_gone_is_forgotten_after_a_day(tmp_path):
+    firing = {BLOCKED: (2, 1_440), UNKNOWN: (11, 1_440)}
+    check(tmp_path, [scanned(0, 5), problem(0, 5)], firing, minutes=[1_440, 1_460], every="5m")
+
+
+@pytest.mark.parametrize(
+    ("namespace", "receiver"), [("pay", "pay-oncall"), ("data", "data"), ("payroll", "platform")]
+)
+def test_a_label_routes_only_within_its_namespace(namespace, receiver):
+    command = block("operations/paging.md", "amtool").replace("=pay ", f"={namespace} ")
+    assert run(*shlex.split(command), cwd=ROOT).stdout.split() == [receiver]
