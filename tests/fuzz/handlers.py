@@ -26,6 +26,10 @@ def awaits_a_later_success(s, run):
     return c.Complete(run.name, run.last_token, AttemptOutcome.FAILED, snooze_ms=20_000)
 
 
+def never_starts(s, run):
+    return c.Release(run.name, run.last_token, "busy")
+
+
 def never_ends(s, run):
     return None
 
@@ -34,7 +38,10 @@ def varies(s, run):
     return s.pick(s.report(run.name), s.pick(*HANDLERS)(s, run))
 
 
-HANDLERS = succeeds, fails, fails, fails_once, awaits_a_later_success, never_ends, varies, varies
+HANDLERS = (
+    *(succeeds, fails, fails, fails_once, awaits_a_later_success),
+    *(never_starts, never_ends, varies, varies),
+)
 
 
 def serve(s):

@@ -268,8 +268,9 @@ def list_timers(s):
 
 
 def give_back(s):
-    s.apply(*(c.Release(*held, "why") for held in s.some(s.state.leases.items(), 8)))
-    grant(s)
+    for _ in range(s.pick(1, 2)):
+        s.apply(*(c.Release(*held, "why") for held in s.some(s.state.leases.items(), 8)))
+        grant(s)
 
 
 def report_late(s):
