@@ -27,7 +27,8 @@ from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow
 from tocsin.types import Event, Part, Run
 from tocsin.worker import Worker, _returned
-from tocsin.worker._attempt import Environment, call_arguments, encoded_result
+from tocsin.worker._arguments import call_arguments, encoded_result
+from tocsin.worker._attempt import Environment
 from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
 from tocsin.worker._decorators import job_below
 from tocsin.worker._shards import ShardSessions

@@ -29,8 +29,9 @@ from tocsin import Context, Worker
 from tocsin._transport.retry import BACKOFF_MIN
 from tocsin.v1 import worker_pb2
 from tocsin.worker import GC_ALLOCATIONS, _connection, _credit
+from tocsin.worker._arguments import call_arguments
 from tocsin.worker._assigned import Assignment
-from tocsin.worker._attempt import Attempt, Environment, WorkerServices, call_arguments
+from tocsin.worker._attempt import Attempt, Environment, WorkerServices
 from tocsin.worker._executor import LoopQueue
 from tocsin.worker._lease import Lease
 

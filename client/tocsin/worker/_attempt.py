@@ -21,10 +21,9 @@ from datetime import UTC, datetime, timedelta
 from types import CoroutineType
 from typing import Any
 
-from tocsin import _convert, _values
+from tocsin import _convert
 from tocsin._convert.run import wire_details
 from tocsin._platform.clock import boottime
-from tocsin._signature import misfit, signature_of
 from tocsin._tracing import spans
 from tocsin.context import Context, Control, enter, lazy_context
 from tocsin.errors import (
@@ -38,7 +37,13 @@ from tocsin.errors import (
 )
 from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
-from tocsin.worker import _logging, _output, _printing, _process, _returned
+from tocsin.worker import _logging, _printing, _process, _returned
+from tocsin.worker._arguments import (
+    NO_ARGUMENTS,
+    call_arguments,
+    encoded_result,
+    takes_only_context,
+)
 from tocsin.worker._assigned import FIELDS, Assigned
 from tocsin.worker._drain import DRAINING, LEASE_LOST, Drain
 from tocsin.worker._exception_groups import is_all, unwrapped
@@ -54,7 +59,6 @@ from tocsin.worker._text import loggable, text_of, traceback_of
 
 log = logging.getLogger("tocsin.worker")
 
-RESULT_BYTES_MAX = _output.RESULT_BYTES_MAX
 # If a lease is about to expire, the attempt's process gets SIGTERM ahead of the expiry, by at most
 # this fraction of the lease's duration.
 STOP_LEAD_SHARE = 1 / 6
@@ -66,16 +70,11 @@ ERROR_MESSAGE_MAX = 4096  # a message with more characters than this has its mid
 
 # Kinds of error that the library itself reports.
 HANDLER_MISSING = "handler-missing"
-PAYLOAD_INVALID = "payload-invalid"
-ARGUMENTS_INVALID = "arguments-invalid"
-RESULT_INVALID = "result-invalid"
 TIMED_OUT = "timed-out"
 NO_THREAD = "no-thread"
 SNOOZE_UNSUPPORTED = "snooze-unsupported"
 UNREPORTABLE = _process.UNREPORTABLE
 
-_NO_ARGUMENTS = (b"{}", b"")
-_scan_json = json.JSONDecoder().raw_decode
 _Function = Callable[..., Any]
 
 
@@ -158,7 +157,7 @@ class Handler:
     def __post_init__(self) -> None:
         object.__setattr__(self, "is_async", inspect.iscoroutinefunction(self.function))
         object.__setattr__(
-            self, "takes_nothing", not self.raw and _takes_only_context(self.function)
+            self, "takes_nothing", not self.raw and takes_only_context(self.function)
         )
         if self.timeout is not None and self.timeout <= timedelta(0):
             raise ValueError(f"timeout is {self.timeout}: it must be above zero")
@@ -467,7 +466,7 @@ class Attempt(Control):
             coroutine = self._wrapped_async(handler, context)
         elif (
             handler.takes_nothing
-            and self._payload in _NO_ARGUMENTS
+            and self._payload in NO_ARGUMENTS
             and not self._assignment.has_params
         ):
             coroutine = handler.function(context)
@@ -703,97 +702,6 @@ class _ProcessCall:
         if type(value := call()) is CoroutineType:
             value = _returned.result_of(value, context)
         return encoded_result(value, raw=self.raw)
-
-
-def call_arguments(
-    name: str, function: _Function, context: Context, payload: bytes, *, raw: bool
-) -> Callable[[], Any]:
-    """Binds a handler to its arguments. Raises AttemptFailed if they do not match."""
-    if raw:
-        return functools.partial(function, context, payload)
-    try:
-        arguments = _from_json(payload) if payload not in _NO_ARGUMENTS else {}
-    except ValueError as error:
-        raise AttemptFailed(
-            f"the payload is not JSON: {error}", kind=PAYLOAD_INVALID, retryable=False
-        ) from None
-    if not isinstance(arguments, dict):
-        raise AttemptFailed(
-            "the payload is not a JSON object, so it cannot be passed as arguments",
-            kind=PAYLOAD_INVALID,
-            retryable=False,
-        )
-    arguments.update(context.params)
-    try:
-        _check_fit(function, tuple(arguments))
-    except TypeError as error:
-        # Retryable, because a worker with newer code may accept the arguments.
-        message = f"the payload does not match the parameters of handler {name!r}: {misfit(error)}"
-        if arguments and str(error).startswith("missing"):  # One of them may be mistyped.
-            message += f"; the run has: {', '.join(map(repr, arguments)):.200}"
-        if names := ", ".join(sorted(context.params)):
-            message += f"; it must take each of the job's params ({names}) as a keyword argument"
-        raise AttemptFailed(message, kind=ARGUMENTS_INVALID) from None
-    return functools.partial(function, context, **arguments)
-
-
-def _from_json(payload: bytes) -> object:
-    """A faster `json.loads` that skips its encoding detection and whitespace handling."""
-    try:
-        text = payload.decode()
-        value, end = _scan_json(text)
-    except ValueError:
-        return json.loads(payload)
-    return value if end == len(text) else json.loads(payload)
-
-
-def _check_fit(function: _Function, names: tuple[str, ...]) -> None:
-    """Raises TypeError if a handler does not take arguments of these names."""
-    try:
-        _fits(function, names)
-    except TypeError:
-        # Either the arguments do not match, or the function is unhashable and so cannot be a key in
-        # the cache of `_fits`. Repeat the check without the cache, which raises only for a
-        # mismatch.
-        signature_of(function).bind(None, **dict.fromkeys(names))
-
-
-def _takes_only_context(function: _Function) -> bool:
-    try:
-        _check_fit(function, ())
-    except (TypeError, ValueError):  # the function needs more arguments, or has no signature
-        return False
-    return True
-
-
-@functools.lru_cache(maxsize=1_024)
-def _fits(function: _Function, names: tuple[str, ...]) -> None:
-    signature_of(function).bind(None, **dict.fromkeys(names))
-
-
-def encoded_result(value: object, *, raw: bool) -> bytes:
-    """Encodes a handler's result. Raises AttemptFailed if it is not JSON or is too large."""
-    if value is None:
-        return b""
-    if raw and isinstance(value, bytes):
-        result = value
-    else:
-        try:
-            result = _values.encode(value)
-        except (TypeError, ValueError) as error:
-            raise AttemptFailed(
-                f"the handler's result is not JSON serializable: {error}",
-                kind=RESULT_INVALID,
-                retryable=False,
-            ) from None
-    if len(result) > RESULT_BYTES_MAX:
-        raise AttemptFailed(
-            f"the handler returned {len(result)} bytes; the limit is {RESULT_BYTES_MAX}: store "
-            "the result elsewhere and return its location",
-            kind=RESULT_INVALID,
-            retryable=False,
-        )
-    return result
 
 
 def _shortened(message: str) -> str:

@@ -25,7 +25,7 @@ from tocsin.errors import AttemptFailed, NotFound
 from tocsin.params import Param, allowed, text_of, today_zone
 from tocsin.types import Job, Run, Trigger
 from tocsin.v1 import job_pb2
-from tocsin.worker._attempt import ARGUMENTS_INVALID
+from tocsin.worker._arguments import ARGUMENTS_INVALID
 
 if TYPE_CHECKING:
     from tocsin.context import Context

@@ -23,7 +23,7 @@ import httpcore
 from tocsin._urls import without_paths
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
-from tocsin.worker._attempt import PAYLOAD_INVALID
+from tocsin.worker._arguments import PAYLOAD_INVALID
 from tocsin.worker._secrets import Masker
 from tocsin.workers._addresses import AddressRefused, matches_host
 from tocsin.workers._blocking import call_until_stopped

@@ -24,7 +24,7 @@ from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Permanent
 from tocsin.worker import Worker
-from tocsin.worker._attempt import PAYLOAD_INVALID
+from tocsin.worker._arguments import PAYLOAD_INVALID
 from tocsin.worker._secrets import Secrets, invalid_secret, namespace_of, url_parts
 from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers._destinations import Destinations

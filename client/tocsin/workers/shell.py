@@ -19,7 +19,7 @@ from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Cancelled, Draining, Permanent, Snooze, TimedOut
 from tocsin.types import ProcessExit
 from tocsin.worker import Worker
-from tocsin.worker._attempt import PAYLOAD_INVALID
+from tocsin.worker._arguments import PAYLOAD_INVALID
 from tocsin.worker._environment import secret_values
 from tocsin.worker._output import Output
 from tocsin.worker._secrets import LogMasker, Masker, Secrets, namespace_of
