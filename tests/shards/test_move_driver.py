@@ -74,6 +74,19 @@ def halted_s(sim, shard):
 
 
 @scripted
+async def test_a_move_is_aborted_if_its_source_loses_the_time_before_the_seal(sim):
+    source = sim.groups[1]
+    epoch = await begin(sim, is_busy=True)
+    await source.propose(c.UseSchema(c.SCHEMA))
+    await source.propose(c.BeginTerm(source.state.term, "n1", source.state.limits, "none"))
+    move = await outcome(sim, epoch)
+    assert move.state is MoveState.FAILED
+    assert move.message == "the cluster time of shard 1 is not known"
+    await source.propose(c.ClockBase("majority", agreed_time_ms=source.state.time_ms))
+    sim.workload.stuck_namespace = ""
+
+
+@scripted
 async def test_the_steps_of_an_idle_move_wait_for_no_timer(sim):
     assert (await outcome(sim, await begin(sim))).state is MoveState.MOVED
     (seconds,) = halted_s(sim, 2)

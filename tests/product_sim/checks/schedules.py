@@ -5,6 +5,7 @@ from tests.product_sim.checks.check import Check
 from tests.product_sim.definitions import due_ms, is_left_out, nominal_times
 from tests.product_sim.model import ms
 
+QUEUED_MAX = 100  # With this many waiting, the last run covers the rest.
 PLANNING_MS = 300  # by which the leader's decision may be older than its entry
 
 
@@ -52,6 +53,9 @@ class Schedules(Check):
             team = site.team_of(job.name)
             held = sum(site.team_of(each.name) == team for each in self.history.waiting())
             is_full = is_full or 0 < self.sim.quota_of(team) <= held
+        if job.each_host or job.overlap_policy in ("QUEUE_ALL", "PER_KEY"):
+            own = [each for each in run.life.unfinished.values() if not each.parent]
+            is_full = is_full or sum(each.state == "PENDING" for each in own) >= QUEUED_MAX
         return is_full or job.overlap_policy in ("QUEUE_ONE", "CANCEL_RUNNING")
 
     def decided(self, life, time_ms):

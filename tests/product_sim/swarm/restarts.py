@@ -11,6 +11,7 @@ from tests.product_sim import checks, site
 from tests.product_sim.history import History
 from tests.product_sim.swarm.durations import MAX_SKEW_MS
 from tests.scheduler_sim import nodes
+from tests.scheduler_sim.consensus import SlowEngine
 from tests.scheduler_sim.process import Host
 from tocsin_node.clock import ClusterClock
 
@@ -25,6 +26,18 @@ class WrongHost(Host):
         return super().wall_ms() + self.error_ms
 
 
+class SteppingEngine(SlowEngine):
+    """Gives the step an entry of its own, because the checks know one time for each entry."""
+
+    def _append(self):
+        if not self.replica.state.is_time_provisional:
+            super()._append()
+            return
+        for proposal in list(self._queued):
+            self._queued = [proposal]
+            super()._append()
+
+
 class ClockedCluster(site.SecuredCluster):
     """Stands in for the clock pings and heartbeats of the Raft layer."""
 
@@ -36,7 +49,10 @@ class ClockedCluster(site.SecuredCluster):
     def _build(self, node_id):
         host = self.hosts[node_id]
         clock = ClusterClock(host, node_id=node_id, members=3, max_skew_ms=MAX_SKEW_MS)
-        with mock.patch.object(nodes, "SharedClock", return_value=clock):
+        with (
+            mock.patch.object(nodes, "SharedClock", return_value=clock),
+            mock.patch.object(nodes.Node, "engine_type", SteppingEngine),
+        ):
             return super()._build(node_id)
 
     def _ping(self):
