@@ -135,7 +135,7 @@ def test_each_team_gets_its_own_page_once_until_the_fix(scratch, pager, client):
     assert "TocsinNodeDown" in platform
 
     fixed.touch()
-    client.retry(failed.name)
+    client.retry_runs([failed.name])
     start_worker(scratch, "shop")
     until(lambda: len(delivered(pager, "resolved")) >= 3, logs=lambda: str(pager.pages))
     assert (delivered(pager, "firing"), delivered(pager, "resolved")) == (PROBLEMS, PROBLEMS)
