@@ -19,12 +19,28 @@ _UNFINISHED = re.compile(r"\x1b(?:\[[0-9;:?]{0,64}|\()?\Z")
 _UNFINISHED_CHARS_MAX = 66
 # Not printable to Python, but part of ordinary text: spaces, and the joiners of scripts and emoji.
 ORDINARY = "\n\t\xa0\u2009\u200c\u200d\u202f\u3000"
-# Node.js and Java print an exception before its stack. Node.js then prints its own version.
-_STACK_END = re.compile(r"Node\.js v\d\S*|at \D.*:\d+\)?|\.\.\. \d+ more")
-_EXCEPTION = re.compile(
-    r"^(?: *\^+\n+(?=\S)|(?=(?:Caused by: )?[\w.$]*(?:Error|Exception)\b))(.+)", re.M
+# Some runtimes print an error above its stack. Each pair matches the last line of such output, and
+# then the errors. The last error is used, which in Java is the root cause.
+_STACKS = (
+    (  # Node.js and Java
+        re.compile(
+            r"Node\.js v\d\S*|\.\.\. \d+ (?:more|common frames omitted)"
+            r"|at \D.*(?::\d+\)?|\(Native Method\)|\(Unknown Source\))(?: ~?\[\S*\])?"
+        ),
+        re.compile(
+            r'^(?: *\^+\n+(?=\S)|Exception in thread "[^"\n]*" '
+            r"|(?=Caused by: |[\w.$]*(?:Error|Exception)\b))(.+)",
+            re.M,
+        ),
+    ),
+    (  # Go. `go run` adds the exit status.
+        re.compile(r".*\.(?:go|s):\d+(?: (?:\+|\w\w=)0x[0-9a-f]+)*|exit status 2"),
+        re.compile(r"^((?:panic|fatal error): .+)", re.M),
+    ),
 )
-_STACK_CHARS_MAX = 8 * 1024
+STACK_CHARS_MAX = 128 * 1024  # Java prints up to 1,024 frames.
+_END_CHARS = 200  # Every event keeps this much of the end of its error, even in a summary.
+_FRAME_CHARS_MAX = 1_024
 _PIECE_CHARS = 64 * 1024
 
 
@@ -82,13 +98,39 @@ def excerpt(text: str, limit: int) -> str:
 
 
 def last_line(text: str, limit: int = 200) -> str:
-    """The line that usually names the error, for a table: the last, or that before a stack."""
+    """The line that usually names the error: the last, or that above a stack."""
+    line = _above_stack(text) or _final_line(text)
+    return shorten(" ".join(line.split()), limit)
+
+
+def with_error_last(message: str, output: str = "") -> str:
+    """Repeats an error's line below its long stack, because shortened messages keep their end.
+
+    Args:
+        output: The text to search, if `message` is only its end.
+    """
+    line = _above_stack(output or message)
+    if not line or line == _above_stack(message[-_END_CHARS:]):
+        return message
+    if len(line) > _END_CHARS:
+        line = line[: _END_CHARS - len(CUT)] + CUT  # A URL without its start would not be masked.
+    return f"{message.rstrip()}\n\n{line}"
+
+
+def _above_stack(text: str) -> str:
+    """The error whose stack ends the text, or "" if there is none."""
+    final = _final_line(text)[:_FRAME_CHARS_MAX]
+    for end, error in _STACKS:
+        if end.fullmatch(final):
+            errors: list[str] = error.findall(render(text[-STACK_CHARS_MAX:]))
+            return errors[-1] if errors else ""
+    return ""
+
+
+def _final_line(text: str) -> str:
     # The overview calls this for every failing job, so the other lines are rendered only if needed.
     line = render(text.rstrip().rpartition("\n")[2]).strip()
-    line = line or render(text).rstrip().rpartition("\n")[2]
-    if _STACK_END.fullmatch(line):
-        line = [line, *_EXCEPTION.findall(render(text[-_STACK_CHARS_MAX:]))][-1]
-    return shorten(" ".join(line.split()), limit)
+    return line or render(text).rstrip().rpartition("\n")[2].strip()
 
 
 def summary(text: str, limit: int = 300) -> str:

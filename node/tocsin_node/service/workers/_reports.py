@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Any
 
+from tocsin._display import with_error_last
 from tocsin.v1 import worker_pb2
 from tocsin_node import admission
 from tocsin_node.admission import refuse_field
@@ -179,7 +180,7 @@ def _command_of(item: worker_pb2.Completions.Item, *, may_withdraw: bool) -> Com
             token,
             AttemptOutcome.FAILED,
             error_kind=_kind(item.error.kind),
-            error_message=_head_and_tail(item.error.message),
+            error_message=_error_message(item.error.message),
             retryable=item.retryable,
             retry_after_ms=_retry_after_ms(item.retry_after.seconds, item.retry_after.nanos),
             details=details,
@@ -203,6 +204,11 @@ def _kind(text: str) -> str:
 def _retry_after_ms(seconds: int, nanos: int) -> int:
     """Converts a retry delay to milliseconds, clamped to the allowed range."""
     return max(0, min(seconds * 1_000 + nanos // 1_000_000, RETRY_AFTER_MS_MAX))
+
+
+def _error_message(message: str) -> str:
+    """The message to store. It is cut first too, which bounds the leader's work on it."""
+    return _head_and_tail(with_error_last(_head_and_tail(message)))
 
 
 def _head_and_tail(message: str) -> str:
