@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from tocsin import Job, Notify, RetryPolicy, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
-from tocsin.cli.doctor import _checks, _survey
+from tocsin.cli.doctor import _checks, _work
 from tocsin.testing import Cluster
 
 
@@ -151,7 +151,7 @@ def test_doctor_suggests_a_sender_for_a_queue_of_notifications():
         settings = Settings(open_client=lambda _: cluster.sync_client())
         for words in "job create job --command true", "notification create ops --destination team":
             assert CliRunner().invoke(cli, words.split(), obj=settings).exit_code == 0
-        fixes = {(each.check, each.subject): each.fix for each in _survey._survey_work(settings)}
+        fixes = {(each.check, each.subject): each.fix for each in _work.survey_work(settings)}
     assert "tocsin worker shell --queue default" in fixes["queues", "default"]
     assert fixes["queues", "notifications"].endswith("tocsin worker notify --queue notifications")
 
@@ -162,6 +162,6 @@ def test_doctor_names_every_worker_of_a_queue_that_also_has_a_subscription():
         for words in "job create job --command true", "notification create ops --destination team":
             line = f"{words} --queue shop".split()
             assert CliRunner().invoke(cli, line, obj=settings).exit_code == 0
-        fixes = {(each.check, each.subject): each.fix for each in _survey._survey_work(settings)}
+        fixes = {(each.check, each.subject): each.fix for each in _work.survey_work(settings)}
     for worker in "shell", "notify":
         assert f"tocsin worker {worker} --queue shop" in fixes["queues", "shop"]

@@ -15,7 +15,7 @@ from tocsin_node.core.batch import Successes
 from tocsin_node.core.model import Overlap, ScopeKind
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.runtime import slicing
-from tocsin_node.service._pages import Slices
+from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service.queues import QueueService
 
 RUNS = 400
@@ -159,7 +159,9 @@ async def test_finding_the_queues_of_many_jobs_yields():
     node, queues = Node(), {f"q{number}" for number in range(200)}
     for queue in queues:
         node.state.links.count_queue(SlowName(queue), "a", 1)
-    service = QueueService(node.replica, Slices(node.replica.clock), workers=list)
+    service = QueueService(
+        node.replica, Slices(node.replica.clock), workers=list, job_names=SortedNames
+    )
     listing = asyncio.ensure_future(service._names(ScopeKind.QUEUE))
     await asyncio.sleep(0)
     assert not listing.done()

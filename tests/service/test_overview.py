@@ -100,7 +100,7 @@ async def test_the_overview_groups_current_failures_by_error(cluster):
 @pytest.mark.parametrize("search_ms", [-1, 2000])
 async def test_search_pages_through_names_descriptions_and_labels(cluster, monkeypatch, search_ms):
     monkeypatch.setattr(service, "SEARCH_MS", search_ms)
-    monkeypatch.setattr(service, "NAMES_AT_ONCE", 2)
+    monkeypatch.setattr("tocsin_node.service.job_scope.NAMES_PER_STEP", 2)
     for name in ("a-b/tax", "a/other", "a/tax", "ab/tax"):
         await create(cluster, name)
     await create(cluster, "a/x", description="File TAXES")

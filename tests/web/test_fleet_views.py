@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.dashboard import Pages, dashboard
 from tocsin import Worker
-from tocsin.cli.doctor._survey import _survey_work
+from tocsin.cli.doctor._work import survey_work
 from tocsin.v1 import worker_pb2
 from tocsin_node.leader.dispatch import paces
 from tocsin_node.service.workers import _listing
@@ -58,7 +58,7 @@ async def test_workers_are_filtered_and_counted_for_an_older_leader(site, monkey
 
 async def test_no_worker_is_reported_missing_while_a_fleet_returns(site, monkeypatch):
     async def views():
-        doctor = str(list(_survey_work(SimpleNamespace(client=site.cluster.sync_client))))
+        doctor = str(list(survey_work(SimpleNamespace(client=site.cluster.sync_client))))
         return (
             doctor,
             site.tocsin("worker list").stderr,

@@ -10,7 +10,7 @@ from tests.support.api import DEADLINE_S
 from tests.support.web_cluster import web_cluster, working
 from tests.web.test_job_json import call
 from tocsin._specs.job_words import document_of
-from tocsin.cli.doctor import _survey
+from tocsin.cli.doctor import _work
 from tocsin.workers.shell import create_shell_worker
 from tocsin_node.web.pages import job_form
 
@@ -68,5 +68,5 @@ async def test_an_endless_snooze_is_visible(tmp_path, monkeypatch):
             return [each["subject"] for each in found if each["check"] == "snoozes"]
 
         assert await findings() == []
-        monkeypatch.setattr(_survey, "LONG_SNOOZE", -timedelta(minutes=1))
+        monkeypatch.setattr(_work, "LONG_SNOOZE", -timedelta(minutes=1))
         assert await findings() == ["red/a"]

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_words import payload_words, words_of
+from tocsin._specs.line_diff import changed_lines
 from tocsin._specs.times import shown_instant
 from tocsin.errors import NotFound
 from tocsin.types import Applied, Job, JobChange
@@ -32,10 +33,7 @@ class Change:
     def lines(self) -> list[str]:
         lines = [f"{'+' if self.created else '~'} {self.name}"]
         for key, (before, after) in self.words.items():
-            if before is not None and not self.created:
-                lines.append(f"  - {key}: {before}")
-            if after is not None:
-                lines.append(f"  + {key}: {after}")
+            lines += _setting_lines(key, None if self.created else before, after)
             if key == "paused" and not self.created:
                 lines.append("  (paused applies only to a new job; use tocsin job pause or resume)")
         before_times, after_times = self.times
@@ -44,6 +42,14 @@ class Change:
         lines += [f"  - fires {shown_instant(time)}" for time in gone]
         lines += [f"  + fires {shown_instant(time)}" for time in new]
         return lines
+
+
+def _setting_lines(key: str, before: str | None, after: str | None) -> list[str]:
+    if any("\n" in text.rstrip("\n") for text in (before, after) if text):
+        changed = changed_lines(before, after)
+        return [f"  ~ {key}:", *(f"  {mark}   {line}" for mark, line in changed)]
+    marked = ("-", before), ("+", after)
+    return [f"  {mark} {key}: {text}" for mark, text in marked if text is not None]
 
 
 def change_of(client: Client, written: Job, applied: Applied) -> Change:

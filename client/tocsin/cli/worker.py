@@ -150,7 +150,7 @@ worker.add_command(run_python)
 
 
 @worker.command("list", short_help="List workers.")
-@list_options(_STATES, _GROUPS)
+@list_options((*_STATES, "gone"), _GROUPS)
 @partial_option
 @global_options
 @pass_settings
@@ -161,16 +161,24 @@ def list_(settings: Settings, /, **options: Any) -> None:
     or its leases expire. A stuck slot is taken by a handler that did not stop when its attempt was
     given up. Restart the worker to free it.
 
+    --state gone instead lists the workers that have disconnected from this leader, idle or not.
+
     \b
     Examples:
       tocsin worker list
       tocsin worker list --group-by queue
+      tocsin worker list --state gone
       tocsin worker list --queue reports --state draining
       tocsin worker list -o json | jq '.[].busy'
     """
     listing, empty = Listing(settings, **options), "no workers: start one with tocsin worker shell"
     with settings.client() as client:
-        found, returning = client._list_fleet(with_lost=True, queue=listing.queue)
+        if listing.state == "gone":
+            found, returning = client.list_workers(queue=listing.queue, gone=True), False
+        else:
+            found, returning = client._list_fleet(with_lost=True, queue=listing.queue)
+    if listing.state == "lost":
+        _output.note("note: --state gone also lists the workers that left without a lease")
     if returning:
         _output.note("note: workers may still be returning after a failover or overload")
         empty = "no workers yet"
@@ -189,7 +197,8 @@ def list_(settings: Settings, /, **options: Any) -> None:
             for each in workers
             for group in _GROUPS[listing.group_by](each)
         )
-        listing.show_groups(members, (*_STATES, "busy", "slots"), empty=empty)
+        states = ["gone"] if listing.state == "gone" else _STATES
+        listing.show_groups(members, (*states, "busy", "slots"), empty=empty)
         return
     listing.show(
         workers,
@@ -348,6 +357,8 @@ def _after_drain(worker: WorkerInfo, left: Sequence[WorkerInfo], *, waited: bool
 
 
 def _state(worker: WorkerInfo) -> str:
+    if worker.gone:
+        return "gone"
     if worker.lost:
         return "lost"
     if worker.draining:

@@ -32,6 +32,7 @@ class HistoryCalls(ServiceCalls):
         """Iterates over the changes to a job's definition, newest first, also if it was deleted.
 
         Args:
+            name: A job, or `namespace/` for all jobs of a namespace, which needs release 0.8.0.
             on_reach: As for `list_runs`.
 
         Raises:

@@ -15,31 +15,36 @@ from tocsin.v1 import worker_pb2
 class WorkerCalls(ServiceCalls):
     """Listing and draining workers, and the roster of hosts."""
 
-    async def list_workers(self, *, with_lost: bool = False, queue: str = "") -> list[WorkerInfo]:
+    async def list_workers(
+        self, *, with_lost: bool = False, queue: str = "", gone: bool = False
+    ) -> list[WorkerInfo]:
         """Returns the workers that are connected to the leader, sorted by ID.
 
         Args:
             with_lost: Include disconnected workers that still hold leases.
             queue: Only the workers of this queue. The queues of a lost worker are not known.
+            gone: Instead, return the last 10 workers of each queue that have left the present
+                leader within 7 days. Needs release 0.8.0.
 
         Example:
             >>> [worker.handlers for worker in client.list_workers()]
             [('report',)]
         """
-        return (await self._list_fleet(with_lost=with_lost, queue=queue))[0]
+        return (await self._list_fleet(with_lost=with_lost, queue=queue, gone=gone))[0]
 
     async def _list_fleet(
-        self, *, with_lost: bool = False, queue: str = ""
+        self, *, with_lost: bool = False, queue: str = "", gone: bool = False
     ) -> tuple[list[WorkerInfo], bool]:
         """Returns the workers, and whether others may still be returning to a new leader."""
         workers, returning = list[WorkerInfo](), False
         request = worker_pb2.ListWorkersRequest(
-            with_lost=with_lost, queue=queue, page_size=PAGE_SIZE
+            with_lost=with_lost, queue=queue, state="gone" if gone else "", page_size=PAGE_SIZE
         )
         async for page in self._pages(lambda s: s.workers.ListWorkers, request):
             workers.extend(_convert.read(WorkerInfo, each) for each in page.workers)
             returning |= page.returning
-        # An older leader ignores the queue.
+        # An older leader ignores the queue and the state.
+        workers = [each for each in workers if each.gone == gone]
         return [each for each in workers if not queue or queue in each.queues], returning
 
     async def list_hosts(self, queue: str = "") -> list[Host]:

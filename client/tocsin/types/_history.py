@@ -41,3 +41,8 @@ class JobChange:
     before: Job | None
     after: Job | None
     before_restore: bool = False
+
+    @property
+    def job(self) -> str:
+        """The job's full name."""
+        return next((each.name for each in (self.after, self.before) if each), "")

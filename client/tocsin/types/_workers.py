@@ -69,6 +69,7 @@ class WorkerInfo:
         stuck: The slots taken by handlers that still run although the cluster has given up their
             attempts.
         lost: It is disconnected but still holds leases. Its other details are unknown.
+        gone: It has disconnected, and these are its last details.
     """
 
     worker_id: str
@@ -85,3 +86,4 @@ class WorkerInfo:
     host: str = ""
     left_out_queues: Sequence[str] = ()
     stuck: int = 0
+    gone: bool = False

@@ -1900,22 +1900,26 @@ class GetJobRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     WITH_FAILURES_FIELD_NUMBER: _builtins.int
+    WITH_SUBSCRIBERS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
     with_failures: _builtins.bool
     """Set `GetJobResponse.failures`. Default: false."""
+    with_subscribers: _builtins.bool
+    """Set `GetJobResponse.subscribers`. Default: false."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
         with_failures: _builtins.bool = ...,
+        with_subscribers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok", "with_failures", b"with_failures"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok", "with_failures", b"with_failures", "with_subscribers", b"with_subscribers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1928,6 +1932,7 @@ class GetJobResponse(_message.Message):
     JOB_FIELD_NUMBER: _builtins.int
     DEPENDANTS_FIELD_NUMBER: _builtins.int
     FAILURES_FIELD_NUMBER: _builtins.int
+    SUBSCRIBERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def job(self) -> Global___Job:
         """The current state of the job."""
@@ -1940,20 +1945,87 @@ class GetJobResponse(_message.Message):
     def failures(self) -> Global___Failures:
         """Set for `with_failures`, unless the node is older than release 0.7.0."""
 
+    @_builtins.property
+    def subscribers(self) -> Global___Subscribers:
+        """Set for `with_subscribers`, unless the node is older than release 0.8.0."""
+
     def __init__(
         self,
         *,
         job: Global___Job | None = ...,
         dependants: _abc.Iterable[_builtins.str] | None = ...,
         failures: Global___Failures | None = ...,
+        subscribers: Global___Subscribers | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures", "job", b"job"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures", "job", b"job", "subscribers", b"subscribers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "failures", b"failures", "job", b"job"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "failures", b"failures", "job", b"job", "subscribers", b"subscribers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetJobResponse: _TypeAlias = GetJobResponse  # noqa: Y015
+
+@_typing.final
+class Subscribers(_message.Message):
+    """The subscriptions that get a job's events."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Subscription(_message.Message):
+        """One of them."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NAME_FIELD_NUMBER: _builtins.int
+        EVENTS_FIELD_NUMBER: _builtins.int
+        AFTER_FAILURES_FIELD_NUMBER: _builtins.int
+        PAUSED_FIELD_NUMBER: _builtins.int
+        UNSERVED_FIELD_NUMBER: _builtins.int
+        name: _builtins.str
+        """Its full name. Empty if the caller may not view it."""
+        after_failures: _builtins.int
+        """As in `Notify`."""
+        paused: _builtins.bool
+        """It is paused, so its events are held back."""
+        unserved: _builtins.bool
+        """No worker takes its deliveries. False if the node does not know, or `name` is empty."""
+        @_builtins.property
+        def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
+            """The events of the job that it gets."""
+
+        def __init__(
+            self,
+            *,
+            name: _builtins.str = ...,
+            events: _abc.Iterable[_run_pb2.EventKind.ValueType] | None = ...,
+            after_failures: _builtins.int = ...,
+            paused: _builtins.bool = ...,
+            unserved: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "events", b"events", "name", b"name", "paused", b"paused", "unserved", b"unserved"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Subscribers.Subscription]:
+        """Sorted by name."""
+
+    def __init__(
+        self,
+        *,
+        subscriptions: _abc.Iterable[Global___Subscribers.Subscription] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["subscriptions", b"subscriptions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Subscribers: _TypeAlias = Subscribers  # noqa: Y015
 
 @_typing.final
 class Failures(_message.Message):
@@ -2137,7 +2209,9 @@ class ListJobChangesRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
+    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`.
+    From release 0.8.0, `{namespace}/` lists the changes to all jobs of a namespace.
+    """
     page_size: _builtins.int
     """Maximum results per page, 1 to 1,000. Default: 100."""
     page_token: _builtins.str

@@ -566,7 +566,7 @@ class SearchJobsResponse(_message.Message):
 
         @_builtins.property
         def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___RunSummary]:
-            """The newest 10 runs, oldest first."""
+            """The newest 10 runs, oldest first. While the job has timers, its pending triggered runs are left out."""
 
         def __init__(
             self,

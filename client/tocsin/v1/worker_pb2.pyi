@@ -1721,6 +1721,7 @@ class Worker(_message.Message):
     SDK_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
+    GONE_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     LEFT_OUT_QUEUES_FIELD_NUMBER: _builtins.int
     STUCK_FIELD_NUMBER: _builtins.int
@@ -1738,6 +1739,8 @@ class Worker(_message.Message):
     """The name and version of its library."""
     lost: _builtins.bool
     """It is disconnected but still holds leases. Its queues, handlers and other details are unknown."""
+    gone: _builtins.bool
+    """It has disconnected. Except for `busy`, the details are its last ones. Set for the state `gone`."""
     host: _builtins.str
     """The host name in its Hello, or empty."""
     stuck: _builtins.int
@@ -1776,13 +1779,14 @@ class Worker(_message.Message):
         sdk: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         lost: _builtins.bool = ...,
+        gone: _builtins.bool = ...,
         host: _builtins.str = ...,
         left_out_queues: _abc.Iterable[_builtins.str] | None = ...,
         stuck: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat_time", b"last_heartbeat_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "left_out_queues", b"left_out_queues", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "stuck", b"stuck", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "gone", b"gone", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "left_out_queues", b"left_out_queues", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "stuck", b"stuck", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1985,6 +1989,8 @@ class ListWorkersRequest(_message.Message):
     state: _builtins.str
     """Only workers that are `busy`, `draining`, `stuck` or `lost`, in any shard. Default: all.
     Releases before 0.5.0 ignore it.
+    From release 0.8.0, `gone` instead lists the last 10 workers of each queue that left this leader
+    within 7 days, and whose ID has not connected since.
     """
     with_counts: _builtins.bool
     """Also return `counts`. Default: false."""

@@ -228,6 +228,7 @@ class Incidents(LeaderLoop):
         timer = (name, key) if key in audience.beginning else clock_key(main.clocks[0])
         id_ = f"{state.sharding.shard_id}-{state.index}-{next(self._ids)}"
         incident = wording.incident_of(id_, group, self._timers.since_ms(timer))
+        incident = wording.with_gone_workers(incident, group, self._sessions, state.time_ms)
         return ReportIncident(IncidentStep.BEGIN, name, uid, incident, _parts(_with_clocks(group)))
 
 

@@ -88,9 +88,9 @@ QueueTest = Callable[[ScopeLimits | None], bool]
 
 RUN_TERMS = (
     "state=, cause=, job=, namespace=, queue=, handler=, label.{key}=, param.{name}=, key=, text=, "
-    "nominal, delivery or snoozed with =true or =false, parent=, part=, host=, child=true, false "
-    "or any, and created, due, nominal, ended or snoozed with <, <=, > or >= and a time such as "
-    "2026-11-29T07:00:00Z"
+    "nominal, started, delivery or snoozed with =true or =false, parent=, part=, host=, "
+    "child=true, false or any, and created, due, nominal, ended or snoozed with <, <=, > or >= and "
+    "a time such as 2026-11-29T07:00:00Z"
 )
 JOB_TERMS = (
     "job=, namespace=, queue=, handler=, key=, result=, calendar=, label.{key}=, and paused, "
@@ -121,6 +121,15 @@ class RunFilter:
     def job(self) -> str:
         """If not empty, only the runs of this job match."""
         return next((full_job_name(each.value) for each in self.terms if each.key == "job"), "")
+
+    @property
+    def only_snoozed(self) -> bool:
+        """Whether only unfinished runs that have snoozed can match."""
+        return any(term.key == "snoozed" and term.value != "false" for term in self.terms)
+
+    @property
+    def only_started(self) -> bool:
+        return Term("started", "=", "true") in self.terms
 
     def may_match_dropped(self, job: Job) -> bool:
         """Whether a failed triggered run of a job could have matched before it was dropped."""
@@ -290,6 +299,8 @@ def _run_test(term: Term, faults: Violations) -> RunTest | None:
         return _child_test(term, faults)
     if (key, term.operator) == ("snoozed", "=") and value in ("true", "false"):
         return lambda run, spec: run.is_snoozed is (value == "true")
+    if (key, term.operator) == ("started", "=") and value in ("true", "false"):
+        return lambda run, spec: has_started(run) is (value == "true")
     if (key, term.operator) == ("nominal", "=") and value in ("true", "false"):
         return lambda run, spec: (run.origin.period is not None) is (value == "true")
     if key in _TIMES:
@@ -317,6 +328,13 @@ def _run_test(term: Term, faults: Violations) -> RunTest | None:
             return lambda run, spec: spec.handler.startswith(value[:-1])
     _unknown(str(term), _allowed(term, RUN_TERMS), faults)
     return None
+
+
+def has_started(run: Run) -> bool:
+    """Whether a run has been given to a worker, or has children, and is not pending again."""
+    family = run.stage.family
+    was_assigned = not run.is_unassigned if family is None else family.created > 0
+    return was_assigned and run.state is not RunState.PENDING
 
 
 def _key_test(key: str, operates: Callable[[str], bool]) -> RunTest:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from heapq import merge
+from itertools import filterfalse
 from typing import Literal, Protocol
 
 from msgspec.structs import replace
@@ -36,10 +37,18 @@ from tocsin_node.planning import pause_causes
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert, status
 from tocsin_node.service._filters import queue_filter
-from tocsin_node.service._pages import SORTED_AT_ONCE, Page, Slices, decode_token, encode_token
+from tocsin_node.service._pages import (
+    SORTED_AT_ONCE,
+    Page,
+    Slices,
+    SortedNames,
+    decode_token,
+    encode_token,
+)
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.job_scope import JobScope
 
 RATE_INTERVAL_MS_MAX = 31 * DAY_MS
 
@@ -83,11 +92,17 @@ class QueueService(ServiceBase):
     """
 
     def __init__(
-        self, replica: Replica, slices: Slices, *, workers: Callable[[], Sequence[Session]]
+        self,
+        replica: Replica,
+        slices: Slices,
+        *,
+        workers: Callable[[], Sequence[Session]],
+        job_names: Callable[[], SortedNames],
     ) -> None:
         super().__init__(replica)
         self._slices = slices
         self._workers = workers
+        self._job_names = job_names
         self.sharing: Sharing | None = None  # set by `Services`
 
     # -- changes -------------------------------------------------------------------------------
@@ -326,8 +341,10 @@ class QueueService(ServiceBase):
         """Counts the runs of the namespaces that the caller may read."""
         state, counts, sees_all = self._replica.state, _Counts(), caller.sees_totals
         now_ms = self._replica.clock.now_ms()
-        async for part in self._slices.begin().parts(state.unfinished()):
-            for name in part:
+        scope = JobScope(state, self._job_names(), caller)
+        names = scope.unfinished_runs() if scope.is_narrow else state.unfinished()
+        async for part in self._slices.begin().parts(names):
+            for name in filterfalse(state.families.started.__contains__, part):
                 run = state.runs.get(name)
                 if run is None or run.end_time_ms is not None or run.awaits_delay(now_ms):
                     continue

@@ -59,6 +59,7 @@ class Services:
             slices,
             dispatcher,
             open_archive,
+            job_names=lambda: self.jobs.names(),  # noqa: PLW0108 - that service is created below
             knows_leader=lambda: group.leadership.leader_id is not None,
         )
         self.stalls = Stalls(
@@ -82,7 +83,9 @@ class Services:
         )
         self.overview = OverviewService(replica, slices, self.jobs.names, self.stalls, open_archive)
         self.workers = WorkerService(replica, dispatcher, group.leases)
-        self.queues = QueueService(replica, slices, workers=lambda: list(dispatcher.sessions))
+        self.queues = QueueService(
+            replica, slices, workers=lambda: list(dispatcher.sessions), job_names=self.jobs.names
+        )
         self.usage = UsageService(replica, slices, dispatcher.sessions.awaits_slot)
         self.usage_metrics = UsageMetrics(self.usage, slices)
         self.job_series = JobSeries(replica, slices, dispatcher, self.jobs.names)

@@ -1,4 +1,4 @@
-"""`tocsin doctor`: `_survey` collects facts, and `_checks` turns them into findings."""
+"""`tocsin doctor`: `_survey` and `_work` collect facts, and `_checks` turns them into findings."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from tocsin.cli._health import EXIT_DEGRADED
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.cli.doctor._survey import survey_cluster, survey_host
+from tocsin.cli.doctor._work import survey_work
 
 # These checks can report each of thousands of queues or workers, so only the first few are printed.
 FLEET_CHECKS = "queues", "workers", "hosts"
@@ -22,26 +23,39 @@ SHOWN_MAX = 10
 @click.command(short_help="Find common problems and show how to fix them.")
 @click.option("--node", metavar="ID", help="Check this host for a stopped node instead.")
 @click.option(
+    "--team", is_flag=True, help="Check only the jobs, queues and workers that you may view."
+)
+@click.option(
     "--search", default="", metavar="TEXT", help="Show all findings with this text, and no others."
 )
 @global_options
 @pass_settings
 @click.pass_context
-def doctor(ctx: click.Context, settings: Settings, /, *, node: str | None, search: str) -> None:
+def doctor(
+    ctx: click.Context, settings: Settings, /, *, node: str | None, team: bool, search: str
+) -> None:
     """Check names, ports, certificates, quorum, clocks, disks, versions, replicas and blocked jobs.
 
     Every member is asked directly, so this also works without a leader. On a secured cluster it
     needs the monitor role. Passed checks are summarized; -o wide lists them with their figures.
     It also lists all findings about queues, workers and hosts, instead of ten of each.
 
+    With --team, the nodes are not checked, and the viewer role of a namespace is enough.
+
     Exit code: 0 if there are at most warnings, 8 if a check failed or could not run.
 
     \b
     Examples:
       tocsin doctor
+      tocsin doctor --team
       tocsin doctor --node n1 -c tocsin/cluster.yaml
     """
-    findings = list(survey_host(settings, node) if node else survey_cluster(settings))
+    if team and node:
+        raise click.UsageError("--team and --node cannot be used together")
+    if team:
+        findings = list(survey_work(settings, unanswered=Level.SKIPPED))
+    else:
+        findings = list(survey_host(settings, node) if node else survey_cluster(settings))
     failures = _failures(findings)
     healthy = not failures
     findings = [

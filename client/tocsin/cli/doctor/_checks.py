@@ -12,6 +12,7 @@ from tocsin._display import with_later
 from tocsin.access import Binding
 from tocsin.cli._health import Health
 from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StallGroup, StateDigest
+from tocsin.errors import ApiError, NotAllowed
 from tocsin.shards import Shard, ShardState
 from tocsin.types import ClusterStatus, Member, Queue, WorkerInfo
 
@@ -64,6 +65,12 @@ def listed(
 ) -> list[Finding]:
     failed = [Finding(check, subject, problem, Level.FAILED, fix) for problem in problems]
     return failed or [Finding(check, subject, otherwise)]
+
+
+def fix_for(error: ApiError) -> str:
+    if isinstance(error, NotAllowed):
+        return "use a valid credential with the monitor role, or a team's with --team"
+    return error.hint or "check the node's log"
 
 
 def node(report: NodeDiagnostics, health: Health | None = None) -> Iterator[Finding]:

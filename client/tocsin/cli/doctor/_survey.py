@@ -8,32 +8,27 @@ import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from functools import partial
-from itertools import islice
 
 import click
 
 from tocsin._transport.addresses import split_address
 from tocsin._transport.channel import resolve
-from tocsin.cli._attempts import snoozes
 from tocsin.cli._bridge import check_host, checked_config, data_problems
 from tocsin.cli._health import NODE_TIMEOUT_S, Health, Node, ask_nodes
 from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings
-from tocsin.cli._workers import workers_for
 from tocsin.cli.doctor import _archive, _checks, _expiry
-from tocsin.cli.doctor._checks import Finding, Level
+from tocsin.cli.doctor._checks import Finding, Level, fix_for
+from tocsin.cli.doctor._work import survey_work
 from tocsin.diagnostics import NodeDiagnostics, StateDigest
-from tocsin.errors import ApiError, NotAllowed
+from tocsin.errors import ApiError
 
 # How long a node may take to receive the leader's request for a digest, and to compute it.
 ASKED_WITHIN_S = 2.0
 DIGEST_WITHIN_S = 30.0
 DIGEST_POLL_S = 0.1
 ISSUER_WITHIN_S = 10.0  # longer than a node waits for an issuer
-LONG_SNOOZE = timedelta(days=1)
-SNOOZED_SHOWN = 5
 
 
 def survey_cluster(settings: Settings) -> Iterator[Finding]:
@@ -72,7 +67,7 @@ def survey_cluster(settings: Settings) -> Iterator[Finding]:
         yield from _checks.clocks(health.best.members, limit)
     with ThreadPoolExecutor(1) as thread:  # The nodes take seconds to hash a large state.
         work = thread.submit(
-            lambda: [*_survey_bindings(settings), *_survey_work(settings)] if leader else []
+            lambda: [*_survey_bindings(settings), *survey_work(settings)] if leader else []
         )
         if leader in visited and len(visited) > 1:
             yield from _compare_states(settings, visited, leader)
@@ -89,7 +84,7 @@ def _survey_shards(
         with settings.client() as client:
             shards = client.list_shards()
     except ApiError as error:
-        yield Finding("shards", "cluster", error.message, Level.SKIPPED, _fix(error))
+        yield Finding("shards", "cluster", error.message, Level.SKIPPED, fix_for(error))
         return
     up = {member.id for member in health.members.values() if member.reachable}
     for shard in shards:
@@ -105,49 +100,6 @@ def _survey_bindings(settings: Settings) -> Iterator[Finding]:
     with settings.client() as client, contextlib.suppress(ApiError):
         if client.list_issuers():
             yield from _checks.bindings(client.get_access().bindings)
-
-
-def _survey_work(settings: Settings) -> Iterator[Finding]:
-    with settings.client() as client:
-        try:
-            found = list(client.list_queues())
-            workers, returning = client._list_fleet(with_lost=False, queue="")
-        except ApiError as error:
-            yield Finding("queues", "cluster", error.message, Level.SKIPPED, _fix(error))
-            return
-        yield from _checks.stuck_slots(workers)
-        advice = partial(workers_for, client)
-        try:
-            stalls, unheard = client.list_stalls(), client.list_stalls(notifications=True)
-            undone = client.list_stalls(undone=True)
-            exposed = client.list_stalls(short_leases=True)
-            scripts = client.list_stalls(script_warnings=True)
-        except ApiError as error:
-            yield from _checks.queues(found, workers, (), returning=returning, advice=advice)
-            yield from _checks.hosts(workers)
-            fix = _fix(error) if error.reason else "repeat this when the leader runs this release"
-            yield Finding("stalls", "cluster", error.message, Level.WARNING, fix)
-            return
-        queues = _checks.queues(found, workers, unheard, returning=returning, advice=advice)
-    yield from queues
-    yield from _checks.hosts(workers)
-    yield from _checks.stalls(stalls, queues)
-    yield from _checks.job_warnings("notifications", unheard)
-    yield from _checks.job_warnings("leases", exposed)
-    yield from _checks.job_warnings("scripts", scripts)
-    yield from _checks.undone(undone)
-    yield from _survey_snoozes(settings)
-
-
-def _survey_snoozes(settings: Settings) -> Iterator[Finding]:
-    """An older leader refuses the filter and has no such runs, and a monitor may not list runs."""
-    terms = f"snoozed<{datetime.now(UTC) - LONG_SNOOZE:%FT%TZ} child=any"
-    fix = f"check what it waits for, or cancel it; to list all: tocsin run list --filter '{terms}'"
-    with settings.client() as client, contextlib.suppress(ApiError):
-        repeating = (run for run in client.list_runs(filter=terms) if run.snooze_count > 1)
-        for run in islice(repeating, SNOOZED_SHOWN):
-            message = f"{run.name} has not ended after {snoozes(run)}"
-            yield Finding("snoozes", run.job, message, Level.WARNING, fix)
 
 
 def survey_host(settings: Settings, node_id: str) -> Iterator[Finding]:
@@ -189,9 +141,9 @@ def _visit(settings: Settings, node: Node) -> tuple[list[Finding], NodeDiagnosti
             report = client.node_diagnostics(node.api_address, probe=True)
     except ApiError as error:
         if node.status is None:
-            failure = Finding("api", node.id, error.message, Level.FAILED, _fix(error))
+            failure = Finding("api", node.id, error.message, Level.FAILED, fix_for(error))
         else:
-            fix = _fix(error) if error.reason else "upgrade the node if it runs an older release"
+            fix = fix_for(error) if error.reason else "upgrade the node if it runs an older release"
             failure = Finding("api", node.id, error.message, Level.SKIPPED, fix)
         return [*findings, failure], None
     responds = _checks.graded(
@@ -211,7 +163,7 @@ def _issuers(settings: Settings, node: Node) -> Iterator[Finding]:
             issuers = client.list_issuers(node.api_address, check=True)
     except ApiError as error:
         if error.reason or type(error) is not ApiError:  # An older release lacks the method.
-            yield Finding("issuers", node.id, error.message, Level.WARNING, _fix(error))
+            yield Finding("issuers", node.id, error.message, Level.WARNING, fix_for(error))
         return
     for each in issuers:
         yield _checks.graded(
@@ -231,7 +183,7 @@ def _compare_states(
         with nodes[leader].client(settings) as client:
             asked = client.node_diagnostics(address, compare_states=True).state_digest
     except ApiError as error:
-        yield Finding("states", "cluster", error.message, Level.SKIPPED, _fix(error))
+        yield Finding("states", "cluster", error.message, Level.SKIPPED, fix_for(error))
         return
     if asked is None:
         fix = "upgrade the leader if it runs an older release, and repeat this"
@@ -285,9 +237,3 @@ def _connect(name: str, address: str) -> Finding:
         )
         return Finding("ports", name, f"{address}: {error.strerror or error}", Level.FAILED, fix)
     return Finding("ports", name, f"{address} accepts connections")
-
-
-def _fix(error: ApiError) -> str:
-    if isinstance(error, NotAllowed):
-        return "use a valid credential with the monitor role"
-    return error.hint or "check the node's log"

@@ -29,7 +29,7 @@ NAMES_SHOWN = 10
 
 
 @click.command()
-@click.argument("name", metavar="JOB", shell_complete=_complete.jobs)
+@click.argument("name", metavar="JOB|NAMESPACE/", shell_complete=_complete.jobs)
 @click.option(
     "--limit", type=Whole(min=0), default=20, show_default=True, help="Maximum changes; 0 for all."
 )
@@ -39,11 +39,14 @@ NAMES_SHOWN = 10
 def history(settings: Settings, /, *, name: str, limit: int, stale: bool) -> None:
     """Show the changes to a job's definition, newest first, even if the job was deleted.
 
+    With NAMESPACE/, show the changes to all of its jobs, such as those of the last deploy.
+
     This needs the archive. To get a definition back, pass its time to `tocsin job export --as-of`.
 
     \b
     Examples:
       tocsin job history hello
+      tocsin job history default/
     """
     reaches: list[ArchiveReach] = []
     with settings.client() as client:
@@ -54,7 +57,7 @@ def history(settings: Settings, /, *, name: str, limit: int, stale: bool) -> Non
         _output.note(f"showing the newest {limit}: --limit 0 shows all")
     if settings.output in ("table", "wide") and changes:
         for change in changes:
-            _print(change)
+            _print(change, with_name=name.endswith("/"))
     else:
         _output.show_list(settings, changes, [], to_json=_json, name=_time, empty="no changes")
     note_reach(reaches)
@@ -64,9 +67,10 @@ def _time(change: JobChange) -> str:
     return shown_instant(change.time, milliseconds=True)
 
 
-def _print(change: JobChange) -> None:
+def _print(change: JobChange, *, with_name: bool) -> None:
     who = f" by {change.principal}" if change.principal else ""
-    heading = f"{_time(change)}  {change.kind}{who}{', before a restore' * change.before_restore}"
+    what = f"{change.job} {change.kind}" if with_name else change.kind
+    heading = f"{_time(change)}  {what}{who}{', before a restore' * change.before_restore}"
     for line in (heading, *history_lines(change)):
         click.echo(_output.safe(line))
 

@@ -79,6 +79,10 @@ class Returns:
     def awaits_worker(self, worker_id: str) -> bool:
         return self.awaits_fleet() or bool(self._find("worker", worker_id))
 
+    def awaits_process(self, instance_id: str) -> bool:
+        found = self._expected.get(instance_id)
+        return found is not None and found[1] > self._clock.elapsed_ms()
+
     def _find(self, kind: str, name: str) -> list[Session]:
         now_ms = self._clock.elapsed_ms()
         found = map(self._expected.__getitem__, self._index.get((kind, name), ()))

@@ -20,6 +20,7 @@ from tocsin_node.core.command import JoinHost
 from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.leader.dispatch import features
 from tocsin_node.leader.dispatch.backlogs import Backlogs
+from tocsin_node.leader.dispatch.departures import Departures
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.ready import Offer, ReadyOrder
 from tocsin_node.leader.dispatch.returns import Returns
@@ -209,6 +210,7 @@ class Sessions:
         wake: Callable[[], None],
     ) -> None:
         self.returns = returns
+        self.departures = Departures()
         self._ready = ready
         self._holders = holders
         self._leases = leases
@@ -243,6 +245,7 @@ class Sessions:
             session.offer = None
             session.stream.redirect()
         self._ready = ready
+        self.departures = Departures()  # They may return to another leader.
         self.by_host.clear()
         self.backlogs.clear()
         for table in (self._sessions, self._offers, self._fleets, self._asked_to_drain):
@@ -255,6 +258,7 @@ class Sessions:
             older.stream.replaced()
         self._sessions[session.instance_id] = session
         self.returns.forget(session.instance_id)
+        self.departures.forget(session.worker_id, session.queues)
         for queue in session.queues if session.host else ():
             self.by_host.setdefault((queue, session.host), {})[session] = None
             self.on_hosts()
@@ -282,6 +286,7 @@ class Sessions:
         fleet = self._fleets[offer]
         del self._sessions[session.instance_id], fleet.ranks[session]
         fleet.changed.discard(session)
+        self.departures.add(self.info(session))
         self.backlogs.forget(session, offer)
         for queue in session.queues if session.host else ():
             del self.by_host[queue, session.host][session]
@@ -489,6 +494,11 @@ class Sessions:
         if (session := self.get(instance_id)) is None or not session.prefetches:
             return False
         return self._holders.is_beyond(run, instance_id, session.slots)
+
+    def gone(self, queue: str, now_ms: int) -> list[WorkerInfo]:
+        """The workers that have left a queue and are not expected back, the latest first."""
+        left = self.departures.of(queue, now_ms)
+        return [each for each in left if not self.returns.awaits_process(each.instance_id)]
 
     def lost(self) -> list[str]:
         """The instance ids of the disconnected workers that hold leases."""

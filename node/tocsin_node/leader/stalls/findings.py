@@ -161,12 +161,12 @@ class JobsByRoute:
     def on_changes(self, changes: Changes) -> None:
         self._edit_count += changes.state.has_edits or changes.is_resync
 
-    def refresh(self, state: State) -> Iterator[None]:
-        """Several calls may be in progress, and any may be abandoned."""
+    def refresh(self, state: State, batches: Iterator[list[str]] | None = None) -> Iterator[None]:
+        """Indexes all jobs, or those in `batches`. Calls may overlap, and may be abandoned."""
         if (count := self._edit_count) == self._indexed_count:
             return
         names: dict[tuple[str, str, str], list[str]] = {}
-        for batch in _batches(state):
+        for batch in batches or _batches(state):
             for job in filter(None, map(state.job, batch)):
                 if not (job.paused or job.finished or (spec := job.template).notify):
                     route = namespace_of(job.name), spec.queue, spec.handler

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from tocsin_node.core import allowances
-from tocsin_node.core.model import CHILD_MARK
+from tocsin_node.core.model import CHILD_MARK, Job
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls import progress
@@ -96,3 +96,39 @@ def suspects(state: State, now_ms: int, batches: Iterable[list[str]]) -> Iterato
                     yield name
         yield None
     yield from seen.free()
+
+
+def suspects_among(state: State, now_ms: int, batches: Iterable[list[str]]) -> Iterator[str | None]:
+    """Like `suspects`, but it reads only the jobs in `batches` and their upstream jobs."""
+    sound: set[str] = set()
+    for batch in batches:
+        for job in filter(None, map(state.job, batch)):
+            if _has_work(state, job, now_ms):
+                yield job.name
+            elif job.template.needs or job.template.after:
+                yield job.name if _has_doubtful_upstream(state, job, sound) else None
+        yield None
+
+
+def _has_work(state: State, job: Job, now_ms: int) -> bool:
+    runs = state.run_indexes.get(job.name)
+    if runs is not None and (runs.pending or runs.active):
+        return True
+    is_unfired = not job.paused and (job.due_time_ms or now_ms) <= now_ms - allowances.FLOOR_MS
+    return is_unfired or job.name in state.owed or holds.is_holding(state, job.name)
+
+
+def _has_doubtful_upstream(state: State, job: Job, sound: set[str]) -> bool:
+    """`sound` collects the jobs that have no cause for doubt in or above them."""
+    if not all(state.job(need.job) for need in job.template.needs):
+        return True
+    stack, visited = [job], set[str]()
+    while stack:
+        for name in {each.job for each in stack.pop().template.after} - sound - visited:
+            upstream = state.job(name)
+            if upstream is None or upstream.template.needs or name in state.failed:
+                return True
+            visited.add(name)
+            stack.append(upstream)
+    sound.update(visited)
+    return False

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core.model import Incident, RunState, namespace_of
+from tocsin_node.core.model import SECOND_MS, Incident, RunState, namespace_of
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.features import HOST_PREFIX
+from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.findings import JOBS_NAMED, Finding
+from tocsin_node.planning.needs import time_text
 
 CAUSES_NAMED = 5
 MESSAGE_CHARS_MAX = 500
@@ -56,6 +59,28 @@ def _message(key: str, finding: Finding) -> str:
     if finding.has_variants and key.startswith("handlers "):
         return f"no worker offers many of the handlers on queue {queue!r}"
     return finding.stall.message
+
+
+def with_gone_workers(
+    incident: Incident, findings: dict[str, Finding], sessions: Sessions, now_ms: int
+) -> Incident:
+    """Names the last worker to leave each queue and handler that now has none."""
+    notes: dict[str, str] = {}
+    for stall in (finding.stall for finding in findings.values()):
+        if stall.kind is not kinds.NO_WORKER or stall.route is None:
+            continue
+        queue, handler, features = stall.route
+        names_host = any(each.startswith(HOST_PREFIX) for each in features)
+        if names_host or sessions.serving(queue, handler):
+            continue
+        gone = (each for each in sessions.gone(queue, now_ms) if handler in each.handlers)
+        if (worker := next(gone, None)) is not None:
+            where = f" on host {worker.host}" if worker.host else ""
+            what = "has gone after a drain" if worker.draining else "has gone"
+            seen = time_text(worker.last_heartbeat_time_ms // SECOND_MS * SECOND_MS)
+            notes[worker.worker_id] = f"worker {worker.worker_id!r}{where} {what}, last seen {seen}"
+    message = "; ".join([incident.message, *notes.values()])
+    return replace(incident, message=message[:MESSAGE_CHARS_MAX])
 
 
 def at_its_end(state: State, incident: Incident) -> Incident:

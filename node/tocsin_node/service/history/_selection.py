@@ -67,7 +67,7 @@ def select(state: State, parent: Parent, wanted: RunFilter) -> Selection | None:
     namespaces = [each for each in known if parent.holds(job or f"{each}/")]
     if not namespaces or equal.get("state", RunState.FAILED) not in FINAL_STATES:
         return None
-    if any(term.key == "snoozed" and term.value != "false" for term in wanted.terms):
+    if wanted.only_snoozed:
         return None
     found = Selection("runs_by_namespace")
     found.add("namespace IN (SELECT value FROM json_each(?))", json.dumps(namespaces))

@@ -15,13 +15,14 @@ from tocsin_node.archive.records import Damage, decode_job
 from tocsin_node.core.model import namespace_of
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
-from tocsin_node.service._pages import Page, decode_token, encode_token, not_a_token
+from tocsin_node.service._pages import Page, Position, decode_token, encode_token, not_a_token
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history._selection import END, LATEST
 from tocsin_node.service.history.reading import Damaged, Reading, gaps_text, time_text
 
 ROWS_MAX = 100  # in one query for changes
+EXAMINED_MAX = 200  # versions for one page of a namespace's changes, of which each needs a query
 
 
 class _Row(NamedTuple):
@@ -38,6 +39,7 @@ class _Row(NamedTuple):
     record: bytes
 
 
+_Pairs = AsyncGenerator[tuple[_Row, _Row | None], None]
 _SELECT = f"SELECT {', '.join(_Row._fields)} FROM definitions"
 
 
@@ -50,10 +52,15 @@ class Definitions(ServiceBase):
         self, request: job_pb2.ListJobChangesRequest, context: CallContext
     ) -> job_pb2.ListJobChangesResponse:
         faults = Violations()
-        name = admission.job_name(request.name, "name", faults)
+        name = request.name
+        if is_namespace := len(name) > 1 and name.endswith("/"):
+            admission.parent(name[:-1], "name", faults, job_allowed=False)
+        else:
+            name = admission.job_name(name, "name", faults)
         page = Page(admission.page_size(request.page_size, faults))
         faults.refuse_if_any()
-        time_ms, version = decode_token(request.page_token, "ListJobChanges", name) or (LATEST, "0")
+        time_ms, place = decode_token(request.page_token, "ListJobChanges", name) or (LATEST, "0")
+        version, _, job = place.partition(" ")
         if not (version.isdecimal() and max(time_ms, int(version)) <= LATEST):
             raise not_a_token()
         await self._fresh(request.stale_ok, context)
@@ -61,16 +68,15 @@ class Definitions(ServiceBase):
         with archive.required():
             await archive.flush()
             await archive.coverage(namespace_of(name), of_runs=False)
-            async with aclosing(_pairs(archive, name, time_ms, int(version))) as pairs:
-                async for row, earlier in pairs:
-                    if (change := _change(archive, row, earlier)) is None:
-                        continue
-                    if not page.takes(change.ByteSize()):
-                        position = row.time_ms, str(row.version)
-                        response.next_page_token = encode_token(position, "ListJobChanges", name)
-                        break
-                    response.changes.append(change)
-        if not (response.changes or request.page_token or archive.state.job(name)):
+            if is_namespace:
+                pairs = _pairs_of_namespace(archive, name, (time_ms, int(version), job))
+            else:
+                pairs = _pairs(archive, name, time_ms, int(version))
+            async with aclosing(pairs):
+                following = await _fill(response, archive, pairs, page, is_namespace=is_namespace)
+        if following is not None:
+            response.next_page_token = encode_token(following, "ListJobChanges", name)
+        if not (is_namespace or response.changes or request.page_token or archive.state.job(name)):
             raise archive.not_found("JOB_NOT_FOUND", f"no job {name}", job=name)
         response.reach.CopyFrom(archive.reach)
         return response
@@ -130,14 +136,61 @@ def _incomplete(why: str) -> RequestError:
     return RequestError("ARCHIVE_INCOMPLETE", message)
 
 
+async def _fill(
+    response: job_pb2.ListJobChangesResponse,
+    archive: Reading,
+    pairs: _Pairs,
+    page: Page,
+    *,
+    is_namespace: bool,
+) -> Position | None:
+    """Adds a page of changes, and returns where the next page starts."""
+    examined = 0
+    async for row, earlier in pairs:
+        position = row.time_ms, f"{row.version} {row.job}" if is_namespace else str(row.version)
+        examined += 1
+        if is_namespace and examined > EXAMINED_MAX:
+            return position
+        if (change := _change(archive, row, earlier)) is not None:
+            if not page.takes(change.ByteSize()):
+                return position
+            response.changes.append(change)
+    return None
+
+
+async def _pairs_of_namespace(archive: Reading, prefix: str, start: tuple[int, int, str]) -> _Pairs:
+    """Like `_pairs` for all jobs of a namespace. `start` is a time, a version and a job."""
+    order, comparison = "ORDER BY time_ms DESC, version DESC, job DESC", "<="
+    while True:
+        # The inner query reads only the namespace's part of an index.
+        sql = f"""{_SELECT} WHERE rowid IN (
+            SELECT rowid FROM definitions INDEXED BY definitions_by_job WHERE job BETWEEN ? AND ?
+            AND (time_ms, version, job) {comparison} (?, ?, ?) {order} LIMIT ?) {order}"""
+        rows = (await archive.query(sql, [prefix, prefix + END, *start, ROWS_MAX])).rows
+        if not rows:
+            return
+        for row in starmap(_Row, rows):
+            start, comparison = (row.time_ms, row.version, row.job), "<"
+            if _is_visible(archive, row):
+                yield row, await _earlier(archive, row)
+            await archive.pace.pause_if_expired()
+
+
+async def _earlier(archive: Reading, row: _Row) -> _Row | None:
+    async with aclosing(_pairs(archive, row.job, row.time_ms, row.version, size=2)) as pairs:
+        _, earlier = await anext(pairs, (row, None))
+    return earlier
+
+
 async def _pairs(
-    archive: Reading, job: str, time_ms: int, version: int
-) -> AsyncGenerator[tuple[_Row, _Row | None], None]:
+    archive: Reading, job: str, time_ms: int, version: int, *, size: int = 0
+) -> _Pairs:
     """Yields each visible row from a position backwards, with the one before it."""
     sql = f"""{_SELECT} WHERE job = ? AND (time_ms, version) <= (?, ?)
         ORDER BY time_ms DESC, version DESC LIMIT ?"""
     later = None
-    while rows := (await archive.query(sql, [job, time_ms, version, ROWS_MAX])).rows:
+    while rows := (await archive.query(sql, [job, time_ms, version, size or ROWS_MAX])).rows:
+        size = 0  # It applies only to the first query.
         for row in starmap(_Row, rows):
             time_ms, version = row.time_ms, row.version - 1
             if _is_visible(archive, row):

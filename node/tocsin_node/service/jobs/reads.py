@@ -38,14 +38,16 @@ from tocsin_node.service._pages import (
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.job_scope import batches
 from tocsin_node.service.jobs import _pauses
 from tocsin_node.service.jobs._history import audit_page, explanation, local_time
 from tocsin_node.service.jobs._lookup import require_job
+from tocsin_node.service.jobs._subscribers import subscribers
 from tocsin_node.service.overview import failures
 from tocsin_node.service.stalls.messages import job_with_stalls
 from tocsin_node.service.stalls.service import Stalls
 
-SCAN_NAMES = 1_000  # names taken from the index at a time
+SCAN_NAMES = 1_000  # pending runs that are examined at each end of a job's list
 DEPENDANTS_SHOWN = 100
 RANGES_DEFAULT = 1_000
 RANGES_MAX = 10_000
@@ -97,7 +99,8 @@ class JobReads(ServiceBase):
         faults.refuse_if_any()
         await self._fresh(request.stale_ok, context)
         job = require_job(self._replica.state, name)
-        proto = job_with_stalls(self._replica.state, job, self._stalls.diagnosis(context.caller))
+        diagnosis = self._stalls.diagnosis(context.caller)
+        proto = job_with_stalls(self._replica.state, job, diagnosis)
         reasons = (
             self._oldest_waits_for(name),
             *capacity.job_notes(self._replica.state, job),
@@ -121,10 +124,14 @@ class JobReads(ServiceBase):
             proto.idle_allowance.FromMilliseconds(allowance.idle_ms)
         dependants = {*state.dependants.get(name, ()), *state.needed_by.get(name, ())}
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))
-        failed = None
+        failed = notified = None
+        if request.with_subscribers:
+            notified = subscribers(state, name, context.caller, diagnosis)
         if request.with_failures:
             failed = await failures.of_job(state, job, context.caller, self._slices.begin())
-        return job_pb2.GetJobResponse(job=proto, dependants=after, failures=failed)
+        return job_pb2.GetJobResponse(
+            job=proto, dependants=after, failures=failed, subscribers=notified
+        )
 
     def _oldest_waits_for(self, job: str) -> str:
         """Explains why a job's oldest waiting run waits; "" if none does but for a later time."""
@@ -184,15 +191,14 @@ class JobReads(ServiceBase):
         This includes jobs that are created during the iteration, if they sort later.
         """
         pace = self._slices.begin()
-        restricted = not caller.has(Role.VIEWER) or caller.closed is not None
-        while names := self._names.after(name, most=SCAN_NAMES):
-            for at, name in enumerate(names):  # noqa: PLR1704 -- `name` is the next cursor
-                if at % CHECK_EVERY == 0:
-                    await pace.pause_if_expired()
-                if restricted and not caller.sees(name):
-                    name = f"{namespace_of(name)}/~"  # noqa: PLW2901 -- skips the whole namespace
-                    break
-                yield name
+        scopes = caller.scopes[Role.VIEWER]
+        for prefix in [""] if caller.has(Role.VIEWER) else sorted(f"{each}/" for each in scopes):
+            # The index is looked up for each batch, because a snapshot can replace it.
+            while names := next(batches(self._names, prefix, name), None):
+                name = names[-1]
+                async for part in pace.parts(names, CHECK_EVERY):
+                    for each in part if caller.closed is None else filter(caller.sees, part):
+                        yield each
 
     async def ListOccurrences(  # noqa: N802
         self, request: job_pb2.ListOccurrencesRequest, context: CallContext

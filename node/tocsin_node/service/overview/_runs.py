@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 from tocsin.v1 import overview_pb2
 from tocsin_node.core.model import SECOND_MS, AttemptOutcome, Cause, Run, RunState
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
@@ -9,6 +11,8 @@ from tocsin_node.core.store.state import State
 from tocsin_node.service import _convert
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.access.earlier import hides_last
+
+RECENT_RUNS = 10
 
 
 def start_ms(run: Run) -> int | None:
@@ -55,6 +59,19 @@ def failure_since_success(state: State, job: str, caller: Caller) -> Run | Evict
     runs = (state.runs[next(reversed(names))] for names in lists if names)
     run = max(runs, key=lambda run: run.end_index, default=None)
     return None if run is None or caller.is_hidden(state, run) else run
+
+
+def recent_runs(state: State, job: str) -> list[Run]:
+    """A job's newest runs, oldest first. Waiting timers would crowd out those that have run."""
+    own = state.run_indexes.get(job)
+    if own is None:
+        return []
+    if own.deferred is None:
+        return [state.runs[name] for name in islice(reversed(own.runs), RECENT_RUNS)][::-1]
+    indexes = own.done, own.failed, own.active, own.untriggered
+    runs = [state.runs[name] for each in indexes for name in islice(reversed(each), RECENT_RUNS)]
+    runs.sort(key=lambda run: (not run.end_index, run.end_index, run.due_time_ms))
+    return runs[-RECENT_RUNS:]
 
 
 def run_summary(run: Run, now_ms: int) -> overview_pb2.RunSummary:

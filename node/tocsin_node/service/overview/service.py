@@ -19,6 +19,7 @@ from tocsin_node.planning.graph import Graph, Member, sort_members
 from tocsin_node.planning.states import JobStates
 from tocsin_node.replica import Replica
 from tocsin_node.schedule import BadSchedule, describe
+from tocsin_node.service import job_scope
 from tocsin_node.service._filters import job_filter
 from tocsin_node.service._pages import (
     SORTED_AT_ONCE,
@@ -36,15 +37,13 @@ from tocsin_node.service.jobs._history import local_time
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview import _durations, _graph, _grid, _job_grid, _timeline
 from tocsin_node.service.overview._forecast import Forecast
-from tocsin_node.service.overview._runs import failure_since_success, run_summary
+from tocsin_node.service.overview._runs import failure_since_success, recent_runs, run_summary
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.overview._search import SearchTexts, search_text
 from tocsin_node.service.overview._summary import Summary
 from tocsin_node.service.stalls.messages import job_with_stalls
 from tocsin_node.service.stalls.service import Stalls
 
-NAMES_AT_ONCE = 250
-RECENT_RUNS = 10
 SEARCH_MS = 2_000
 PERIOD_MS_MAX = 3_660 * DAY_MS
 
@@ -295,13 +294,7 @@ class OverviewService(ServiceBase):
 def _batches(index: SortedNames, prefixes: Sequence[str], after: str = "") -> Iterator[list[str]]:
     """Yields batches of the job names that start with one of the sorted `prefixes`, in order."""
     for prefix in prefixes:
-        cursor = max(prefix, after)
-        while names := index.after(cursor, most=NAMES_AT_ONCE):
-            if not names[0].startswith(prefix):
-                break
-            if not (cursor := names[-1]).startswith(prefix):
-                names = [name for name in names if name.startswith(prefix)]
-            yield names
+        yield from job_scope.batches(index, prefix, after)
 
 
 def _prefixes(parent: str, caller: Caller, faults: Violations) -> tuple[str, ...]:
@@ -342,7 +335,5 @@ def _match(
             match.schedules.append(schedule.cron)
     if delay_ms := job.template.fixed_delay_ms:
         match.schedules.append(f"{duration_text(delay_ms)} after each run")
-    if (index := state.run_indexes.get(job.name)) is not None:
-        newest = list(islice(reversed(index.runs), RECENT_RUNS))
-        match.runs.extend(run_summary(state.runs[name], now_ms) for name in reversed(newest))
+    match.runs.extend(run_summary(run, now_ms) for run in recent_runs(state, job.name))
     return match

@@ -10,9 +10,9 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.monitoring.metrics import Metrics
 from tocsin_node.replica import Replica
 from tocsin_node.service._pages import Slices, SortedNames
+from tocsin_node.service.job_scope import batches
 from tocsin_node.service.paging.problems import Problem, ProblemScan
 from tocsin_node.service.paging.shares import Shares
-from tocsin_node.service.stalls.survey import batches
 
 EVERY_S = 15.0
 EVERY_S_MAX = 60.0  # The waits in deploy/prometheus/paging.yml must be longer.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from tocsin.v1 import run_pb2
@@ -20,18 +20,21 @@ from tocsin_node.service._export import export_page
 from tocsin_node.service._filters import RunFilter, holds_run, run_filter
 from tocsin_node.service._pages import (
     CHECK_EVERY,
+    SORTED_AT_ONCE,
     Page,
     Position,
     Slices,
+    SortedNames,
     decode_token,
     encode_token,
 )
 from tocsin_node.service._run_order import RunOrder
-from tocsin_node.service.access.caller import ALL, Role
+from tocsin_node.service.access.caller import ALL, Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history import export as archived_export
 from tocsin_node.service.history.runs import OpenArchive
+from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.runs import timers
 
 SMALL_PAYLOAD_BYTES = 4096
@@ -45,13 +48,19 @@ class RunReads(ServiceBase):
     """Reads runs from the local state, and from the archive if the request asks for that."""
 
     def __init__(
-        self, replica: Replica, slices: Slices, dispatcher: Dispatcher, open_archive: OpenArchive
+        self,
+        replica: Replica,
+        slices: Slices,
+        dispatcher: Dispatcher,
+        open_archive: OpenArchive,
+        job_names: Callable[[], SortedNames],
     ) -> None:
         super().__init__(replica)
         self._by_creation = RunOrder(
             replica, _position, lambda run: run.create_index, _created_after
         )
         self._slices = slices
+        self._job_names = job_names
         self._dispatcher = dispatcher
         self.open_archive = open_archive
 
@@ -103,6 +112,8 @@ class RunReads(ServiceBase):
         page, pace, last = Page(size), self._slices.begin(), None
         state = self._replica.state
         names = _own_names(state, parent, wanted)
+        if names is None and wanted.only_snoozed:
+            names = await self._snoozed_of_team(state, context.caller, parent)
         position_of = timers.position if wanted.by_due else _position
         if wanted.by_due:
             if state.sharding.is_sharded and not request.parent:
@@ -133,6 +144,19 @@ class RunReads(ServiceBase):
             if end := await archive.extend(response, parent, wanted, after=position, size=size):
                 response.next_page_token = encode_token(end, *parameters)
         return response
+
+    async def _snoozed_of_team(
+        self, state: State, caller: Caller, parent: Parent
+    ) -> list[str] | None:
+        """The unfinished runs that have snoozed, oldest first. None if a full scan is better."""
+        scope, names = JobScope(state, self._job_names(), caller, parent.namespace), set[str]()
+        if not scope.is_narrow:
+            return None
+        async for part in self._slices.begin().parts(scope.unfinished_runs()):
+            names.update(run.name for run in map(state.runs.get, part) if run and run.stage.snoozes)
+            if len(names) > SORTED_AT_ONCE:
+                return None
+        return _by_position(state, names)
 
     async def ExportRuns(  # noqa: N802
         self, request: run_pb2.ExportRunsRequest, context: CallContext
@@ -245,7 +269,20 @@ def _own_names(state: State, parent: Parent, wanted: RunFilter) -> Iterable[str]
     own = state.run_indexes.get(job)
     if not job or (wanted.with_children and own is not None and own.children is not None):
         return None  # Only `state.runs` has a job's runs and their children in one order.
+    if (
+        wanted.only_started
+        and own is not None
+        and len(own.runs) - len(own.pending) <= SORTED_AT_ONCE
+    ):
+        # A job can have millions of timers, and those are all pending.
+        return _by_position(
+            state, [*own.active, *own.done, *own.failed, *state.extras.undone_of(job)]
+        )
     return state.runs_by_job.get(job, ())
+
+
+def _by_position(state: State, names: Iterable[str]) -> list[str]:
+    return [run.name for run in sorted(filter(None, map(state.runs.get, names)), key=_position)]
 
 
 def _may_have_arrivals(state: State) -> bool:

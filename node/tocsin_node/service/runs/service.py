@@ -8,6 +8,7 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.replica import Replica
 from tocsin_node.service._pages import (
     Slices,
+    SortedNames,
 )
 from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.runs.changes import RunChanges
@@ -25,9 +26,10 @@ class RunService:
         dispatcher: Dispatcher,
         open_archive: OpenArchive,
         *,
+        job_names: Callable[[], SortedNames],
         knows_leader: Callable[[], bool] = lambda: True,
     ) -> None:
-        self.reads = reads = RunReads(replica, slices, dispatcher, open_archive)
+        self.reads = reads = RunReads(replica, slices, dispatcher, open_archive, job_names)
         self.GetRun = reads.GetRun
         self.ListRuns = reads.ListRuns
         self.ExportRuns = reads.ExportRuns

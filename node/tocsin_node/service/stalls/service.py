@@ -28,11 +28,12 @@ from tocsin_node.service._sweeps import SLICE_RUNS, Sweeps
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.job_scope import JobScope, batches
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.stalls import shebangs, short_leases, undone
 from tocsin_node.service.stalls.short_leases import ShortLeases
-from tocsin_node.service.stalls.survey import StallScan, batches, by_namespace
+from tocsin_node.service.stalls.survey import StallScan, by_namespace
 from tocsin_node.service.stalls.unheard import UnheardScan
 from tocsin_node.service.stalls.updates import Update
 
@@ -54,6 +55,7 @@ class Stalls(ServiceBase):
         self._serving = serving
         self._names = names
         self._short_leases = ShortLeases(replica)
+        self._scripts = shebangs.Scripts()
         self._by_route = JobsByRoute()
         replica.subscribe(self._by_route.on_changes)
         self._scans = Scans(replica.clock)
@@ -84,32 +86,7 @@ class Stalls(ServiceBase):
         await self._fresh(request.stale_ok, context)
 
         async def compute() -> Message:
-            now_ms = self._replica.clock.now_ms()
-            if request.short_leases or request.ignored_shebangs or request.script_warnings:
-                pace = self._slices.begin()
-                if request.short_leases:
-                    found = self._short_leases.exposed(pace), short_leases.stall
-                else:
-                    names = batches(self._names())
-                    state, every_kind = self._replica.state, request.script_warnings
-                    found = shebangs.find(state, names, pace, every_kind=every_kind), shebangs.stall
-                response = await by_namespace(*found, caller, namespace, pace)
-                _convert.put_time(response.scan_time, now_ms)
-                return response
-            if request.undone:
-                pace = self._slices.begin()
-                return await undone.scan(self._replica.state, now_ms, caller, namespace, pace)
-            if request.notifications:
-                diagnosis = self.diagnosis(caller)
-                unheard = UnheardScan(self._replica.state, now_ms, diagnosis, caller, namespace)
-                await self._slices.begin().run(unheard.scan())
-                return unheard.response()
-            survey = StallScan(self._replica.state, now_ms, self._serving, caller, namespace)
-            time_slice = self._slices.begin()
-            # One step may examine a thousand runs, so check whether to pause after every step.
-            for _ in survey.scan(self._names(), self._by_route):
-                await time_slice.pause_if_expired()
-            return survey.response()
+            return await self._scan(request, caller, namespace)
 
         options = request.stale_ok, request.notifications, request.undone, request.short_leases
         scripts = request.ignored_shebangs, request.script_warnings
@@ -117,6 +94,33 @@ class Stalls(ServiceBase):
         newest = job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
         newest.outdated = self._scans.is_outdated(key)
         return newest
+
+    async def _scan(
+        self, request: job_pb2.ListStallsRequest, caller: Caller, namespace: str
+    ) -> job_pb2.ListStallsResponse:
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        scope, pace = JobScope(state, self._names(), caller, namespace), self._slices.begin()
+        if request.short_leases:
+            found = self._short_leases.exposed(scope, pace)
+            response = await by_namespace(found, short_leases.stall, scope, pace)
+        elif request.ignored_shebangs or request.script_warnings:
+            every_kind = request.script_warnings
+            found = self._scripts.find(state, scope.batches(), pace, every_kind=every_kind)
+            response = await by_namespace(found, shebangs.stall, scope, pace)
+        elif request.undone:
+            response = await undone.scan(state, now_ms, scope, pace)
+        elif request.notifications:
+            unheard = UnheardScan(state, now_ms, self.diagnosis(caller), scope)
+            await pace.run(unheard.scan())
+            response = unheard.response()
+        else:
+            survey = StallScan(state, now_ms, self._serving, scope)
+            # One step may examine a thousand runs, so check whether to pause after every step.
+            for _ in survey.scan(self._by_route):
+                await pace.pause_if_expired()
+            response = survey.response()
+        _convert.put_time(response.scan_time, now_ms)
+        return response
 
     async def DismissFailures(  # noqa: N802
         self, request: job_pb2.DismissFailuresRequest, context: CallContext

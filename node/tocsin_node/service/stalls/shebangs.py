@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable
+from hashlib import blake2b
 
 from tocsin import _scripts
 from tocsin.v1 import job_pb2
@@ -35,21 +36,34 @@ _WORDING = {
 }
 
 
-async def find(
-    state: State, batches: Iterable[list[str]], pace: TimeSlice, *, every_kind: bool
-) -> AsyncIterator[tuple[str, str]]:
-    """Yields a job's name and its first kind of mistake, or only `ignored_shebang`."""
-    for batch in batches:
-        for name in batch:
-            job = state.job(name)
-            if job and job.template.handler == _scripts.HANDLER:
-                kind = (
-                    _kind(job.payload, state.schema) if every_kind or b"#!" in job.payload else ""
-                )
-                if kind == "ignored_shebang" or (kind and every_kind):
-                    yield name, kind
+class Scripts:
+    """Remembers the result for each payload, because examining a script is slow."""
+
+    def __init__(self) -> None:
+        self._kinds: dict[bytes, str] = {}  # by a digest of the schema and the payload
+
+    async def find(
+        self, state: State, batches: Iterable[list[str]], pace: TimeSlice, *, every_kind: bool
+    ) -> AsyncIterator[tuple[str, str]]:
+        """Yields a job's name and its first kind of mistake, or only `ignored_shebang`."""
+        if len(self._kinds) > 2 * len(state.jobs):  # Most of these payloads are no longer in use.
+            self._kinds.clear()
+        for batch in batches:
+            for job in filter(None, map(state.job, batch)):
+                if job.template.handler != _scripts.HANDLER:
+                    continue
+                if every_kind or b"#!" in job.payload:
+                    kind = self._kind_of(job.payload, state.schema)
+                    if kind == "ignored_shebang" or (kind and every_kind):
+                        yield job.name, kind
                 await pace.pause_if_expired()
-        await pace.pause_if_expired()
+            await pace.pause_if_expired()
+
+    def _kind_of(self, payload: bytes, schema: int) -> str:
+        key = blake2b(payload, digest_size=16, salt=b"%d" % schema).digest()
+        if key not in self._kinds:
+            self._kinds[key] = _kind(payload, schema)
+        return self._kinds[key]
 
 
 def _kind(payload: bytes, schema: int) -> str:

@@ -9,6 +9,7 @@ from tocsin_node.core.model import Run
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service.job_scope import JobScope
 
 SAFE_LEASE_MS = 300_000
 LONG_ATTEMPT_MS = 300_000  # a shorter attempt is cheap to repeat, and unlikely to meet an outage
@@ -23,8 +24,8 @@ class ShortLeases:
         replica.derive(self._rebuild)
         replica.subscribe(self._on_changes)
 
-    async def exposed(self, pace: TimeSlice) -> AsyncIterator[tuple[str, str]]:
-        async for part in pace.parts(list(self._runs)):
+    async def exposed(self, scope: JobScope, pace: TimeSlice) -> AsyncIterator[tuple[str, str]]:
+        async for part in pace.parts(scope.among(self._runs)):
             for name in part:
                 if self._is_exposed(self._replica.state, name):
                     yield name, "short_lease"

@@ -14,11 +14,10 @@ from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.leader.stalls.explanations import Serving
 from tocsin_node.leader.stalls.findings import JobsByRoute
 from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
-from tocsin_node.leader.stalls.suspects import NAMES_PER_STEP, Seen, suspects
+from tocsin_node.leader.stalls.suspects import NAMES_PER_STEP, Seen, suspects, suspects_among
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
-from tocsin_node.service._pages import SortedNames
-from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.stalls.messages import put_fix, stall_proto
 
 GROUPS_SHOWN = 100
@@ -32,25 +31,17 @@ def order(group: Group) -> tuple[int, int, str]:
     return -group.job_count, -group.stall.run_count, group.stall.message
 
 
-def batches(names: SortedNames) -> Iterator[list[str]]:
-    last = ""
-    while batch := names.after(last, most=NAMES_PER_STEP):
-        yield batch
-        last = batch[-1]
-
-
 async def by_namespace(
     found: AsyncIterator[tuple[str, str]],
     stall: Callable[[str, str], job_pb2.Stall],
-    caller: Caller,
-    namespace: str,
+    scope: JobScope,
     pace: TimeSlice,
 ) -> job_pb2.ListStallsResponse:
     """Groups jobs by their kind of problem. Those that the caller cannot see share a group."""
     response, groups = job_pb2.ListStallsResponse(), dict[tuple[str, str], Group]()
     async for name, kind in found:
-        if namespace in ("", namespace_of(name)) and caller.sees_counts(name):
-            subject = namespace_of(name) if caller.sees(name) else ""
+        if scope.covers(name):
+            subject = namespace_of(name) if scope.caller.sees(name) else ""
             key = subject, kind
             group = groups[key] = groups.get(key) or Group(stall=stall(*key))
             group.job_count += 1
@@ -70,23 +61,23 @@ class StallScan:
     A caller with only the monitor role gets the counts, but no job names.
     """
 
-    def __init__(
-        self, state: State, now_ms: int, serving: Serving, caller: Caller, namespace: str
-    ) -> None:
-        self._state, self._caller, self._namespace = state, caller, namespace
-        self._diagnosis = Diagnosis(state, now_ms, serving, caller.sees_counts)
+    def __init__(self, state: State, now_ms: int, serving: Serving, scope: JobScope) -> None:
+        self._state, self._scope = state, scope
+        self._caller, self._covers = scope.caller, scope.covers
+        self._diagnosis = Diagnosis(state, now_ms, serving, scope.caller.sees_counts)
         self._groups: dict[tuple[str, str], Group] = {}
         self._response = job_pb2.ListStallsResponse()
         put_time(self._response.scan_time, now_ms)
 
-    def scan(self, names: SortedNames, by_route: JobsByRoute) -> Iterator[None]:
-        """Performs the scan. `names` must hold the names of all jobs.
+    def scan(self, by_route: JobsByRoute) -> Iterator[None]:
+        """Performs the scan.
 
         It yields after each step so that the caller can pause. The state may change meanwhile.
         """
         yield from self._add_pauses()
         done = Seen()
-        for name in suspects(self._state, self._diagnosis.now_ms, batches(names)):
+        find = suspects_among if self._scope.is_narrow else suspects
+        for name in find(self._state, self._diagnosis.now_ms, self._scope.batches()):
             if name is not None and self._covers(name) and done.add(name):
                 job = self._state.job(name)
                 stalls = self._diagnosis.of(job) if job is not None else []
@@ -104,7 +95,11 @@ class StallScan:
     def _add_unserved(self, by_route: JobsByRoute, done: Seen) -> Iterator[None]:
         """Adds the remaining jobs whose next run will find no worker."""
         state, diagnosis = self._state, self._diagnosis
-        yield from by_route.refresh(state)
+        if self._scope.is_narrow:
+            by_route = JobsByRoute()
+            yield from by_route.refresh(state, self._scope.batches())
+        else:
+            yield from by_route.refresh(state)
         for (namespace, queue, handler), names in by_route.names.items():
             yield
             if not self._covers(namespace):
@@ -130,16 +125,19 @@ class StallScan:
             yield
         self._response.groups.extend(largest)
 
-    def _covers(self, name: str) -> bool:
-        return self._namespace in ("", namespace_of(name)) and self._caller.sees_counts(name)
-
     def _add_pauses(self) -> Iterator[None]:
         """Adds a group for each paused queue or namespace, even if no run waits for it."""
         access = self._state.access
         queues = self._caller.visible_queues(access)
-        if self._namespace and access.enabled:
-            queues = frozenset(access.policy(self._namespace).queues)
-        for gate in list(self._state.gates.values()):
+        if self._scope.namespace and access.enabled:
+            queues = frozenset(access.policy(self._scope.namespace).queues)
+        gates, namespaces = self._state.gates, self._scope.namespaces
+        if queues is None or namespaces is None:
+            keys = list(gates)
+        else:
+            keys = [(ScopeKind.QUEUE, name) for name in sorted(queues)]
+            keys += [(ScopeKind.NAMESPACE, name) for name in namespaces]
+        for gate in filter(None, map(gates.get, keys)):
             if gate.kind is ScopeKind.QUEUE:
                 shown = queues is None or gate.name in queues
             else:

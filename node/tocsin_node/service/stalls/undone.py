@@ -8,7 +8,7 @@ from datetime import UTC
 
 from tocsin import _failed_runs
 from tocsin.v1 import job_pb2
-from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.model import Job
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.state import State
@@ -17,6 +17,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.access.earlier import hides_failed_runs
+from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
 
 # By kind, the message and the fix for a caller who may see counts but no job names.
@@ -31,13 +32,14 @@ _UNNAMED = {
 
 
 async def scan(
-    state: State, now_ms: int, caller: Caller, namespace: str, pace: TimeSlice
+    state: State, now_ms: int, scope: JobScope, pace: TimeSlice
 ) -> job_pb2.ListStallsResponse:
     response, groups, unnamed = job_pb2.ListStallsResponse(), list[Group](), dict[str, Group]()
-    for name in _candidates(state):
+    caller = scope.caller
+    for name in scope.among(state.failed, state.retention.results, state.dropped_runs):
         await pace.pause_if_expired()
         job = state.job(name)
-        if not (job and namespace in ("", namespace_of(name)) and caller.sees_counts(name)):
+        if job is None:
             continue
         stalls = list(_of_job(state, job))
         stalls += await _still_failed(state, name, caller, pace)
@@ -55,15 +57,6 @@ async def scan(
     response.groups.extend(sorted([*groups, *unnamed.values()], key=order)[:GROUPS_SHOWN])
     put_time(response.scan_time, now_ms)
     return response
-
-
-def _candidates(state: State) -> Iterator[str]:
-    """Yields each job that has a record of a failure, or "" in place of a job that it repeats."""
-    seen = set[str]()
-    for table in state.failed, state.retention.results, state.dropped_runs:
-        for name in list(table):
-            yield "" if name in seen else name
-            seen.add(name)
 
 
 async def _still_failed(

@@ -16,7 +16,8 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.leader.stalls.kinds import EXAMPLES
 from tocsin_node.service._convert import put_time
-from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.access.caller import Role
+from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.overview._runs import last_failure
 from tocsin_node.service.stalls.survey import GROUPS_MAX, GROUPS_SHOWN, Group, order
 
@@ -30,23 +31,21 @@ class UnheardScan:
     A caller with only the monitor role gets the counts, but no job names.
     """
 
-    def __init__(
-        self, state: State, now_ms: int, diagnosis: Diagnosis, caller: Caller, namespace: str
-    ) -> None:
+    def __init__(self, state: State, now_ms: int, diagnosis: Diagnosis, scope: JobScope) -> None:
         self._state, self._now_ms, self._diagnosis = state, now_ms, diagnosis
-        self._caller, self._namespace = caller, namespace
+        self._scope, self._caller = scope, scope.caller
         self._groups: dict[tuple[str, str], Group] = {}
 
     def scan(self) -> Iterator[None]:
         """Performs the scan, yielding after each job. The state may change between jobs."""
         state = self._state
-        for name in list(state.failed):
-            job = self._covered(name)
+        for name in self._scope.among(state.failed):
+            job = state.job(name)
             if job and job.template.notify is None and last_failure(state, name, self._caller):
                 self._check_watched(job)
             yield
-        for name in sorted(set(chain.from_iterable(state.subscriptions.values()))):
-            if (job := self._covered(name)) is not None and not job.paused:
+        for job in self._subscriptions():
+            if job is not None and not job.paused:
                 self._check_deliveries(job)
                 self._check_blocked(job)
             yield
@@ -58,9 +57,15 @@ class UnheardScan:
         put_time(response.scan_time, self._now_ms)
         return response
 
-    def _covered(self, name: str) -> Job | None:
-        is_covered = self._namespace in ("", namespace_of(name)) and self._caller.sees_counts(name)
-        return self._state.job(name) if is_covered else None
+    def _subscriptions(self) -> Iterator[Job | None]:
+        """Yields the subscriptions in the scope, and None where the caller can pause."""
+        state = self._state
+        if self._scope.is_narrow:
+            for job in map(state.job, chain.from_iterable(self._scope.batches())):
+                yield job if job and job.template.notify else None
+        else:
+            for name in sorted(set(chain.from_iterable(state.subscriptions.values()))):
+                yield state.job(name) if self._scope.covers(name) else None
 
     def _is_heard(self, watched: str, kind: EventKind) -> bool:
         """Whether an active subscription sends an event for a job, a namespace or ALL_WATCHERS."""

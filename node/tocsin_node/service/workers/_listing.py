@@ -9,14 +9,14 @@ from tocsin.v1 import worker_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
-from tocsin_node.leader.dispatch.sessions import WorkerInfo
+from tocsin_node.leader.dispatch.sessions import Sessions, WorkerInfo
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Page, decode_token, encode_token
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.workers._hosts import check_queue
-from tocsin_node.service.workers.selection import STATES, Selection
+from tocsin_node.service.workers.selection import GONE, STATES, Selection
 
 QUERY_CHARS_MAX = 256
 QUEUES_COUNTED_MAX = 14_000  # keeps the counts under 1 MiB, which fits beside a full page
@@ -57,6 +57,13 @@ async def list_workers(
             and (position := worker_id + _BETWEEN + instance_id) > after
         ):
             heappush(found, (position, -1))
+    gone: dict[str, WorkerInfo] = {}
+    if request.state == GONE or (request.with_counts and request.with_lost):
+        gone = await _gone(sessions, visible, queue, replica.clock.now_ms(), pace)
+        async for positions in pace.parts(gone):
+            for position in positions:
+                if selection.add_gone(gone[position]) and position > after:
+                    heappush(found, (position, -1))
     response, page = worker_pb2.ListWorkersResponse(), Page(size)
     response.returning = sessions.returns.awaits_fleet()
     if request.with_counts and len(selection.queues) <= QUEUES_COUNTED_MAX:
@@ -66,7 +73,11 @@ async def list_workers(
     while found:
         await pace.pause_if_expired()
         position, index = heappop(found)
-        if index < 0:
+        if request.state == GONE:
+            worker = worker_proto(gone[position])
+            worker.gone, worker.stuck = True, 0
+            worker.busy = holders.count(worker.instance_id)
+        elif index < 0:
             worker = worker_pb2.Worker(lost=True)
             worker.worker_id, _, worker.instance_id = position.partition(_BETWEEN)
             worker.busy = holders.count(worker.instance_id)
@@ -79,6 +90,19 @@ async def list_workers(
         response.workers.append(worker)
         after = position
     return response
+
+
+async def _gone(
+    sessions: Sessions, visible: frozenset[str] | None, queue: str, now_ms: int, pace: TimeSlice
+) -> dict[str, WorkerInfo]:
+    """The workers that have left one visible queue, or any, by their position."""
+    found = {}
+    for name in sessions.departures.queues() if visible is None else visible:
+        if queue in ("", name):
+            for worker in sessions.gone(name, now_ms):
+                found[worker.worker_id + _BETWEEN + worker.instance_id] = worker
+        await pace.pause_if_expired()
+    return found
 
 
 def _admit(request: worker_pb2.ListWorkersRequest) -> int:

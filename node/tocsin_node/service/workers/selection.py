@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING
 from tocsin.v1 import worker_pb2
 
 if TYPE_CHECKING:
-    from tocsin_node.leader.dispatch.sessions import Session
+    from tocsin_node.leader.dispatch.sessions import Session, WorkerInfo
 
-STATES = ("busy", "draining", "stuck", "lost")
+_PRESENT = ("busy", "draining", "stuck", "lost")
+GONE = "gone"  # Such workers are listed only on request, and do not count in "all".
+STATES = (*_PRESENT, GONE)
 
 
 class Selection:
@@ -29,11 +31,17 @@ class Selection:
         self.states["all"] += 1
         if not any(flags := (busy, worker.draining, worker.stuck, lost)):
             return self._state == "all"
-        states = [state for state, flag in zip(STATES, flags, strict=True) if flag]
+        states = [state for state, flag in zip(_PRESENT, flags, strict=True) if flag]
         self.states.update(states)
         return self._state in ("all", *states)
 
+    def add_gone(self, worker: WorkerInfo) -> bool:
+        if self._text and self._text not in _search_text(worker):
+            return False
+        self.states[GONE] += 1
+        return self._state == GONE
 
-def _search_text(worker: Session | worker_pb2.Worker) -> str:
+
+def _search_text(worker: Session | WorkerInfo | worker_pb2.Worker) -> str:
     names = worker.worker_id, worker.host, worker.sdk, *worker.queues, *worker.handlers
     return " ".join([*names, *map("=".join, worker.labels.items())]).lower()

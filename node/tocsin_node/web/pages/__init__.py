@@ -30,6 +30,7 @@ ROUTES = [
     Route("/", page(overview.overview)),
     Route("/forecast", page(overview.forecast)),
     Route("/grid", page(grid.grid)),
+    Route("/changes", page(history.of_namespace)),
     Route("/jobs", page(jobs.search)),
     Route("/jobs/new", page(editor.new)),
     Route(_JOB, page(jobs.job)),

@@ -1,7 +1,8 @@
-"""The changes to a job's definition."""
+"""The changes to the definition of a job, or to those of a namespace."""
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, NamedTuple
 
 from starlette.responses import Response
@@ -22,18 +23,27 @@ class Changes(NamedTuple):
 
 
 async def history(view: View) -> Response:
-    return view.render("history", changes=await _read(view, PAGE_SIZE, view.query("page")))
+    return view.render(
+        "history", changes=await _read(view, view.name, PAGE_SIZE, view.query("page"))
+    )
+
+
+async def of_namespace(view: View) -> Response:
+    name = view.query("namespace") or "default"
+    changes = await _read(view, f"{name}/", PAGE_SIZE, view.query("page"))
+    return view.render("changes", name=name, changes=changes)
 
 
 async def recent(view: View) -> Changes | None:
     """The newest changes, or None. A job's page must not depend on the archive."""
     try:
-        return await _read(view, RECENT_SIZE, "")
+        return await _read(view, view.name, RECENT_SIZE, "")
     except ApiError:
         return None
 
 
-async def _read(view: View, size: int, token: str) -> Changes:
-    request = job_pb2.ListJobChangesRequest(name=view.name, page_size=size, page_token=token)
+async def _read(view: View, name: str, size: int, token: str) -> Changes:
+    request = job_pb2.ListJobChangesRequest(name=name, page_size=size, page_token=token)
     found = await view.get(request)
-    return Changes(found, [history_lines(from_job_change(each)) for each in found.changes])
+    diffs = (history_lines(from_job_change(each)) for each in found.changes)
+    return Changes(found, await asyncio.to_thread(lambda: list(diffs)))

@@ -16,6 +16,7 @@ from tocsin._specs.job_params import describe
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
+from tocsin_node.core.model import namespace_of
 from tocsin_node.web.pages import failed, history, trigger
 from tocsin_node.web.pages.cluster import list_stalls
 from tocsin_node.web.pages.definition import definition_of
@@ -52,9 +53,19 @@ async def search(view: View) -> Response:
             groups = await list_stalls(view, request.parent)
             if any(group.stall.kind in ("no_worker", "stranded") for group in groups):
                 found = await view.get(request)  # Only the leader knows the workers.
-        return view.render("jobs", found=found, problem="")
+        return view.render(
+            "jobs", found=found, problem="", only_namespace=_only_namespace(view, found)
+        )
     except InvalidArgument as error:
-        return view.render("jobs", found=overview_pb2.SearchJobsResponse(), problem=error)
+        return view.render(
+            "jobs", found=overview_pb2.SearchJobsResponse(), problem=error, only_namespace=""
+        )
+
+
+def _only_namespace(view: View, found: overview_pb2.SearchJobsResponse) -> str:
+    """The namespace that was chosen, or that has all the listed jobs. Otherwise ""."""
+    listed = {namespace_of(match.job.name) for match in found.matches}
+    return view.query("namespace") or (listed.pop() if len(listed) == 1 else "")
 
 
 async def job(view: View) -> Response:
@@ -63,7 +74,9 @@ async def job(view: View) -> Response:
     if before := view.instant("before"):
         times.before_time.FromDatetime(before)
     try:
-        found = await view.get(job_pb2.GetJobRequest(name=name, with_failures=True))
+        found = await view.get(
+            job_pb2.GetJobRequest(name=name, with_failures=True, with_subscribers=True)
+        )
     except NotFound:
         if (changes := await history.recent(view)) is None:
             raise
@@ -71,11 +84,7 @@ async def job(view: View) -> Response:
     # These are small, and a follower may not have a job that was just created.
     timeline, runs, filling, preview, explanations, grid = await asyncio.gather(
         view.get(times),
-        view.get(
-            run_pb2.ListRunsRequest(
-                parent=name, page_size=RUNS_SHOWN, with_archived=True, with_small_payloads=True
-            )
-        ),
+        _recent_runs(view, found.job),
         view.get(job_pb2.GetBackfillRequest(name=name)),
         _preview(view, found.job),
         _explain(view),
@@ -90,6 +99,7 @@ async def job(view: View) -> Response:
     return view.render(
         "job",
         job=found.job,
+        subscribers=_subscribers(found),
         dependants=found.dependants,
         definition=definition_of(found.job, view.settings.config),
         timeline=timeline,
@@ -141,6 +151,32 @@ async def _preview(view: View, job: job_pb2.Job) -> Any:
         return await view.call(job_pb2.PreviewFireTimesRequest(name=job.name, count=3))
     except InvalidArgument:
         return None  # The job's alert says why it cannot be planned.
+
+
+def _subscribers(found: job_pb2.GetJobResponse) -> list[tuple[Any, str]] | None:
+    """Each subscription with its events in words. None for a subscription, or on an older node."""
+    if not found.HasField("subscribers") or found.job.HasField("notify"):
+        return None
+    return [
+        (each, ", ".join(map(_event_name, each.events))) for each in found.subscribers.subscriptions
+    ]
+
+
+def _event_name(kind: run_pb2.EventKind.ValueType) -> str:
+    return run_pb2.EventKind.Name(kind).removeprefix("EVENT_KIND_").lower()
+
+
+async def _recent_runs(view: View, job: job_pb2.Job) -> Any:
+    """Timers have a list of their own, and would crowd out the runs that have started."""
+    request = run_pb2.ListRunsRequest(
+        parent=job.name, page_size=RUNS_SHOWN, with_archived=True, with_small_payloads=True
+    )
+    if job.deferred_run_count:
+        request.filter = "started=true"
+        with contextlib.suppress(InvalidArgument):  # a node before release 0.8.0 lacks this term
+            return await view.get(request)
+        request.filter = ""
+    return await view.get(request)
 
 
 async def _timers(view: View, job: job_pb2.Job) -> Any:

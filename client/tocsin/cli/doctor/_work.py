@@ -1,0 +1,96 @@
+"""Checks the queues, workers and jobs that the caller may see. Each check fails alone."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from tocsin.cli._attempts import snoozes
+from tocsin.cli._options import Settings
+from tocsin.cli._workers import workers_for
+from tocsin.cli.doctor import _checks
+from tocsin.cli.doctor._checks import Finding, Level, fix_for
+from tocsin.diagnostics import StallGroup
+from tocsin.errors import ApiError, InvalidArgument, NoLeader, NotAllowed
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+LONG_SNOOZE = timedelta(days=1)
+SNOOZED_SHOWN = 5
+
+# The options of `list_stalls` for each check.
+_SCANS: dict[str, dict[str, bool]] = {
+    "stalls": {},
+    "notifications": {"notifications": True},
+    "undone": {"undone": True},
+    "leases": {"short_leases": True},
+    "scripts": {"script_warnings": True},
+}
+
+
+def survey_work(settings: Settings, *, unanswered: Level = Level.WARNING) -> Iterator[Finding]:
+    """`unanswered` is the level for a check of jobs that could not run."""
+    with settings.client() as client:
+        groups, errors = _scan(client)
+        fleet = list(_fleet(client, groups.get("notifications", [])))
+        yield from fleet
+        if "stalls" in groups:
+            queues = (each for each in fleet if each.check == "queues")
+            yield from _checks.stalls(groups["stalls"], queues)
+        for check in "notifications", "leases", "scripts":
+            yield from _checks.job_warnings(check, groups.get(check, []))
+        yield from _checks.undone(groups.get("undone", []))
+        try:
+            yield from _snoozes(client)
+        except ApiError as error:
+            errors["snoozes"] = error
+    for check, problem in errors.items():
+        fix = fix_for(problem)
+        if _is_unknown_method(problem):
+            fix = "repeat this when the leader runs this release"
+        yield Finding(check, "cluster", problem.message, unanswered, fix)
+
+
+def _scan(client: Client) -> tuple[dict[str, list[StallGroup]], dict[str, ApiError]]:
+    groups, errors = {}, {}
+    for check, options in _SCANS.items():
+        try:
+            groups[check] = client.list_stalls("", **options)
+        except ApiError as error:
+            errors[check] = error
+            if isinstance(error, NotAllowed | NoLeader) or _is_unknown_method(error):
+                break  # The others would fail in the same way.
+    return groups, errors
+
+
+def _is_unknown_method(error: ApiError) -> bool:
+    return type(error) is ApiError and not error.reason
+
+
+def _fleet(client: Client, unheard: list[StallGroup]) -> Iterator[Finding]:
+    try:
+        queues = list(client.list_queues())
+        workers, returning = client._list_fleet(with_lost=False, queue="")
+    except ApiError as error:
+        yield Finding("queues", "cluster", error.message, Level.SKIPPED, fix_for(error))
+        return
+    advice = partial(workers_for, client)
+    yield from _checks.stuck_slots(workers)
+    yield from _checks.queues(queues, workers, unheard, returning=returning, advice=advice)
+    yield from _checks.hosts(workers)
+
+
+def _snoozes(client: Client) -> Iterator[Finding]:
+    """An older leader refuses the filter and has no such runs, and a monitor may not list runs."""
+    terms = f"snoozed<{datetime.now(UTC) - LONG_SNOOZE:%FT%TZ} child=any"
+    fix = f"check what it waits for, or cancel it; to list all: tocsin run list --filter '{terms}'"
+    with contextlib.suppress(InvalidArgument, NotAllowed):
+        repeating = (run for run in client.list_runs(filter=terms) if run.snooze_count > 1)
+        for run in islice(repeating, SNOOZED_SHOWN):
+            message = f"{run.name} has not ended after {snoozes(run)}"
+            yield Finding("snoozes", run.job, message, Level.WARNING, fix)
