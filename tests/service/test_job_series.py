@@ -9,9 +9,10 @@ import pytest
 from tests.support.api import config
 from tests.support.recovery_site import at, running
 from tests.support.timeline import FOREVER, Does, Timeline, ms
+from tocsin import Snooze, Worker
 from tocsin_node.config import ConfigError
 from tocsin_node.core import command as c
-from tocsin_node.core.model import RetryPolicy
+from tocsin_node.core.model import Overlap, RetryPolicy
 from tocsin_node.service.paging import shares
 from tocsin_node.service.paging.problems import Problem, ProblemScan
 
@@ -66,7 +67,15 @@ def test_a_missing_worker_counts_once_a_run_waits(t):
     t.job(A, "30 * * * *", queue="empty")
     t.send(A, delay_ms=ms(60))
     assert problems(t, 29) == []
+    assert problems(t, 30.9) == []
     assert problems(t, 31) == [("blocked", "no_worker")]
+
+
+@pytest.mark.parametrize("overlap", list(Overlap))
+def test_a_new_run_does_not_hide_older_undone_work(t, overlap):
+    t.job(A, OFTEN, queue="empty", overlap=overlap)
+    for minute in 2, 5.1, 10.1, 60.1:
+        assert problems(t, minute) == [("blocked", "no_worker")]
 
 
 def test_a_scheduled_job_is_failing_until_it_succeeds_or_is_dismissed(t):
@@ -129,6 +138,24 @@ def test_a_silent_pause_hides_problems_and_a_deletion_ends_them(site):
     assert causes(site) == []
 
 
+def test_a_restart_of_a_quiet_cluster_does_not_unblock_a_job(site):
+    def wait(ctx):
+        raise Snooze("20h")
+
+    worker = Worker()
+    worker.add_handler("wait", wait)
+    asyncio.run(site.cluster.serve(worker))
+    site("job create a --cron '0 1 * * *' --handler wait")
+    site.advance(at(9))
+    assert causes(site) == ["blocked"]
+    index = site.state.index
+    site.advance(at(9, 5))
+    assert (causes(site), site.state.index) == (["blocked"], index)
+    site.restart(at(9, 10))
+    site.advance(60)
+    assert causes(site) == ["blocked"]
+
+
 def test_a_scan_is_incomplete_while_workers_are_expected_back(site):
     assert exported(site)[-1][0].value == 1
     site.cluster._embedded._leader().group.dispatcher.sessions.returns.expect_unknown(0)
@@ -140,6 +167,7 @@ def test_jobs_beyond_the_limit_are_counted(site, monkeypatch):
     for name in "big/c", "big/a", "big/b", "small/a":
         site.job(name, queue="empty")
         site.client.trigger(name)
+    site.advance(61)
     named, (omitted,), _ = exported(site)
     assert [each.labels["tocsin_job"] for each in named] == ["big/a", "small/a"]
     assert (omitted.labels, omitted.value) == ({"tocsin_namespace": "big", "kind": "blocked"}, 2)

@@ -15,8 +15,8 @@ from tocsin_node.verify.scratch import Scratch
 HASTY_NODE = """
 import runpy
 from tocsin_node.core import allowances
-from tocsin_node.service.paging import series
-allowances.FLOOR_MS = 1_000
+from tocsin_node.service.paging import problems, series
+allowances.FLOOR_MS = problems.RECENT_MS = 1_000
 series.EVERY_S = series.EVERY_S_MAX = 0.5
 runpy.run_module("tocsin_node", run_name="__main__")
 """

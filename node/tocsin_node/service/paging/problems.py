@@ -12,6 +12,7 @@ from typing import NamedTuple
 from tocsin_node.core.model import Job, namespace_of
 from tocsin_node.core.rules.events import failed_runs, overdue
 from tocsin_node.core.rules.pauses import silence
+from tocsin_node.core.store.baselines import due_since_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
@@ -19,6 +20,9 @@ from tocsin_node.leader.stalls.explanations import Serving
 from tocsin_node.leader.stalls.suspects import Seen, suspects
 from tocsin_node.service.access.caller import ANONYMOUS
 from tocsin_node.service.overview._runs import failure_since_success
+
+RECENT_MS = 60_000
+RECENT_RUNS_MAX = 10  # a job with more unfinished runs is always diagnosed
 
 # These count only once a run waits. Until then, a worker may just have scaled to zero.
 _EARLY_KINDS = kinds.NO_WORKER, kinds.QUEUE_PAUSED, kinds.NAMESPACE_PAUSED, kinds.NOT_GRANTED
@@ -45,14 +49,34 @@ class ProblemScan:
             batches: As for `suspects`.
         """
         state = self._state
+        waiting = (
+            None if name is None or self._has_only_recent_work(name) else name
+            for name in suspects(state, self._now_ms, batches)
+        )
         yield from self._examine(
-            chain(suspects(state, self._now_ms, batches), self._running_with_deadline()),
+            chain(waiting, self._running_with_deadline()),
             blocked=self._blocked,
             overdue=self._overdue,
         )
         yield from self._examine([*state.failed, *state.dropped_runs], failing=self._failing)
         alerts = state.alerts
         yield from self._examine([*alerts.raised, *alerts.unplannable], alert=self._alert)
+
+    def _has_only_recent_work(self, name: str) -> bool:
+        """Whether the diagnosis can wait. It would slow a herd of jobs that have just come due."""
+        state = self._state
+        job, own = state.jobs.get(name), state.run_indexes.get(name)
+        if job is None or own is None or job.paused or own.outdated or name in state.owed:
+            return False
+        spec = job.template
+        if spec.needs or spec.after or spec.finish_within_ms:
+            return False
+        if len(own.active) + len(own.pending) > RECENT_RUNS_MAX:
+            return False
+        from_ms = self._now_ms - RECENT_MS
+        if job.due_time_ms is not None and job.due_time_ms <= from_ms:
+            return False
+        return all(due_since_ms(state.runs[run]) > from_ms for run in (*own.active, *own.pending))
 
     def _running_with_deadline(self) -> Iterator[str | None]:
         state = self._state
