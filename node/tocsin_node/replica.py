@@ -20,7 +20,7 @@ from tocsin_node.clock import ClusterClock
 from tocsin_node.config import Config
 from tocsin_node.core import machine
 from tocsin_node.core.batch import Group, pack, size, unpack
-from tocsin_node.core.command import SCHEMA, Command, schema_needed
+from tocsin_node.core.command import SCHEMA, Command, RecordAction, RequestKey, schema_needed
 from tocsin_node.core.model import Run, RunProgress, RunState, Scope
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.resources import splitting
@@ -344,6 +344,11 @@ class Replica:
         if isinstance(result, Rejected):
             raise Refused(result)
         return result
+
+    async def record_time(self, *, timeout: float = PROPOSE_TIMEOUT_S) -> None:
+        """Writes an entry that only advances the state's time. It raises as `execute` does."""
+        empty = RecordAction(RequestKey("", b""), "")  # Without an actor, it changes nothing.
+        await self.execute(empty, timeout=timeout)
 
     def require_schema(self, schema: int) -> None:
         """Raises Refused unless the cluster uses this command schema or a later one."""

@@ -9,6 +9,7 @@ import pytest
 from tests.support.api import config
 from tests.support.recovery_site import at, running
 from tests.support.timeline import FOREVER, Does, Timeline, ms
+from tests.support.waiting import until
 from tocsin import Snooze, Worker
 from tocsin_node.config import ConfigError
 from tocsin_node.core import command as c
@@ -152,7 +153,7 @@ def test_a_restart_of_a_quiet_cluster_does_not_unblock_a_job(site):
     site.advance(at(9, 5))
     assert (causes(site), site.state.index) == (["blocked"], index)
     site.restart(at(9, 10))
-    site.advance(60)
+    until(lambda: site.advance(1) or causes(site) != ["no_worker"])
     assert causes(site) == ["blocked"]
 
 

@@ -6,8 +6,10 @@ from collections.abc import Callable
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
+from tocsin_node.core import schemas
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.monitoring.metrics import Metrics
+from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service.job_scope import batches
@@ -31,6 +33,7 @@ class JobSeries:
         self._dispatcher = dispatcher
         self._names = names
         self._label_names = replica.config.metrics.label_names()
+        self._recorded: set[tuple[str, str]] = set()  # blocked jobs, with their causes
 
     def export(self, metrics: Metrics) -> None:
         if self._replica.config.metrics.jobs:
@@ -39,7 +42,8 @@ class JobSeries:
     async def compute(self) -> list[Metric]:
         knew_workers = self._knows_workers()
         replica = self._replica
-        scan = ProblemScan(replica.state, replica.clock.now_ms(), self._dispatcher.serving)
+        now_ms = replica.clock.now_ms()
+        scan = ProblemScan(replica.state, now_ms, self._dispatcher.serving)
         shares = Shares()
         pace = self._slices.begin()
         for problem in scan.steps(batches(self._names())):
@@ -60,13 +64,32 @@ class JobSeries:
             "Jobs that need attention, beyond the limits on series (leader only).",
             labels=["tocsin_namespace", "kind"],
         )
+        blocked = set[tuple[str, str]]()
         for share in shares.divided():
+            if share.kind == "blocked":
+                blocked.update((each.job.name, each.cause) for each in share.named)
             for problem in share.named:
                 named.add_sample(named.name, self._labels(share.namespace, problem), 1)
             if share.count > len(share.named):
                 omitted.add_metric([share.namespace, share.kind], share.count - len(share.named))
             await pace.pause_if_expired()
+        await self._record_time(blocked, now_ms)
         return [named, omitted, complete]
+
+    async def _record_time(self, blocked: set[tuple[str, str]], now_ms: int) -> None:
+        """Makes sure that the log has an entry from after these jobs became blocked.
+
+        A leader that has just restarted takes all the time since the last entry for an outage. In a
+        quiet cluster, that would set the jobs' clocks back and resolve their alerts.
+        """
+        state = self._replica.state
+        is_quiet = state.time_ms < now_ms
+        if is_quiet and state.schema >= schemas.OUTAGES and not blocked <= self._recorded:
+            try:
+                await self._replica.record_time()
+            except RaftError:
+                return  # The next scan tries again.
+        self._recorded = blocked
 
     def _knows_workers(self) -> bool:
         return self._dispatcher.started and not self._dispatcher.sessions.returns.awaits_fleet()

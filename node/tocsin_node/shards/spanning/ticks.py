@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 
 from tocsin_node.admission import RequestError
-from tocsin_node.core.command import RecordAction, RequestKey
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.procedures import Procedure
@@ -20,7 +19,6 @@ WAIT_S = 1.5
 POLL_S = 0.01
 
 _TICK = Procedure("spanning.tick", int, int)
-_EMPTY = RecordAction(RequestKey("", b""), "")  # without an actor it changes nothing
 
 
 class Ticks:
@@ -55,5 +53,5 @@ class Ticks:
         replica = self._replica
         async with self._one_entry:
             if replica.state.time_ms <= time_ms < replica.clock.now_ms():
-                await replica.execute(_EMPTY, timeout=WAIT_S)
+                await replica.record_time(timeout=WAIT_S)
         return replica.state.time_ms
