@@ -136,6 +136,7 @@ BROAD_FILES = (
     "cli/test_restore_jobs.py",
     "cli/test_scripts.py",
     "cli/test_skip_until.py",
+    "cli/test_failed_runs.py",
     "cli/test_undone_work.py",
     "cli/test_warnings.py",
     "client/test_leaderless.py",
