@@ -1,11 +1,12 @@
 """Swarm seeds in which several jobs fail, and users repair namespaces and single jobs."""
 
+import asyncio
 import random
 from datetime import timedelta
 
 from tests.product_sim import site
 from tests.product_sim.actions import backfills
-from tests.scheduler_sim.workers import fail
+from tests.product_sim.swarm.watched import fail_for_good
 
 DAY = timedelta(days=1)
 
@@ -19,6 +20,14 @@ async def repair_namespace(sim, job):
     """As `tocsin job repair NAMESPACE/` does."""
     if names := _scheduled(sim, site.team_of(job)):
         await sim.user_of(job).repair(names[0], sim.yesterday, other_jobs=names[1:])
+
+
+async def keep_repairing(sim, _):
+    """Leaves time between repairs, in which their runs can fail again."""
+    for _ in range(4):
+        await asyncio.sleep(sim.rng.uniform(1, 3))
+        repair = sim.rng.choice((repair_namespace, repair_job, repair_job))
+        await repair(sim, sim.rng.choice(sim.jobs))
 
 
 def _scheduled(sim, team):
@@ -35,7 +44,7 @@ class Repairing:
         self.yesterday = self.now() - DAY
         self.jobs = sorted({*self.jobs, *site.JOBS[:2]}, key=site.JOBS.index)
         self.periods = (2, 3, 4)
-        self.behaviours += [fail] * len(self.behaviours) * rng.choice((1, 4))
+        self.behaviours += [fail_for_good] * len(self.behaviours) * rng.choice((2, 10))
         # The checks cannot tell a repair's runs from those of a backfill beside it.
         self.actions = [each for each in self.actions if each not in backfills.ACTIONS]
-        self.actions += [repair_namespace, repair_job, backfills.repair] * rng.choice((1, 2))
+        self.actions += [keep_repairing, backfills.repair] * rng.choice((2, 4))
