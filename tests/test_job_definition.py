@@ -124,6 +124,8 @@ SAMPLES = {
             "events": ["EVENT_KIND_RECOVERED", "EVENT_KIND_SUCCEEDED"],
             "only_with_output": True,
             "include_output": True,
+            "labels": {"severity": "page"},
+            "include_labels": True,
             "jobs": ["team/first"],
             "after_failures": 3,
             "summary": "79s",

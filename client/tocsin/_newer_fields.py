@@ -74,6 +74,9 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "ResumeQueueRequest": ("team",),
         "RestoredJob": ("delay_start_time",),
     },
+    11: {
+        "Notify": ("labels", "include_labels"),
+    },
 }
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema

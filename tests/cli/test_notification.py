@@ -85,6 +85,8 @@ def test_a_subscription_is_created_changed_listed_shown_and_deleted(
         "allNamespaces": False,
         "onlyWithOutput": False,
         "includeOutput": False,
+        "labels": {},
+        "includeLabels": False,
     }
     assert "events           recovered" in tocsin("job", "get", "ops").stdout
     for action in ("get", "delete", "test"):

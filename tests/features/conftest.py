@@ -1,3 +1,4 @@
 from tests.support.pipeline import p
+from tests.support.team import team
 
-__all__ = ["p"]
+__all__ = ["p", "team"]

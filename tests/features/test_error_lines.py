@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.team import team as team  # noqa: PLC0414
 from tocsin import Worker
 from tocsin._display import last_line
 from tocsin.errors import Permanent

@@ -57,6 +57,9 @@ VALUES = {
     "notify.summary_ms": [2 * MINUTE_MS],
     "notify.only_with_output": [True],
     "notify.include_output": [True],
+    "notify.labels": [LABELS],
+    "notify.include_labels": [True],
+    "labels": [LABELS],
     "keep_runs": [1],
     "uncounted_drains": [1],
     "finish_within_ms": [90_000],
@@ -85,7 +88,7 @@ VALUES = {
 }
 # The other fields, by reason.
 OMITTED = {
-    "rules at most compare it, like `priority`": "content_type labels description",
+    "rules at most compare it, like `priority`": "content_type description",
     "only workers and the leader's lease timer act on it": "attempt_timeout_ms",
     "it follows from another option": "schedules.kind after.job",
     "`users.subscribe_to_all` sets it, because it needs its own namespace": "notify.all_namespaces",

@@ -22,6 +22,7 @@ from tocsin_node.service.jobs._restored import continued
 NAMESPACES = ("default", "other", "third")
 JOB_NAMES = (*(f"j{number}" for number in range(JOBS)), "notify", "digest")
 FIRST_TZDATA = "2100a"
+OWNER = (("owner", "a"),)
 EVENTS = tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY, m.EventKind.SUCCEEDED}))
 PAYLOADS = (b"", b'{"a":1}', b'{"a":2,"b":3}', b'{"a":[[[[[]]]]]}')
 PARAMS = m.Param("p", default="1"), m.Param("p", "INTEGER", "2"), m.Param("a", "NUMBER", "1.25")
@@ -144,6 +145,8 @@ class Shard(mixed_history.Shard):
             spec = replace(spec, params=(m.Param("p"),))
         if self.chance(0.2):
             spec = replace(spec, concurrency_key="k", max_concurrent_per_key=self.pick(1, 2))
+        if self.state.schema >= schemas.ROUTED_EVENTS and self.state.index % 2:
+            spec = replace(spec, labels=OWNER)
         if (fan_out := spec.fan_out) is None:
             return spec
         count = min(fan_out.count, m.CHILDREN_MAX)
@@ -169,6 +172,9 @@ class Shard(mixed_history.Shard):
                 only_with_output=index % 3 == 0,
                 include_output=bool(notify.jobs),
             )
+        if self.state.schema >= schemas.ROUTED_EVENTS:
+            labels = OWNER if self.state.index % 5 < 2 else ()
+            notify = replace(notify, labels=labels, include_labels=self.state.index % 7 < 3)
         queue = self.maybe(0.8 * is_for_all, "admin", "default")
         return m.JobSpec("h", queue=queue, overlap=m.Overlap.ALLOW, notify=notify)
 

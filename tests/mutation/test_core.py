@@ -21,7 +21,7 @@ from tocsin_node.core import machine
 from tocsin_node.core.rules import checks, covering, fence, lease, occurrences, run_ends, runs
 from tocsin_node.core.rules.by_request import cancel_retry, sweep
 from tocsin_node.core.rules.definitions import deleting, jobs
-from tocsin_node.core.rules.events import alerts, notifications
+from tocsin_node.core.rules.events import alerts, notifications, selection
 from tocsin_node.core.rules.pipelines import dependants
 from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.store import history, keys
@@ -86,7 +86,7 @@ MUTATIONS = (
     ),
     Mutation(
         "who watches a job by its name is not told",
-        notifications.watch_keys,
+        selection.watch_keys,
         "return job, namespace_of(job)",
         "return namespace_of(job)",
         seeds(play_told, SEEDS),

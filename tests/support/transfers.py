@@ -193,7 +193,13 @@ def view(state, namespace):
                 "dismissed",
                 "pause_times",
                 "withheld",
+                "last_edits",
             )
+        },
+        "witnesses": {
+            name: rows
+            for name, rows in own(state.witnesses).items()
+            if name in state.subscriptions or namespace in state.subscriptions
         },
         # A shard records this for unwatched jobs too, but only while it has any subscription.
         "failing": {

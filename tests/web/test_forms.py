@@ -271,6 +271,18 @@ async def test_successes_and_their_output_are_sent_only_on_request(editor):
     assert "Nothing has changed" in await editor.text("/editor/review", form)
 
 
+async def test_a_subscription_selects_and_includes_labels(editor):
+    form = await editor.form("/subscriptions/new?namespace=red")
+    form |= {"job": "red/mail", "destination": "mail", "notify_include_labels": "true"}
+    job = await editor.save(
+        form | {"notify_labels.0.name": "owner", "notify_labels.0.value": "<b>"}
+    )
+    assert (dict(job.notify.labels), job.notify.include_labels) == ({"owner": "<b>"}, True)
+    form = await editor.form("/jobs/red/mail/edit")
+    assert "Nothing has changed" in await editor.text("/editor/review", form)
+    assert "with owner=&lt;b&gt;" in await editor.text("/subscriptions")
+
+
 async def test_a_subscription_is_created_and_edited(editor):
     form = await editor.form("/subscriptions/new?namespace=red")
     form |= {"job": "red/chat", "destination": "chat", "notify_summary": "5m"}

@@ -110,6 +110,8 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
         message.notify.all_namespaces = job.notify.all_namespaces
         message.notify.only_with_output = job.notify.only_with_output
         message.notify.include_output = job.notify.include_output
+        message.notify.labels.update(job.notify.labels)
+        message.notify.include_labels = job.notify.include_labels
         message.notify.after_failures = job.notify.after_failures
         if job.notify.summary is not None:
             message.notify.summary.CopyFrom(wire_duration(job.notify.summary))

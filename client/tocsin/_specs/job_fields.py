@@ -608,6 +608,19 @@ ATTRIBUTE_FIELDS = (
         completes="jobs",
     ),
     Field(
+        "notify_labels",
+        Pairs("KEY=VALUE"),
+        "Run only on events from jobs that have this label.",
+        attribute="notify.labels",
+        option="notify_label",
+    ),
+    Field(
+        "notify_include_labels",
+        Flag(),
+        "Send the job's labels and description with each event.",
+        attribute="notify.include_labels",
+    ),
+    Field(
         "notify_all_namespaces",
         Flag(),
         "Run on events from every namespace. For an admin, in the namespace admin.",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from tocsin._display import params_text
 from tocsin._specs.times import shown_duration
 from tocsin.types import EventKind, Notify
 
@@ -36,12 +37,21 @@ def option_words(notify: Notify) -> str:
         words.append(f"once per streak of {notify.after_failures}")
     if notify.summary:
         words.append(f"summary every {shown_duration(notify.summary)}")
-    return ", ".join([*words, *success_words(notify)])
+    return ", ".join([*words, *content_words(notify)])
 
 
-def success_words(notify: Notify) -> list[str]:
+def content_words(notify: Notify) -> list[str]:
     words = ["successes only with output"] if notify.only_with_output else []
-    return [*words, "includes output"] if notify.include_output else words
+    if notify.include_output:
+        words.append("includes output")
+    if notify.include_labels:
+        words.append("includes labels")
+    return words
+
+
+def label_words(notify: Notify) -> str:
+    """What follows the watched jobs, as in " with owner=pay", or "" if any job is watched."""
+    return f" with {params_text(notify.labels)}" if notify.labels else ""
 
 
 def watches_only_alarms(notify: Notify) -> bool:

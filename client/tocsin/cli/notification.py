@@ -25,6 +25,7 @@ from tocsin._specs.subscription_words import (
     DEFAULT_EVENTS,
     add_blocked_command,
     event_names,
+    label_words,
     option_words,
     watches_only_alarms,
 )
@@ -108,6 +109,17 @@ def notification() -> None:
     metavar="JOB",
     shell_complete=_complete.jobs,
     help="Job to watch.  [repeatable; default: all jobs in the subscription's namespace]",
+)
+@click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    metavar="KEY=VALUE",
+    callback=labels_callback,
+    help="Watch only the jobs that have this label.  [repeatable: all must match]",
+)
+@click.option(
+    "--include-labels", is_flag=True, help="Send the job's labels and description with each event."
 )
 @click.option(
     "--all-namespaces",
@@ -198,6 +210,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops
       tocsin notification create chat --destination team-chat --after-failures 1 --summary 5m
+      tocsin notification create pay --destination pager --label severity=page --include-labels
       tocsin notification create admin/all --all-namespaces --destination on-call \\
           --on default,blocked,unblocked,alarm_raised,alarm_cleared
       tocsin notification create admin/alarms --on alarm_raised --destination on-call
@@ -215,6 +228,11 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
         verb = "create" if applied.created else "update" if applied.changed else ""
         _stranded.note_stranded(client, [applied], move=options["move_runs"], dry_run=dry_run)
         missing = "" if dry_run else missing_worker(client, stored, options=_sender_needs(stored))
+        if _selects_nothing(client, stored):
+            _output.note(
+                f"warning: {stored.name} watches nothing, because no job has its labels; "
+                "correct --label, or label the jobs"
+            )
         if _misses_blocked(client, stored):
             events = event_names(stored.notify or Notify())
             fix = f"to add it, run: {add_blocked_command(stored.name, events)}"
@@ -256,6 +274,21 @@ def _store(client: Client, job: Job, options: Mapping[str, Any]) -> Applied:
     return Applied(job=stored, created=True, changed=True)
 
 
+def _selects_nothing(client: Client, job: Job) -> bool:
+    """Whether it is known that no job in a subscription's scope has its labels."""
+    own = job.notify or Notify()
+    if not own.labels:
+        return False
+    parent = "" if own.all_namespaces else job.name.partition("/")[0]
+    terms = [f'label.{key}="{value}"' for key, value in own.labels.items()]
+    if any(term.count('"') > 2 for term in terms):
+        return False  # A filter cannot express it.
+    with contextlib.suppress(ApiError), client._optional():
+        found = client.list_jobs(parent, " ".join(["subscription=false", *terms]))
+        return not any(each.name in own.jobs or not own.jobs for each in found)
+    return False
+
+
 def _misses_blocked(client: Client, job: Job) -> bool:
     """Whether it sends failures, but no visible subscription sends `blocked` for all its jobs."""
     own, namespace = job.notify or Notify(), job.name.partition("/")[0]
@@ -267,6 +300,8 @@ def _misses_blocked(client: Client, job: Job) -> bool:
             for each in client.list_jobs(parent, "subscription=true"):
                 other = None if each.paused or each.name == job.name else each.notify
                 if other is None or EventKind.BLOCKED not in other.events:
+                    continue
+                if not other.labels.items() <= own.labels.items():
                     continue
                 is_whole = parent == namespace and not (other.jobs or own.all_namespaces)
                 if other.all_namespaces or is_whole:
@@ -306,6 +341,8 @@ def _definition(name: str, options: Mapping[str, Any]) -> Job:
             options["all_namespaces"],
             options["only_with_output"],
             options["include_output"],
+            options["labels"],
+            options["include_labels"],
         ),
         retry_policy=RetryPolicy(
             max_attempts=options["max_attempts"],
@@ -513,9 +550,8 @@ def _watched(job: Job) -> str:
     assert job.notify is not None, "it is a subscription"
     if watches_only_alarms(job.notify):
         return "the cluster"
-    if job.notify.all_namespaces:
-        return "all namespaces"
-    return ",".join(job.notify.jobs) or f"{job.name.partition('/')[0]}/"
+    scope = "all namespaces" if job.notify.all_namespaces else f"{job.name.partition('/')[0]}/"
+    return (",".join(job.notify.jobs) or scope) + label_words(job.notify)
 
 
 def _target(job: Job) -> str:

@@ -117,7 +117,9 @@ class UpdateKeys(JobFields, total=False):
     max_per_key: int | None
     notify_on: Sequence[str] | None
     notify_job: Sequence[str] | None
+    notify_labels: Mapping[str, str] | None
     notify_all_namespaces: bool
+    notify_include_labels: bool
     notify_only_with_output: bool
     notify_include_output: bool
     notify_after_failures: int | None

@@ -76,6 +76,8 @@ class Notify:
         only_with_output: Send SUCCEEDED only if the run's command printed something.
         include_output: Put the masked end of a command's output in SUCCEEDED. It needs `jobs`.
             Masking can miss a secret.
+        labels: Watch only the jobs that have all of these labels. At most 32.
+        include_labels: Put the job's labels and description in each event.
     """
 
     events: Sequence[EventKind | str] = ()
@@ -85,6 +87,8 @@ class Notify:
     all_namespaces: bool = False
     only_with_output: bool = False
     include_output: bool = False
+    labels: Mapping[str, str] = field(default_factory=dict, hash=False)
+    include_labels: bool = False
 
     def __post_init__(self) -> None:
         object.__setattr__(
@@ -155,6 +159,9 @@ class Event:
         failed_run_count: For RECOVERED, the job's triggered runs that are still failed.
         incident: For BLOCKED and UNBLOCKED, the cause and its jobs. `job` is the first of them.
         output: For SUCCEEDED with `Notify.include_output`, the masked end of the command's output.
+        labels, description: Those of `job`, with `Notify.include_labels`.
+        job_change_time: For a problem, when the job's definition last changed, if its last success
+            had an earlier one.
     """
 
     kind: EventKind
@@ -184,6 +191,25 @@ class Event:
     needed_by: Sequence[str] = ()
     failed_run_count: int = 0
     output: str = ""
+    labels: Mapping[str, str] = field(default_factory=dict, hash=False)
+    description: str = ""
+    job_change_time: datetime | None = None
+
+    @property
+    def problem_key(self) -> str:
+        """The same in the events that report a problem and in the one that ends it.
+
+        It is empty for a kind that has no end, such as OVERDUE.
+        """
+        if self.incident is not None:
+            return f"blocked:{self.incident.id}"
+        if self.kind in (EventKind.DEAD_LETTER, EventKind.RECOVERED):
+            return f"failing:{self.job}"
+        if self.kind in (EventKind.ALERT_RAISED, EventKind.ALERT_CLEARED):
+            return f"alert:{self.job}"
+        if self.kind in (EventKind.ALARM_RAISED, EventKind.ALARM_CLEARED):
+            return f"alarm:{self.error_kind}"
+        return ""
 
 
 @dataclass(frozen=True, kw_only=True)

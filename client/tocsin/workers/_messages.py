@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from tocsin import _display, _failed_runs
+from tocsin._owner_labels import OWNER_LABEL
 from tocsin.types import Event, EventKind
 
 OUTPUT_CHARS_MIN = 100  # even where the service's limit leaves less
@@ -32,11 +33,13 @@ _TITLES = {
 _OTHER = ("reported an event", "info")
 _SEVERITIES = ("failure", "warning", "info", "success")
 # The starts of mentions, links, images and code blocks, in the dialects of common services.
-_ACTIVE = re.compile(
+_MARKUP = re.compile(
     r"(?<![a-z0-9])@(?=\S)|@(?=everyone|here|channel)|<(?=[@!#]|users/|at\b|a\s|img\s|\w+:)"
-    r"|\](?=[(:\[])|:(?=//)|\bwww(?=\.)|`(?=`)",
+    r"|\](?=[(:\[])|`(?=`)",
     re.IGNORECASE,
 )
+# Output also loses its bare URLs. A description keeps them, because it may link to a runbook.
+_ACTIVE = re.compile(rf"{_MARKUP.pattern}|:(?=//)|\bwww(?=\.)", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -86,10 +89,15 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         lines.append(f"Still failed: {_failed_runs.counted(event.failed_run_count)}")
     if event.needed_by:
         lines.append(f"Blocks: {', '.join(event.needed_by)}")
+    if event.job_change_time:
+        changed = _time(event.job_change_time)
+        lines.append(f"Changed since its last success: {changed} (tocsin job history {event.job})")
     if link:
         lines.append(f"Dashboard: {link}")
     command = f"run get {run}" if (run := _run_of(event)) else f"job get {event.job}"
     lines.append(f"Details: tocsin {command if event.job else 'cluster status'}")
+    if about := _about_job(event, style.chars_max // 5):
+        lines.append(_quoted(about, style))
     if event.error_kind and event.job and not event.incident:
         lines.append(f"Error: {_inert(_display.escape(event.error_kind))}")
     used = len(title) + sum(len(line) + 1 for line in lines) + 20  # for fences and separators
@@ -100,8 +108,23 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         text = _display.render(event.error_message or event.output).rstrip()
         text = _display.shorten(_inert(text), room)
     if text:
-        lines.append(f"```\n{text}\n```" if style.fenced else text)
+        lines.append(_quoted(text, style))
     return title, "\n".join(lines), severity
+
+
+def _about_job(event: Event, line_chars: int) -> str:
+    """The job's labels and description, each on one line."""
+    texts = {"Labels": _labels(event), "Description": " ".join(event.description.split())}
+    lines = (f"{name}: {_display.escape(text)}" for name, text in texts.items() if text)
+    return "\n".join(_display.shorten(_inert(line, _MARKUP), line_chars) for line in lines)
+
+
+def _labels(event: Event) -> str:
+    return _display.params_text({k: v for k, v in event.labels.items() if k != OWNER_LABEL})
+
+
+def _quoted(text: str, style: Style) -> str:
+    return f"```\n{text}\n```" if style.fenced else text
 
 
 def _run_of(event: Event) -> str:
@@ -156,6 +179,10 @@ def _summary(summary: Event, room: int) -> str:
     for group in sorted(groups.values(), key=rank)[:SUMMARY_LINES_MAX]:
         newest = group[-1]
         line = _title(newest) + (f" [{len(group)} events]" if len(group) > 1 else "")
+        if labels := _labels(newest):
+            line += f" [{_display.shorten(_inert(labels), SUMMARY_ERROR_CHARS)}]"
+        if newest.job_change_time:
+            line += " [changed since its last success]"
         cause = newest
         if newest.kind is EventKind.AUTO_PAUSED:  # its own message only repeats the title
             failures = (each for each in reversed(group) if each.kind is EventKind.DEAD_LETTER)
@@ -174,9 +201,9 @@ def _summary(summary: Event, room: int) -> str:
     return "\n".join(lines)
 
 
-def _inert(text: str) -> str:
+def _inert(text: str, active: re.Pattern[str] = _ACTIVE) -> str:
     """Breaks up markup with a zero-width space, so that output cannot mention people or link."""
-    return _ACTIVE.sub("\\g<0>\u200b", text)
+    return active.sub("\\g<0>\u200b", text)
 
 
 def _time(time: datetime) -> str:

@@ -18,11 +18,13 @@ from pathlib import Path
 from typing import Any
 
 from tocsin import webhooks
+from tocsin._display import last_line
 from tocsin._transport.channel import resolve
 from tocsin._transport.tls import client_context
 from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Permanent
+from tocsin.types import Event
 from tocsin.worker import Worker
 from tocsin.worker._arguments import PAYLOAD_INVALID
 from tocsin.worker._secrets import Secrets, invalid_secret, namespace_of, url_parts
@@ -211,6 +213,7 @@ def body_of(context: Context) -> bytes:
                 else None
             ),
         }
+        value |= _routing_fields(event)
     if event is not None and event.output:
         value["output"] = event.output
     if event is not None and event.failed_part_count:
@@ -236,6 +239,18 @@ def body_of(context: Context) -> bytes:
             "blocked_by": incident.blocked_by or None,
         }
     return json.dumps(value, ensure_ascii=False).encode()
+
+
+def _routing_fields(event: Event) -> dict[str, Any]:
+    """The fields that help a receiver to route an event, without those that are empty."""
+    fields = {
+        "problem_key": event.problem_key,
+        "error_line": event.run and event.error_kind and last_line(event.error_message),
+        "job_change_time": _shown(event.job_change_time),
+        "labels": dict(event.labels),
+        "description": event.description,
+    }
+    return {name: value for name, value in fields.items() if value}
 
 
 def _authenticates(endpoints: Endpoints, credentials: str | Path | None) -> bool:
@@ -279,6 +294,7 @@ def _run(
         "TOCSIN_EVENT": value["event"],
         "TOCSIN_EVENT_JOB": value.get("job") or "",
         "TOCSIN_EVENT_RUN": value.get("run") or "",
+        "TOCSIN_EVENT_PROBLEM_KEY": value.get("problem_key", ""),
         "TOCSIN_EVENT_URL": link,
     }
     line = f"exec {shlex.join(command)}"

@@ -605,7 +605,16 @@ def _notify(job: job_pb2.Job, field: str, faults: Violations) -> Notify | None:
             faults.expected(f"{field}.name", job.name, allowed)
     _check_successes(job, field, faults)
     flags = job.notify.all_namespaces, job.notify.only_with_output, job.notify.include_output
-    return Notify(tuple(sorted(events)), watched, after_failures, summary_ms, *flags)
+    labels = _labels(job.notify.labels, f"{where}.labels", faults)
+    return Notify(
+        tuple(sorted(events)),
+        watched,
+        after_failures,
+        summary_ms,
+        *flags,
+        labels=labels,
+        include_labels=job.notify.include_labels,
+    )
 
 
 def _check_successes(job: job_pb2.Job, field: str, faults: Violations) -> None:

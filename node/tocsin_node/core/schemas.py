@@ -254,3 +254,5 @@ COVERS_FORGOTTEN_TIMES = 11
 OUTCOME_CLOCKS = 11
 # A `recovered` event did not count the triggered runs that were still failed.
 FAILED_RUNS_IN_EVENTS = 11
+# Subscriptions could neither select jobs by label nor include labels, and no event named an edit.
+ROUTED_EVENTS = 11

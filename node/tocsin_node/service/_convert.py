@@ -247,6 +247,8 @@ def definition(name: str, spec: JobSpec) -> job_pb2.Job:
         proto.notify.all_namespaces = spec.notify.all_namespaces
         proto.notify.only_with_output = spec.notify.only_with_output
         proto.notify.include_output = spec.notify.include_output
+        proto.notify.labels.update(dict(spec.notify.labels))
+        proto.notify.include_labels = spec.notify.include_labels
         proto.notify.after_failures = spec.notify.after_failures
         if spec.notify.summary_ms:
             proto.notify.summary.FromMilliseconds(spec.notify.summary_ms)
@@ -417,6 +419,10 @@ def event(proto: run_pb2.Event, stored: Event) -> None:
     proto.failed_time_count = stored.failed_time_count
     proto.needed_by.extend(stored.needed_by)
     proto.failed_run_count = stored.failed_run_count
+    proto.labels.update(dict(stored.labels))
+    proto.description = stored.description
+    if stored.job_change_time_ms:
+        put_time(proto.job_change_time, stored.job_change_time_ms)
     proto.upstream = stored.upstream
     put_period(proto, stored.period)
     for each in stored.events:
@@ -432,7 +438,7 @@ def _incident(proto: run_pb2.Event, kind: EventKind, stored: Incident) -> None:
     release can show only those.
     """
     for name in stored.__struct_fields__:
-        if name not in ("jobs", "since_ms"):
+        if name not in ("jobs", "since_ms", "labels", "description"):
             setattr(proto.incident, name, getattr(stored, name))
     proto.incident.jobs.extend(stored.jobs)
     put_time(proto.incident.since_time, stored.since_ms)

@@ -11,7 +11,7 @@ import click
 from tocsin._display import escape, with_later
 from tocsin._specs.job_params import describe
 from tocsin._specs.job_words import words_of
-from tocsin._specs.subscription_words import event_names, success_words
+from tocsin._specs.subscription_words import content_words, event_names, label_words
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
 from tocsin.cli import _complete, _output, _stalls
@@ -157,12 +157,13 @@ def _notify_fields(job: Job) -> list[tuple[str, str]]:
         return []
     events = ", ".join(event_names(job.notify))
     scope = "all namespaces" if job.notify.all_namespaces else "its namespace"
-    fields = [("events", events), ("watches", ", ".join(job.notify.jobs) or scope)]
+    watched = (", ".join(job.notify.jobs) or scope) + label_words(job.notify)
+    fields = [("events", events), ("watches", watched)]
     if job.notify.after_failures:
         fields.append(("after failures", f"{job.notify.after_failures} in a row, once per streak"))
     if job.notify.summary:
         fields.append(("summary", f"every {shown_duration(job.notify.summary)}"))
-    if words := success_words(job.notify):
+    if words := content_words(job.notify):
         fields.append(("options", ", ".join(words)))
     if job.dropped_event_count:
         last = shown_instant(job.last_dropped_event_time)

@@ -321,6 +321,9 @@ class Notify(Record, frozen=True):
     # Options of the `succeeded` event.
     only_with_output: Annotated[bool, Since(9)] = False
     include_output: Annotated[bool, Since(9)] = False
+    # The labels that a watched job must have, sorted.
+    labels: Annotated[tuple[tuple[str, str], ...], Since(11)] = ()
+    include_labels: Annotated[bool, Since(11)] = False
 
 
 class Incident(Record, frozen=True):
@@ -336,6 +339,9 @@ class Incident(Record, frozen=True):
     run_count: int
     since_ms: int
     blocked_by: str = ""
+    # With `Notify.include_labels`, those of the first job when the incident began.
+    labels: Annotated[tuple[tuple[str, str], ...], Since(11)] = ()
+    description: Annotated[str, Since(11)] = ""
 
 
 class Event(Record, frozen=True):
@@ -372,6 +378,15 @@ class Event(Record, frozen=True):
     # For a `recovered` event: the triggered runs that are still failed, and when the last one did.
     failed_run_count: Annotated[int, Since(11)] = 0
     failed_run_time_ms: Annotated[int, Since(11)] = 0
+    # See rules/events/job_details.py.
+    job_change_time_ms: Annotated[int, Since(11)] = 0
+    labels: Annotated[tuple[tuple[str, str], ...], Since(11)] = ()
+    description: Annotated[str, Since(11)] = ""
+
+    @property
+    def label_chars(self) -> int:
+        """The size of what `Notify.include_labels` has added."""
+        return len(self.description) + sum(len(key) + len(value) for key, value in self.labels)
 
     @property
     def is_success(self) -> bool:

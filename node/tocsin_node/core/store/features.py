@@ -17,6 +17,7 @@ from tocsin_node.core.model import (
     CalendarSpec,
     Chain,
     Dropped,
+    EventKind,
     FinishDeadline,
     Job,
     JobSpec,
@@ -61,12 +62,12 @@ class FeatureState:
         "changed_calendars", "changed_gates", "changed_wide", "changed_zones", "counters",
         "deadlines", "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
         "entry_events", "extras", "failed", "failed_count", "failed_runs", "failing", "families",
-        "gates", "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed", "last_runs",
-        "limits", "links", "moves", "namespace_leases", "needed_by", "outages", "owed",
-        "pause_times", "pauses", "queue_leases", "relay", "removed", "reported", "reruns",
-        "restored", "retention", "roster", "run_drops_left", "sharding", "strays", "streaks",
-        "subscriptions", "successes", "transfers", "tzdata", "usage", "used_keys", "wide",
-        "wide_active", "withheld", "zone_rules", "zones",
+        "gates", "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed",
+        "last_edits", "last_runs", "limits", "links", "moves", "namespace_leases", "needed_by",
+        "outages", "owed", "pause_times", "pauses", "queue_leases", "relay", "removed", "reported",
+        "reruns", "restored", "retention", "roster", "run_drops_left", "sharding", "strays",
+        "streaks", "subscriptions", "successes", "transfers", "tzdata", "usage", "used_keys",
+        "wide", "wide_active", "withheld", "witnesses", "zone_rules", "zones",
     )  # fmt: skip
 
     def __init__(self, jobs: dict[str, Job], versions: PastVersions) -> None:
@@ -125,6 +126,11 @@ class FeatureState:
         # By job, the subscriptions with `after_failures` that were notified of its current
         # failures.
         self.reported: dict[str, tuple[str, ...]] = {}
+        # By job, each event that would end one of its problems, with a subscription that must get
+        # it. See rules/events/selection.py.
+        self.witnesses: dict[str, tuple[tuple[EventKind, str], ...]] = {}
+        # By job, the version and time of the last change to its definition.
+        self.last_edits: dict[str, tuple[int, int]] = {}
         self.alerts = Alerts(jobs)
         self.deadlines: dict[str, FinishDeadline] = {}  # `finish_within` deadlines, by run or job
         # The cluster's alarms by kind. They are kept only while a subscription watches alarms.

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, get_origin
 
 from tocsin_node.core.allowances import Baseline, Owed
-from tocsin_node.core.model import Chain, Dropped, LastRun, UsedKeys
+from tocsin_node.core.model import Chain, Dropped, EventKind, LastRun, UsedKeys
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.last_runs import put_last_runs
 from tocsin_node.core.store.state import State
@@ -43,4 +43,11 @@ JOB_TABLES = (
     JobTable("chains", Chain),
     JobTable("baselines", tuple[str, Baseline]),
     JobTable("owed", tuple[str, Owed]),
+    JobTable(
+        "witnesses",
+        tuple[str, tuple[tuple[EventKind, str], ...]],
+        size=lambda row: 160 * len(row[1]),
+        needs_subscription=True,
+    ),
+    JobTable("last_edits", tuple[str, tuple[int, int]]),
 )

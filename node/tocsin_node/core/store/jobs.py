@@ -162,6 +162,8 @@ def _forget_unwatched(state: State) -> None:
     if state.failing and not state.subscriptions:
         state.failing.clear()  # `failing` is kept up to date only while there are subscriptions.
         state.reported.clear()
+    if state.witnesses and not state.subscriptions:
+        state.witnesses.clear()
     if state.alarms and ALARM_WATCHERS not in state.subscriptions:
         state.alarms.clear()
 

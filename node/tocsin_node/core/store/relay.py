@@ -7,6 +7,8 @@ from collections import deque
 from tocsin_node.core.model import Job
 from tocsin_node.core.relay import Position, Relayed
 
+BATCH_LABEL_CHARS = 50_000  # a batch ends once its labels and descriptions have this size
+
 
 class Relay:
     """The replicated state for forwarding events to the home shard. It is empty without shards."""
@@ -30,9 +32,11 @@ class Relay:
     def batch(self, count: int) -> tuple[Relayed, ...]:
         """The oldest events. Successes do not count, so they put no event in a later batch."""
         events: list[Relayed] = []
+        label_chars = 0
         for each in self.outbox:
             events.append(each)
             count -= not each.is_success
-            if not count:
+            label_chars += each.event.label_chars if each.event else 0
+            if not count or label_chars >= BATCH_LABEL_CHARS:
                 break
         return tuple(events)

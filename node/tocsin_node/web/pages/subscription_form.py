@@ -35,7 +35,7 @@ from tocsin_node.web.pages.form_fields import (
 )
 
 _PLAIN = ("description", "queue", "max_attempts", "notify_after_failures")
-_FLAGS = ("notify_only_with_output", "notify_include_output")
+_FLAGS = ("notify_only_with_output", "notify_include_output", "notify_include_labels")
 _TARGETS = ("destination", "url", "url_secret", "program")  # the choices of `to`, and their fields
 _KINDS = next(field.kind for field in FIELDS if field.key == "notify_on")
 assert isinstance(_KINDS, Choice)
@@ -79,6 +79,8 @@ def form_of(document: Mapping[str, Any], job: Job) -> dict[str, str]:
     form["stored_events"] = " ".join(rest.pop("notify_on", ()))
     form |= {f"on_{name}": "true" for name in event_names(job.notify)}
     form["notify_job"] = ", ".join(rest.pop("notify_job", ()))
+    labels = rest.pop("notify_labels", {})
+    form |= cells_of("notify_labels", [{"name": k, "value": v} for k, v in labels.items()])
     form["watch"] = "notify_job" if form["notify_job"] else ""
     if rest.pop("notify_all_namespaces", None):
         form["watch"] = "notify_all_namespaces"
@@ -118,6 +120,7 @@ def draft_of(form: Form) -> Draft:
     draft.take_name()
     draft.take(*_PLAIN, *_FLAGS)
     _take_events(draft)
+    _take_labels(draft)
     if draft.text("watch") == "notify_all_namespaces":
         draft.document["notify_all_namespaces"] = "true"
         draft.aliases["notify_all_namespaces"] = "watch"
@@ -138,6 +141,17 @@ def _take_events(draft: Draft) -> None:
     if not chosen:
         draft.problems.append(Problem("notify_on", "choose at least one event"))
     draft.document["notify_on"] = stored if _received(stored) == set(chosen) else chosen
+
+
+def _take_labels(draft: Draft) -> None:
+    labels: dict[str, str] = {}
+    for row, cells in draft.filled_rows("notify_labels", "name", "value"):
+        name = cells["name"].strip()
+        if name in labels:
+            draft.problems.append(Problem(f"{row}.name", "another label has this name"))
+        labels[name] = cells.get("value", "")
+    if labels:
+        draft.document["notify_labels"] = labels
 
 
 def _received(events: list[str]) -> set[str]:

@@ -46,7 +46,7 @@ from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules import checks, occurrences, runs
 from tocsin_node.core.rules.by_request import keyed
 from tocsin_node.core.rules.definitions import bulk, calendars, chains, deleting, zones
-from tocsin_node.core.rules.events import alerts, notifications, overdue
+from tocsin_node.core.rules.events import alerts, job_details, notifications, overdue
 from tocsin_node.core.rules.pauses import holds, silence
 from tocsin_node.core.rules.pipelines import dependants
 from tocsin_node.core.rules.recovery import provisional
@@ -172,6 +172,7 @@ def update_job(state: State, command: UpdateJob) -> Result:
         return refused
     job = occurrences.decide_all(state, job, command.decisions)
     holds.note_skipped(state, job, command.decisions)
+    job_details.job_edited(state, job, command.spec)
     switch = alerts.edited(job, command.spec, now_ms=state.time_ms)
     template, payload = state.interner.template(command.spec), command.spec.payload
     job = _begin_version(state, job, command.plan, template=template, payload=payload, watch=switch)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import AttemptOutcome, EventKind, Job, KeyStreak, Notify, Run, changed
 from tocsin_node.core.rules import lease
-from tocsin_node.core.rules.events import audience, notifications
+from tocsin_node.core.rules.events import audience, notifications, selection
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.runs import put_quietly
 from tocsin_node.core.store.state import State
@@ -42,19 +42,22 @@ def _report(state: State, run: Run, count: int, reported: tuple[str, ...]) -> It
     """Sends `dead_letter` where it is due, and yields every subscription that has now had it."""
     event = notifications.run_event(state, EventKind.DEAD_LETTER, run, count)
     is_silent = silence.covers(state, state.jobs[run.job], state.time_ms)
+    watchers = selection.watchers(state, run.job)
     for job, notify in _subscribers(state, event.job, event.kind):
         is_due = count >= max(2, notify.after_failures or REPORTED_STREAK) and not is_silent
-        name = notifications.identity(job)
+        is_due &= job.name in watchers
+        name = selection.identity(job)
         if name in reported or (is_due and notifications.offer(state, job, event)):
             yield name
 
 
 def succeeded(state: State, run: Run, streak: KeyStreak) -> None:
     """Sends `recovered` to those who know of a streak, unless the job's own recovery does."""
+    recipients = selection.recipients(state, run.job, EventKind.RECOVERED)
     for job, notify in _subscribers(state, run.job, EventKind.RECOVERED):
-        name = notifications.identity(job)
+        name = selection.identity(job)
         has_heard = not notify.after_failures or name in state.reported.get(run.job, ())
-        is_told = has_heard and run.job in state.failing
+        is_told = has_heard and run.job in state.failing and job.name in recipients
         if name in streak.reported and not (is_told or audience.is_private(state, run)):
             event = notifications.run_event(state, EventKind.RECOVERED, run, streak.count)
             notifications.offer(state, job, event)
@@ -62,6 +65,6 @@ def succeeded(state: State, run: Run, streak: KeyStreak) -> None:
 
 def _subscribers(state: State, job: str, kind: EventKind) -> Iterator[tuple[Job, Notify]]:
     if notifications.watched_job(state, job) is not None:
-        for each in map(state.subscription, sorted(notifications.watchers(state, job))):
+        for each in map(state.subscription, sorted(selection.in_scope(state, job))):
             if (notify := each.template.notify) and notifications.receives(notify, kind):
                 yield each, notify

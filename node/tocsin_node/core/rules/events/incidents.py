@@ -9,11 +9,13 @@ repeats the report later.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from tocsin_node.core.command import ReportIncident
 from tocsin_node.core.incidents import IncidentStep, OpenIncident
 from tocsin_node.core.model import Event, EventKind, Job
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.events import job_details, notifications
 from tocsin_node.core.store.state import State
 
 _EVENTS = {IncidentStep.BEGIN: EventKind.BLOCKED, IncidentStep.END: EventKind.UNBLOCKED}
@@ -22,6 +24,9 @@ _EVENTS = {IncidentStep.BEGIN: EventKind.BLOCKED, IncidentStep.END: EventKind.UN
 def report(state: State, command: ReportIncident) -> Result:
     if not would_apply(state, command):
         return Applied(repeated=True)
+    if command.step is IncidentStep.BEGIN:
+        notify = state.subscription(command.subscription).template.notify
+        command = replace(command, incident=job_details.labelled(state, notify, command.incident))
     if (delivery := _delivery(state, command)) is not None:
         notifications.offer(state, *delivery)
     name, incident = command.subscription, command.incident

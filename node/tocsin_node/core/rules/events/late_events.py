@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import SendWithheld
 from tocsin_node.core.model import ALARM_WATCHERS, Event, EventKind, Job, LastRun, Run, RunState
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules.events import failed_times, notifications, overdue, withheld
+from tocsin_node.core.rules.events import failed_times, notifications, overdue, selection, withheld
 from tocsin_node.core.rules.pauses import holds, silence
 from tocsin_node.core.silence import Recipient
 from tocsin_node.core.store.state import State
@@ -46,8 +46,9 @@ def _subscription(state: State, event: Event, recipient: Recipient) -> Job | Non
     """Returns the subscription for which an event was held back.
 
     Returns None if the subscription was deleted, or no longer watches what the event is about.
+    Labels are not compared again: a new owner was never given the event, so nobody would get it.
     """
-    keys = notifications.watch_keys(event.job) if event.job else (ALARM_WATCHERS,)
+    keys = selection.watch_keys(event.job) if event.job else (ALARM_WATCHERS,)
     if not any(recipient.name in state.subscriptions.get(key, ()) for key in keys):
         return None
     found = state.subscription(recipient.name)

@@ -18,7 +18,6 @@ from tocsin_node.core.cluster_records import Alarm
 from tocsin_node.core.command import ReportAlarms
 from tocsin_node.core.model import (
     ALARM_WATCHERS,
-    ALL_WATCHERS,
     DEFAULT_EVENTS,
     OPT_IN_EVENTS,
     AttemptOutcome,
@@ -38,7 +37,15 @@ from tocsin_node.core.model import (
 from tocsin_node.core.relay import Relayed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.auth import all_namespaces
-from tocsin_node.core.rules.events import audience, failed_times, summaries, withheld
+from tocsin_node.core.rules.events import (
+    audience,
+    failed_times,
+    job_details,
+    selection,
+    summaries,
+    withheld,
+)
+from tocsin_node.core.rules.events.selection import identity
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.rules.pipelines import needs
@@ -164,6 +171,7 @@ def offer(state: State, subscription: Job, event: Event) -> bool:
     """
     notify = subscription.template.notify
     assert notify is not None, f"{subscription.name} is no subscription"
+    event = job_details.added_to(state, notify, event)
     return can_take(state, subscription, event) and _deliver(state, subscription, notify, event)
 
 
@@ -294,18 +302,13 @@ def _event_error(state: State, message: str) -> str:
     return head + (whole_lines if 2 * len(whole_lines) >= len(tail) else tail)
 
 
-def watchers(state: State, job: str) -> list[str]:
-    """The subscriptions that watch a job: by name, by its namespace, or with all namespaces."""
-    return [name for key in watch_keys(job) for name in state.subscriptions.get(key, ())]
-
-
-def watch_keys(job: str) -> tuple[str, ...]:
-    return job, namespace_of(job), ALL_WATCHERS
-
-
 def tell(state: State, event: Event) -> None:
     """Sends an event about a job to each subscription that wants it, now or after a pause."""
-    if (job := watched_job(state, event.job)) is None or not (names := watchers(state, job.name)):
+    if (job := watched_job(state, event.job)) is None:
+        return
+    names = selection.recipients(state, job.name, event.kind)
+    selection.record(state, event)
+    if not names:
         return
     silences = silence.excuses_delay if event.kind in _OF_DELAYS else silence.covers
     is_repeat = event.kind is EventKind.DEAD_LETTER and state.failing.get(job.name, 0) < state.index
@@ -347,12 +350,15 @@ def send(state: State, subscription: Job, event: Event) -> None:
     shown = audience.shown_to(state, notify, event)
     if shown is None:
         return
+    shown = job_details.added_to(state, notify, shown)
     if not (receives(notify, event.kind) and _deliver(state, subscription, notify, shown)):
         return
     # A `dead_letter` lists failed work only if its series of failures has already ended.
     has_ended = event.failed_times_ms or event.failed_run_count
     if notify.after_failures and event.kind is EventKind.DEAD_LETTER and not has_ended:
-        known = {identity(state.subscription(name)) for name in watchers(state, event.job)}
+        known = {
+            identity(state.subscription(name)) for name in selection.in_scope(state, event.job)
+        }
         reported = filter(known.__contains__, state.reported.get(event.job, ()))
         state.reported[event.job] = (*reported, identity(subscription))
 
@@ -385,10 +391,6 @@ def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> boo
     if event.kind is EventKind.DEAD_LETTER:
         return long_enough and not reported
     return reported or (long_enough and EventKind.DEAD_LETTER not in notify.events)
-
-
-def identity(job: Job) -> str:
-    return f"{job.name}#{job.uid}"
 
 
 def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:

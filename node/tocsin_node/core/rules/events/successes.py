@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import EventKind, Run, RunState
-from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.store.state import State
 
 OUTPUT_CHARS_MAX = 4_096
@@ -25,7 +25,7 @@ def run_ended(state: State, run: Run) -> None:
     """A success is no problem, so a silent pause does not apply, and no pause keeps it."""
     if run.state is not RunState.SUCCEEDED or state.schema < schemas.SUCCESS_EVENTS:
         return
-    names = state.successes.subscriptions.intersection(notifications.watchers(state, run.job))
+    names = state.successes.subscriptions.intersection(selection.watchers(state, run.job))
     if not names or notifications.watched_job(state, run.job) is None:
         return
     event, output = notifications.run_event(state, EventKind.SUCCEEDED, run), None

@@ -25,6 +25,7 @@ EVENTS_MAX = 100  # the most events that one summary holds
 FULL_SUMMARIES_MAX = 100
 EVENTS_MAX_BEHIND = 10
 ERROR_CHARS_MAX = 200  # the longest error message kept for each event in a summary
+LABEL_CHARS = 200  # a summary holds fewer events if their labels and descriptions average more
 # How many of a subscription's newest runs `_newest` searches for a run that has an event. A run
 # that a user triggered to test the subscription has no event.
 _SEARCHED_MAX = 10
@@ -47,7 +48,10 @@ def join(state: State, subscription: Job, event: Event) -> bool:
     others = len(own.pending) + len(own.active) - successes
     behind = (successes if event.is_success else others) > FULL_SUMMARIES_MAX
     events = run.event.events or (_brief(run.event),)
-    if len(events) >= (EVENTS_MAX_BEHIND if behind else EVENTS_MAX):
+    events_max = EVENTS_MAX_BEHIND if behind else EVENTS_MAX
+    if len(events) >= events_max:
+        return False
+    if event.label_chars and sum(each.label_chars for each in events) > events_max * LABEL_CHARS:
         return False
     # Put this run's own name in the summary event. A worker too old to understand summaries then
     # still sends a message that names the run, where the user can find the events.

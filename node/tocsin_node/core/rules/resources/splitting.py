@@ -33,7 +33,7 @@ from tocsin_node.core.command import (
     UpdateJob,
 )
 from tocsin_node.core.model import CHILD_MARK, AttemptOutcome, Overlap, Run
-from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.events import selection
 from tocsin_node.core.rules.fan_out import hosts
 from tocsin_node.core.rules.occurrences import REPLACED, cancels_running
 from tocsin_node.core.store.state import State
@@ -130,7 +130,7 @@ def work(state: State, one: Command | Group) -> int:
 def _key_reports(state: State, name: str) -> int:
     """The most events that the end of a run raises about its failing key."""
     run = state.runs.get(name)
-    return len(notifications.watchers(state, run.job)) if run and run.origin.key_streak else 0
+    return len(selection.in_scope(state, run.job)) if run and run.origin.key_streak else 0
 
 
 def _created(state: State, one: Command | Group) -> int:
@@ -194,11 +194,11 @@ def _followers(state: State, run: str, *, succeeded: bool) -> int:
         succeeded = succeeded and not family.failed
     count = len(state.dependants.get(job, ()))
     if not succeeded or job in state.failing or job in state.alerts.raised:
-        count += len(notifications.watchers(state, job))
+        count += len(selection.in_scope(state, job))
     elif state.keyed.of_job(job):
         count += _key_reports(state, run)
     if succeeded and (subscribed := state.successes.subscriptions):
-        count += len(subscribed.intersection(notifications.watchers(state, job)))
+        count += len(subscribed.intersection(selection.in_scope(state, job)))
     return count
 
 
