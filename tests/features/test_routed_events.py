@@ -86,7 +86,7 @@ async def test_an_alert_names_an_edit_since_the_last_success(team):
 
 async def test_advice_follows_the_labels(team):
     async def unheard():
-        groups = (await team.client.list_stalls(unheard=True)).groups
+        groups = await team.client.list_stalls(notifications=True)
         return {each.stall.kind for each in groups} - {"no_sender"}
 
     create = "notification create ops --update --destination chat --include-labels --label"

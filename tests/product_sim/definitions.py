@@ -3,6 +3,7 @@
 A feature gets the simulation and a definition, and returns the fields to change.
 """
 
+import random
 from dataclasses import replace
 from datetime import timedelta
 
@@ -96,8 +97,11 @@ def twin(sim, job, name):
 
 
 def written(sim, job):
-    """Gives a definition the description by which the history recognizes it."""
+    """Gives a definition the description by which the history recognizes it, and an owner."""
     job = replace(job, description=f"v{sim.number()}")
+    if sim.subscriptions:
+        owner = random.Random(f"owner {sim.seed} {job.description}").choice(OWNERS)
+        job = replace(job, labels=owner)
     sim.definitions[job.name, job.description] = job
     return job
 

@@ -43,6 +43,8 @@ def _expected(state, subscription, run):
         return {0}
     if job is None or job.template.notify or run.origin.child:
         return {0}
+    if not set(notify.labels) <= set(job.template.labels):
+        return {0}
     if notify.only_with_output:
         return {0, 1} if run.is_parent else {int(b'"output": "printed' in run.result)}
     return {1}

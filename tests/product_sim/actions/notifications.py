@@ -1,22 +1,29 @@
 """Subscriptions, and the pauses that hold back events. Only some seeds have subscriptions."""
 
 import asyncio
+import random
+from dataclasses import replace
 from datetime import timedelta
 
-from tests.product_sim import site
+from tests.product_sim import definitions, site
 from tests.product_sim.actions.runs import trigger
 from tocsin.types import Job, Notify
+from tocsin_node.core import schemas
 
 EVENTS = ("DEAD_LETTER", "RECOVERED")
 
 
 async def subscribe(sim, _):
+    rng = random.Random(f"labels {sim.seed}")
     for name in site.SUBSCRIPTIONS:
         team = site.team_of(name)
         if name == site.ALL_NAMESPACES:
             queue, notify = "notifications", Notify(EVENTS, all_namespaces=True)
         else:
             queue, notify = team, Notify(EVENTS, after_failures=sim.rng.choice((0, 1)))
+        if sim.replicas.state_of(team).schema >= schemas.ROUTED_EVENTS:
+            labels = rng.choice(({}, {}, *definitions.OWNERS))
+            notify = replace(notify, labels=labels, include_labels=rng.random() < 0.5)
         sim.subscriptions[name] = notify
         job = Job(name=name, handler="notify", queue=queue, notify=notify)
         await sim.users[team].client.create_job(job)

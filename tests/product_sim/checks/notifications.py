@@ -23,6 +23,8 @@ class Notifications(Check):
         self._silent_until = Counter()  # by team: the latest end that was asked for
         self._was_silent = set()  # lives whose current failures may have been held back
         self._was_paused = set()  # subscriptions
+        self._unselected = defaultdict(Counter)  # by subscription: the causes its labels exclude
+        self._witnesses = defaultdict(set)  # by life: who selected one of its current failures
         self._ended = {}  # the keyed runs, by name
         self._streaks = {}  # by life and key: its superseded runs that started, and who has heard
 
@@ -56,12 +58,33 @@ class Notifications(Check):
     def _note(self, life, cause):
         self._causes[life].append(cause)
         for name, notify in self.sim.subscriptions.items():
+            if self._selects(name, life, cause[0]):
+                self._witnesses[life].add(name)
+            else:
+                self._unselected[name][cause] += 1
+                continue
             may_wait = life in self._was_silent or name in self._was_paused
             if site.watches(name, life.name) and not (may_wait or notify.after_failures):
                 self._owed[name][cause] += 1
+        if cause[0] == "RECOVERED":
+            self._witnesses[life].clear()
+
+    def _selects(self, name, life, kind):
+        if kind == "RECOVERED" and name in self._witnesses[life]:
+            return True
+        return self.sim.subscriptions[name].labels.items() <= life.definition.labels.items()
+
+    def _check_labels(self, subscription, event):
+        if self.sim.subscriptions[subscription].include_labels:
+            job = self.sim.definitions.get((event.job, event.description))
+            assert job, f"{subscription} gets no description of its job in {event}"
+            assert dict(event.labels) == job.labels, f"{event} has the wrong labels"
+        else:
+            assert (event.labels, event.description) == ((), ""), f"{subscription} gets {event}"
 
     def delivered(self, subscription, event):
         cause = event.kind.name, event.run, event.time_ms
+        self._check_labels(subscription, event)
         if not self._is_about_a_key(subscription, cause):
             self._heard[subscription].append(cause)
         if event.failed_times_ms:
@@ -89,7 +112,7 @@ class Notifications(Check):
         if kind == "RECOVERED" and run.state == "SUCCEEDED" and subscription in told:
             told.remove(subscription)
             self._with_open_times.add(cause)
-            return cause not in self._causes[run.life]
+            return cause not in self._causes[run.life] or cause in self._unselected[subscription]
         return False
 
     def _nameable(self, name):
@@ -109,7 +132,8 @@ class Notifications(Check):
         causes = Counter(cause for each in self._causes.values() for cause in each)
         for name in self.sim.subscriptions:
             heard = Counter(self._heard[name])
-            assert not heard - causes, f"{name} got, twice or without a cause, {heard - causes}"
+            extra = heard - (causes - self._unselected[name])
+            assert not extra, f"{name} got, twice or without a cause, {extra}"
             yield from (f"{name} did not get {cause}" for cause in self._owed[name] - heard)
             for life in self.history.jobs.values():
                 if site.watches(name, life.name):
@@ -118,17 +142,24 @@ class Notifications(Check):
     def _unknown(self, name, life, heard):
         """What a subscription has yet to hear of a job."""
         knows_failure, series_heard = False, 0
+        was_unselected = False  # A job's new owner can hear only of its recovery.
         for cause in self._causes[life]:
             is_heard, heard[cause] = heard[cause] > 0, heard[cause] - 1
             if cause[0] == "DEAD_LETTER":
+                was_unselected |= cause in self._unselected[name]
                 knows_failure, series_heard = knows_failure or is_heard, series_heard + is_heard
                 if series_heard > 1 and self.sim.subscriptions[name].after_failures:
                     yield f"{name} got a second dead letter, {cause}"
                 continue
-            if is_heard and not knows_failure and cause not in self._with_open_times:
+            if (
+                is_heard
+                and not (knows_failure or was_unselected)
+                and cause not in self._with_open_times
+            ):
                 yield f"{name} got {cause}, but no dead letter"
             knows_failure, series_heard = knows_failure and not is_heard, 0
-        if life in self._failing and not knows_failure:
+            was_unselected &= name in self._was_paused
+        if name in self._witnesses[life] and not knows_failure:
             yield f"{name} has not heard that {life.name} fails"
         elif knows_failure and life not in self._failing:
             yield f"{name} has not heard that {life.name} recovered"

@@ -15,7 +15,7 @@ from tocsin_node.core.model import FanOut
 
 NOT_GENERATED = {
     "content_type": "nodes only pass it to workers",
-    "labels": "they select jobs and hosts, which handover.py and the fuzzer do",
+    "labels": "only seeds with subscriptions edit those of jobs, and the fuzzer those of hosts",
     "calendars": "the leader derives it from `exclusions`",
     "notify": "actions/notifications.py creates the subscriptions, and the fuzzer edits them",
 }
