@@ -13,6 +13,7 @@ from tocsin.schedule import Cron
 from tocsin.types import After, Job, MisfirePolicy, Need, OverlapPolicy, Param, RetryPolicy
 from tocsin_node.schedule import jitter_ms
 
+OWNERS = ({"owner": "pay"}, {"owner": "shop"})
 DAY_MS = 86_400_000
 ATTEMPTS_MAX = 3
 EXCLUDED_EVERY = 4  # the calendar excludes each second that is a multiple of this

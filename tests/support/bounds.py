@@ -137,6 +137,8 @@ BOUNDS = {
         2, "join", "behind and len(events) >= EVENTS_MAX_BEHIND"
     ),
     "rules.events.summaries.FULL_SUMMARIES_MAX": Bound(2),
+    "rules.events.summaries.LABEL_CHARS": Bound(1),
+    "store.relay.BATCH_LABEL_CHARS": Bound(5),
     "rules.events.summaries._SEARCHED_MAX": Bound(1),
     "rules.auth.teams.LIFETIME_MAX_MS": Bound(86_400_000),
     "rules.auth.teams.PRINCIPALS_MAX": Bound(2),

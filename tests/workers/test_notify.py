@@ -117,6 +117,8 @@ def test_a_webhook_gets_the_event_signed_with_the_secret_that_it_names(site: Sit
     assert (headers["X-Team"], headers["Content-Type"]) == ("pay", "application/json")
     assert headers["Tocsin-Fencing-Token"]
     assert json.loads(body) == {
+        "error_line": "wrong",
+        "problem_key": "failing:team/report",
         "version": 1,
         "id": f"{RUN}#1",
         "event": "dead_letter",

@@ -1064,6 +1064,26 @@ class Notify(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class LabelsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     EVENTS_FIELD_NUMBER: _builtins.int
     JOBS_FIELD_NUMBER: _builtins.int
     AFTER_FAILURES_FIELD_NUMBER: _builtins.int
@@ -1071,6 +1091,8 @@ class Notify(_message.Message):
     ALL_NAMESPACES_FIELD_NUMBER: _builtins.int
     ONLY_WITH_OUTPUT_FIELD_NUMBER: _builtins.int
     INCLUDE_OUTPUT_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    INCLUDE_LABELS_FIELD_NUMBER: _builtins.int
     after_failures: _builtins.int
     """Send one DEAD_LETTER per streak, once this many runs of a job have failed in a row, and
     RECOVERED only after that. At most 10,000. Default: send every DEAD_LETTER.
@@ -1085,6 +1107,8 @@ class Notify(_message.Message):
     """Put the masked end of a command's output in SUCCEEDED. It needs `jobs`. Masking can miss a
     secret. Default: false.
     """
+    include_labels: _builtins.bool
+    """Put the job's labels and description in each event. Default: false."""
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
         """The kinds of event. Default: all except SUCCEEDED, ATTEMPT_FAILED, BLOCKED, UNBLOCKED and alarms."""
@@ -1101,6 +1125,12 @@ class Notify(_message.Message):
         for webhooks and commands. Default: deliver each event at once.
         """
 
+    @_builtins.property
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Watch only the jobs that have all of these labels. At most 32. The end of a problem is sent even
+        if the labels have changed since its start. Alarms are not affected. Default: any job.
+        """
+
     def __init__(
         self,
         *,
@@ -1111,10 +1141,12 @@ class Notify(_message.Message):
         all_namespaces: _builtins.bool = ...,
         only_with_output: _builtins.bool = ...,
         include_output: _builtins.bool = ...,
+        labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        include_labels: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["summary", b"summary"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "all_namespaces", b"all_namespaces", "events", b"events", "include_output", b"include_output", "jobs", b"jobs", "only_with_output", b"only_with_output", "summary", b"summary"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "all_namespaces", b"all_namespaces", "events", b"events", "include_labels", b"include_labels", "include_output", b"include_output", "jobs", b"jobs", "labels", b"labels", "only_with_output", b"only_with_output", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -129,6 +129,7 @@ class Incidents(LeaderLoop):
                 audience = audiences.get(part.subscription)
                 if audience is not None and audience.subscription.uid == part.uid:
                     audience.told.update(part.keys)
+                    audience.told_jobs.update(part.incident.jobs)
                     opened[part.subscription].setdefault(part.incident.id, []).append(part)
                 elif not state.moves.halts(namespace):
                     yield _report(IncidentStep.FORGET, part, ((namespace, ()),))

@@ -31,7 +31,7 @@ from typing import NamedTuple
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, Notify, ScopeKind, namespace_of
-from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
@@ -116,10 +116,18 @@ class Audience:
     subscription: Job
     notify: Notify
     told: set[str] = field(default_factory=set)  # keys of the problems already reported to it
+    told_jobs: set[str] = field(default_factory=set)  # the jobs that those reports named
     findings: dict[str, Finding] = field(default_factory=dict)
     beginning: set[str] = field(default_factory=set)  # keys of those that this pass reports
     expired: list[Expired] = field(default_factory=list)
     _counts: Counter[str] = field(default_factory=Counter)
+
+    def selects(self, job: Job) -> bool:
+        return selection.selects(self.notify, job.template.labels)
+
+    def follows(self, job: Job) -> bool:
+        """Whether a job matters to it. A change of labels must not end an open incident."""
+        return self.selects(job) or job.name in self.told_jobs or clock_key(job.name) in self.told
 
     def add(self, key: str, job: str, stall: Stall, *, is_blocking: bool, is_muted: bool) -> None:
         if (finding := self.findings.get(key)) is None:
@@ -272,6 +280,7 @@ class FindingScan:
         self._add(job, "", find(ALL_WATCHERS, []))
 
     def _add(self, job: Job, viewer: str, audiences: list[Audience]) -> None:
+        audiences = [each for each in audiences if each.follows(job)]
         if not audiences:
             return
         diagnosis = self._diagnosis(viewer)
@@ -282,7 +291,8 @@ class FindingScan:
             keys = tuple(each.key for each in conditions if each.stall in explaining)
             expired = Expired(job.name, diagnosis.explain(job, verdict.expiry), keys)
             for audience in audiences:
-                audience.expired.append(expired)
+                if audience.selects(job) or clock_key(job.name) in audience.told:
+                    audience.expired.append(expired)
         for key, stall, is_blocking, is_hidden in conditions:
             is_quiet = is_hidden or self._is_silenced(job, stall)
             for audience in audiences:
@@ -290,7 +300,7 @@ class FindingScan:
                     audience.notify, EventKind.AUTO_PAUSED
                 )
                 is_known = stall.kind is kinds.HELD_UP and clock_key(job.name) in audience.told
-                is_muted = is_quiet or has_own_event or is_known
+                is_muted = is_quiet or has_own_event or is_known or not audience.selects(job)
                 audience.add(key, job.name, stall, is_blocking=is_blocking, is_muted=is_muted)
 
     def _is_silenced(self, job: Job, stall: Stall) -> bool:

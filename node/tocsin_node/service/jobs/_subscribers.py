@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ALARM_EVENTS, EventKind
-from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.service import _convert
@@ -19,7 +19,7 @@ def subscribers(
     found = job_pb2.Subscribers()
     if notifications.watched_job(state, job) is None:
         return found
-    for subscription in map(state.subscription, sorted(notifications.watchers(state, job))):
+    for subscription in map(state.subscription, sorted(selection.watchers(state, job))):
         spec = subscription.template
         assert spec.notify is not None, f"{subscription.name} is no subscription"
         kinds = [kind for kind in _JOB_EVENTS if notifications.receives(spec.notify, kind)]

@@ -11,7 +11,7 @@ from tocsin.v1 import job_pb2
 from tocsin.workers.notify_payload import NotifyPayload, NotifyPayloadError
 from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, RunState, namespace_of
-from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.leader.stalls.kinds import EXAMPLES
@@ -67,9 +67,9 @@ class UnheardScan:
             for name in sorted(set(chain.from_iterable(state.subscriptions.values()))):
                 yield state.job(name) if self._scope.covers(name) else None
 
-    def _is_heard(self, watched: str, kind: EventKind) -> bool:
+    def _is_heard(self, watched: str, kind: EventKind, labels: selection.Labels = ()) -> bool:
         """Whether an active subscription sends an event for a job, a namespace or ALL_WATCHERS."""
-        for each in map(self._state.subscription, notifications.watchers(self._state, watched)):
+        for each in map(self._state.subscription, selection.watchers(self._state, watched, labels)):
             notify = each.template.notify
             if notify and not each.paused and notifications.receives(notify, kind):
                 return True
@@ -81,7 +81,7 @@ class UnheardScan:
         if notify is None or not notifications.receives(notify, EventKind.DEAD_LETTER):
             return
         watched = notify.jobs or [ALL_WATCHERS if notify.all_namespaces else namespace]
-        if all(self._is_heard(each, EventKind.BLOCKED) for each in watched):
+        if all(self._is_heard(each, EventKind.BLOCKED, notify.labels) for each in watched):
             return
         events = [kind for kind in EventKind if notifications.receives(notify, kind)]
         name, fix = "a subscription", "add the events blocked and unblocked to it"
