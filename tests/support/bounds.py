@@ -138,7 +138,6 @@ BOUNDS = {
     ),
     "rules.events.summaries.FULL_SUMMARIES_MAX": Bound(2),
     "rules.events.summaries.LABEL_CHARS": Bound(1),
-    "store.relay.BATCH_LABEL_CHARS": Bound(5),
     "rules.events.summaries._SEARCHED_MAX": Bound(1),
     "rules.auth.teams.LIFETIME_MAX_MS": Bound(86_400_000),
     "rules.auth.teams.PRINCIPALS_MAX": Bound(2),
@@ -215,6 +214,7 @@ EXEMPT = {
     ],
     "a unit": ["model.base.DAY_MS", "model.base.SECOND_MS"],
     "a threshold of an index that only the leader reads": ["store.links.SHORT_DEADLINE_MS"],
+    "the size of a request, which no rule reads": ["store.relay.BATCH_LABEL_CHARS"],
     "a marker": [
         "rules.resources.capacity.UNLIMITED",
         "sharding.HOME",

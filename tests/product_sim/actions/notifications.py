@@ -21,7 +21,7 @@ async def subscribe(sim, _):
             queue, notify = "notifications", Notify(EVENTS, all_namespaces=True)
         else:
             queue, notify = team, Notify(EVENTS, after_failures=sim.rng.choice((0, 1)))
-        if sim.replicas.state_of(team).schema >= schemas.ROUTED_EVENTS:
+        if sim.replicas.state_of(site.TEAMS[0]).schema >= schemas.ROUTED_EVENTS:
             labels = rng.choice(({}, {}, *definitions.OWNERS))
             notify = replace(notify, labels=labels, include_labels=rng.random() < 0.5)
         sim.subscriptions[name] = notify

@@ -87,7 +87,7 @@ class Notifications(Check):
         self._check_labels(subscription, event)
         if not self._is_about_a_key(subscription, cause):
             self._heard[subscription].append(cause)
-        if event.failed_times_ms:
+        if event.failed_times_ms or event.failed_run_count:
             self._with_open_times.add(cause)
         if subscription == site.ALL_NAMESPACES:
             return  # another shard learns of its pause later
