@@ -7,9 +7,10 @@ import threading
 import pytest
 
 from tests.support.async_waiting import until
-from tocsin import RunFailed, WaitTimeout, Worker
+from tocsin import Cancelled, RunFailed, WaitTimeout, Worker
 from tocsin.client import _blocked_loop
 from tocsin.testing import Cluster
+from tocsin_node.service.access import leases
 
 pytestmark = pytest.mark.slow
 
@@ -146,3 +147,34 @@ async def test_a_blocking_wait_raises_if_no_other_worker_takes_the_run(cluster, 
                 run.wait(20)
         may_end.set()
         await run.wait_async(20, check=True)
+
+
+async def test_a_worker_recognizes_itself_under_its_principals_name(cluster, monkeypatch):
+    monkeypatch.setattr(leases, "instance_id", lambda _, chosen: f"shop/worker/{chosen}")
+    (pages,) = await serving(cluster, page=page)
+    run = pages.trigger()
+    with pytest.raises(RuntimeError, match="wait_async"):
+        run.wait(10)
+    await run.wait_async(20, check=True)
+
+
+async def test_a_blocking_wait_ends_when_its_own_attempt_must_stop(cluster):
+    is_waiting, raised = threading.Event(), []
+
+    def summary():
+        run = pages.using(delay="1h").trigger()
+        with cluster.sync_client() as client:
+            try:
+                client.wait_run(run.name, 20, progress=lambda _: is_waiting.set())
+            except BaseException as error:
+                # A wait that is part of the clean-up still works.
+                client.cancel_runs([run.name])
+                raised.append((type(error), run.wait(20).state))
+                raise
+
+    pages, summaries = await serving(cluster, page=page, summary=summary)
+    run = await summaries.trigger_async()
+    await until(is_waiting.is_set)
+    await cluster.client.cancel_runs([run.name])
+    assert (await run.wait_async(30)).state == "CANCELLED"
+    assert raised == [(Cancelled, "CANCELLED")]

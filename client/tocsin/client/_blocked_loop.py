@@ -105,7 +105,7 @@ def _warn(worker: LoopWorker, job: str) -> None:
     if job not in worker.warned_jobs:
         worker.warned_jobs.add(job)
         logging.getLogger("tocsin.client").warning(
-            "warning: a wait for a run of %s blocks all async handlers of this worker: %s",
+            "a wait for a run of %s blocks all async handlers of this worker: %s",
             job,
             _REMEDY,
         )
@@ -133,6 +133,9 @@ async def _may_run_elsewhere(source: Source, run: Run, workers: Sequence[LoopWor
     except ApiError:
         return True
     blocked = {worker.instance_id for worker in workers}
-    offering = {each.instance_id for each in listed if run.handler in each.handlers}
+    # A secured cluster lists an instance as PRINCIPAL/ID.
+    offering = {
+        each.instance_id.rpartition("/")[2] for each in listed if run.handler in each.handlers
+    }
     # A list without these workers is incomplete, as it is just after a failover.
     return not offering or not offering <= blocked

@@ -10,12 +10,13 @@ import queue
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from typing import Any, TypeVar
 
 from tocsin._transport.channel import quiet_poller
 from tocsin._transport.green_threads import require_real_threads
 from tocsin.client._blocked_loop import BLOCKED
+from tocsin.context import current
 
 _T = TypeVar("_T")
 
@@ -33,16 +34,25 @@ class Portal:
         _portals.add(self)
 
     def run(self, work: Coroutine[Any, Any, _T]) -> _T:
+        future = self._submit(work)
+        try:
+            return future.result()
+        except BaseException:
+            future.cancel()  # an interrupt must not leave the call running
+            raise
+
+    def wait(self, work: Coroutine[Any, Any, _T]) -> _T:
+        """Like `run`, for a wait for runs, which may last for ever."""
         token = BLOCKED.set(_current_loop())  # `work` gets a copy of this context
         try:
             future = self._submit(work)
         finally:
             BLOCKED.reset(token)
         try:
-            return future.result()
-        except BaseException:
-            future.cancel()  # an interrupt must not leave the call running
-            raise
+            with _cancelled_with_attempt(future):
+                return future.result()
+        finally:
+            future.cancel()
 
     async def run_async(self, work: Coroutine[Any, Any, _T]) -> _T:
         """Like `run`, without blocking the caller's loop. Cancelling it cancels `work`."""
@@ -120,6 +130,30 @@ class BorrowedPortal(Portal):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(lambda: asyncio.sleep(0))
         self._loop = loop  # With no thread of its own, `close` does not stop it.
+
+
+@contextlib.contextmanager
+def _cancelled_with_attempt(future: Future[_T]) -> Iterator[None]:
+    """In a handler, cancels the future when the attempt must stop, and raises the reason."""
+    try:
+        context = current()
+    except LookupError:
+        context = None
+    if context is None or context.stopped is not None:  # A handler may wait while it cleans up.
+        yield
+        return
+
+    def cancel(_: BaseException) -> None:
+        future.cancel()
+
+    unregister = context.on_stop(cancel)
+    try:
+        yield
+    except CancelledError:
+        context.check()
+        raise
+    finally:
+        unregister()
 
 
 def _current_loop() -> asyncio.AbstractEventLoop | None:

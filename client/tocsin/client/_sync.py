@@ -21,6 +21,7 @@ from tocsin.client._triggered import (
 from tocsin.types import Run
 
 OPTIONAL_TIMEOUT = 3.0  # seconds
+_WAITS = frozenset({"wait_run", "wait_for_runs"})
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -51,6 +52,8 @@ def _blocking(
 
     def call(self: Client, *args: Any, **kwargs: Any) -> Any:
         work = getattr(self._async, name)(*args, **kwargs)
+        if name in _WAITS:
+            return self._portal.wait(work)
         result = self._portal.iterate(work) if iterates else self._portal.run(work)
         return convert(result, self) if convert else result
 
