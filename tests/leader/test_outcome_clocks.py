@@ -340,3 +340,49 @@ def test_a_quick_job_stores_nothing_and_is_not_new_once_its_runs_are_evicted(t):
     healthy(t, A, B, "default/c")
     assert (t.state.baselines, t.state.owed, t.runs(A)) == ({}, {}, [])
     assert t.allowance(A) == (30, 30)
+
+
+@pytest.mark.parametrize("interruption", ["outage", "pause"])
+def test_an_early_interruption_does_not_excuse_a_missed_start_deadline(t, interruption):
+    t.job(A, NIGHTLY, start_deadline_ms=ms(20))
+    t.is_stranded = lambda _: True
+    t.until(1)
+    if interruption == "outage":
+        t.fail_over(outage=1)
+    else:
+        t.pause(A)
+        t.resume(A)
+    t.until(DAY - 1)
+    assert t.events() == [("blocked", 32)]
+
+
+def test_resuming_a_queue_that_is_not_paused_restarts_no_clock(t):
+    t.job(A, NIGHTLY)
+    t.is_stranded = lambda _: True
+    t.until(20)
+    t.done(c.PauseGate(t.request(), ScopeKind.QUEUE, "default", False, ""))
+    t.until(HOUR)
+    assert t.events() == [("blocked", 31)]
+
+
+def test_the_success_of_a_partial_run_settles_the_time_that_was_skipped_for_it(t):
+    t.job(A, "2 0 * * *", 5, overlap=Overlap.SKIP, fan_out=FanOut(2))
+    t.send(A, only=("0",))
+    t.until(DAY)
+    assert (len(t.successes[A]), t.events()) == (1, [])
+
+
+def test_a_run_is_overtaken_by_a_success_that_directly_follows_another(t):
+    t.job(A, **ALLOW)
+    for _ in range(4):
+        t.send(A)
+    t.until(10)
+    t.send(A)
+    t.now_ms += 1
+    stranded = t.send(A)
+    t.is_stranded = lambda run: run.name == stranded
+    t.now_ms += 1
+    t.send(A)
+    t.at(35, lambda: t.send(A))
+    t.until(2 * HOUR)
+    assert t.events() == [("blocked", 11 + 3 + 31)]

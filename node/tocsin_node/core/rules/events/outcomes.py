@@ -39,6 +39,8 @@ def run_ended(state: State, run: Run, own: RunIndex) -> None:
     ):
         if job in state.baselines:
             if _is_current(state.baselines[job], now_ms):
+                if own.pending:
+                    state.baselines[job] = _with_pass(state, state.baselines[job], run)
                 return
         elif not own.pending:
             return
@@ -58,9 +60,7 @@ def _update_baseline(state: State, run: Run, own: RunIndex, replaced_ms: int) ->
         if _is_full_success(run):
             baseline = replace(baseline, success_time_ms=now_ms)
         if own.pending:
-            baseline = allowances.with_pass(
-                baseline, state.jobs[run.job].template, due_since_ms(run), now_ms
-            )
+            baseline = _with_pass(state, baseline, run)
     is_plain = baseline.recent == allowances.ALL_QUICK and not (baseline.spells or own.pending)
     # A job that often has a backlog keeps its record, so that it is not built again and again.
     had_backlog = bool(baseline.passes) and baseline.passes[-1][1] + allowances.FLOOR_MS > now_ms
@@ -70,6 +70,11 @@ def _update_baseline(state: State, run: Run, own: RunIndex, replaced_ms: int) ->
         state.baselines[run.job] = baseline
 
 
+def _with_pass(state: State, baseline: Baseline, run: Run) -> Baseline:
+    spec = state.jobs[run.job].template
+    return allowances.with_pass(baseline, spec, due_since_ms(run), state.time_ms)
+
+
 def _is_full_success(run: Run) -> bool:
     return run.state is _SUCCEEDED and not run.origin.only
 
@@ -77,11 +82,14 @@ def _is_full_success(run: Run) -> bool:
 def _settle(state: State, run: Run) -> int:
     """A success settles what is owed. So does cancelling the key whose inputs were replaced.
 
+    The success of only some parts settles only the times that were skipped for that run.
     Returns since when the work of a run with a key was due, if inputs were replaced; otherwise 0.
     """
     owed, key = state.owed[run.job], run.origin.key
     is_cancelled = run.cancel_requested and run.origin.key_state is not KeyState.REPLACED
-    if _is_full_success(run) or (is_cancelled and key and key == owed.key):
+    caused_skip = owed.loss is Loss.OVERLAP and due_since_ms(run) <= owed.since_ms
+    is_done = run.state is _SUCCEEDED and (caused_skip or not run.origin.only)
+    if is_done or (is_cancelled and key and key == owed.key):
         del state.owed[run.job]
     return min(owed.since_ms, due_since_ms(run)) if key and owed.loss is Loss.REPLACED else 0
 
@@ -100,7 +108,9 @@ def run_dropped(state: State, run: Run, loss: Loss, *, key: str = "") -> None:
     due_ms, queue = due_since_ms(run), run.template.queue
     if due_ms > state.time_ms or run.cancel_requested or offboarding.is_withheld(state, run):
         return
-    if loss is Loss.DEADLINE and _was_stopped(state, run.job, queue, due_ms):
+    # An interruption that left the run half of its time did not make it miss its deadline.
+    halfway_ms = (due_ms + state.time_ms) // 2
+    if loss is Loss.DEADLINE and _was_stopped(state, run.job, queue, halfway_ms):
         return
     from_ms, to_ms = run.covers_from_ms or due_ms, run.covers_to_ms or due_ms
     _owe(state, run.job, queue, Owed(due_ms, from_ms, to_ms, loss, key))

@@ -263,7 +263,7 @@ def pause_gate(state: State, command: PauseGate) -> Result:
 
 def _with_pauses(state: State, gate: ScopeLimits, pauses: tuple[GatePause, ...]) -> ScopeLimits:
     """The gate is paused until the last pause ends, and silent until the last silent one ends."""
-    ends = [each.until_ms for each in pauses]
+    ends, was_paused = [each.until_ms for each in pauses], gate.paused
     gate = replace(
         gate,
         version=state.index,
@@ -275,6 +275,8 @@ def _with_pauses(state: State, gate: ScopeLimits, pauses: tuple[GatePause, ...])
     if pauses:
         silent_until_ms = max((each.until_ms for each in pauses if each.silent), default=0)
         return silence.paused(gate, state.time_ms, silent_until_ms=silent_until_ms)
+    if not was_paused and state.schema >= schemas.OUTCOME_CLOCKS:
+        return gate  # A resume time would restart the clocks of jobs that nothing has paused.
     return silence.resumed(gate, state.time_ms) if state.schema >= schemas.PAUSE_TIMES else gate
 
 
