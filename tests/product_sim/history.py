@@ -45,6 +45,11 @@ class History:
         runs = (run for life in self._lives.values() for run in life.unfinished.values())
         return [run for run in runs if run.state != "LEASED"]
 
+    def waiting_count(self):
+        """How many runs count toward that limit, with the deliveries to `site.ON_CALL`."""
+        deliveries = self._sim.replicas.state_of("admin").run_indexes.get(site.ON_CALL)
+        return len(self.waiting()) + (len(deliveries.pending) if deliveries else 0)
+
     def asked(self, name, *methods):
         """The open requests of these kinds, by users who have a role for the job or run."""
         return [
@@ -73,6 +78,8 @@ class History:
             if life.hold_index != holds.get(life.name):
                 life.hold_index = 0
         for name, record in stored:
+            if name.startswith(site.ON_CALL):
+                continue
             if name.startswith(site.SUBSCRIPTIONS):
                 self._subscription_stored(name, record)
             elif name.count("/") == 2:

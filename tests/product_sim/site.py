@@ -13,6 +13,7 @@ JOBS = ("alpha/a", "alpha/b", "bravo/c", "bravo/d", "alpha/e", "alpha/f")
 HOSTS = {"alpha1": ("alpha", "alpha-big"), "alpha2": ("alpha",), "bravo1": ("bravo",)}
 ALL_NAMESPACES = "admin/all"
 SUBSCRIPTIONS = (ALL_NAMESPACES, "alpha/pager", "bravo/pager")  # no worker offers their handler
+ON_CALL = "admin/on-call"  # the subscription of swarm/on_call.py, which no history includes
 ROOT_TOKEN = "tocsin_" + "r" * 43
 READER = "reader:1"  # the address of the replica that only serves reads
 

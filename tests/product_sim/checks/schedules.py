@@ -48,7 +48,7 @@ class Schedules(Check):
         job = run.life.definition
         if not run.times and job.misfire_policy == "LATEST":
             return self._is_late(job, due_ms(job, times[0]))
-        is_full = len(self.history.waiting()) >= self.sim.limits["pending_runs"]
+        is_full = self.history.waiting_count() >= self.sim.limits["pending_runs"]
         if any(each.shown.stage.snoozes for each in run.life.unfinished.values()):
             team = site.team_of(job.name)
             held = sum(site.team_of(each.name) == team for each in self.history.waiting())

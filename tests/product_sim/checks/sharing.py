@@ -28,7 +28,7 @@ class Sharing(Check):
 
     def _note_room(self):
         held = Counter(site.team_of(run.name) for run in self.history.waiting())
-        total, limit = held.total(), self.sim.limits["pending_runs"]
+        total, limit = self.history.waiting_count(), self.sim.limits["pending_runs"]
         for team in site.TEAMS:
             is_large = total >= limit and held[team] * 10 >= limit
             if is_large:

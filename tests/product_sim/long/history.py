@@ -9,6 +9,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from unittest import mock
 
+from tests.product_sim import site
 from tests.product_sim.long import schedules
 from tests.product_sim.model import ENDS
 from tests.product_sim.replicas import _Table
@@ -180,6 +181,8 @@ class History:
             self.repairs[self.index] = request.user.name
             self._note_waiting_runs()
         for name, record in self._stored:
+            if name.startswith(site.ON_CALL):
+                continue
             if name.count("/") == 1:
                 self._job_stored(name, record)
             elif "@" not in name:

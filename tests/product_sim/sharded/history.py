@@ -66,7 +66,7 @@ class Replicas:
         return [(name, self._renumbered(name, record)) for name, record in stored] + own
 
     def state_of(self, team):
-        return self._state(self.owners[team])
+        return self._state(self.owners.get(team, 0))
 
     def tick(self):
         if self._rng.random() < 0.2 and self._states:

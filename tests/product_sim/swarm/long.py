@@ -1,11 +1,13 @@
 """Swarm seeds of the 400-day histories: few kinds of incident, few slots, and changing options."""
 
+import copy
 import random
 from dataclasses import replace
 from unittest import mock
 
 from tests.product_sim import definitions, snoozes
-from tests.product_sim.long import actions, cluster, simulation
+from tests.product_sim.long import actions, cluster, history, simulation
+from tests.product_sim.swarm.on_call import QUEUE, OnCall, Scale
 from tests.product_sim.swarm.oracles import IDLE_MS_MAX, would_grant
 from tests.support.bounds import lowered
 
@@ -32,8 +34,26 @@ def change_option(sim, job):
     actions.deploy(sim, job)
 
 
+class History(history.History):
+    """A restore also takes the due work and the open incidents back to the backup."""
+
+    def backup(self):
+        on_call = self._sim.on_call
+        return *super().backup(), copy.deepcopy((on_call.work, on_call.excuses, on_call.open))
+
+    def restore(self, backup):
+        super().restore(backup)
+        on_call = self._sim.on_call
+        on_call.work, on_call.excuses, on_call.open = backup[-1]
+
+    def _apply(self, entry):
+        super()._apply(entry)
+        self._sim.on_call.applied(self.state)
+
+
 class Simulation(simulation.Simulation):
     package = "tests.product_sim.swarm"
+    history_type = History
 
     def __init__(self, *args):
         super().__init__(*args)
@@ -46,6 +66,20 @@ class Simulation(simulation.Simulation):
             for kinds in self.stages
         ]
         self.stages[1][change_option] = 4
+        self.on_call = OnCall(self, Scale(), lambda _: self.history.state)
+
+    def start(self):
+        super().start()
+        self._complete(self.on_call.subscribe(self.users["admin"].client))
+
+    def call(self, job, method, *args, **kwargs):
+        if method == "resume_queue":  # A restore has paused the subscription's queue too.
+            super().call(None, method, QUEUE)
+        return super().call(job, method, *args, **kwargs)
+
+    def _jump(self, to_ms):
+        self.on_call.judge()
+        super()._jump(min(to_ms, self.on_call.next_ms))
 
     def recover(self):
         self.snoozes.share = 0

@@ -25,6 +25,7 @@ from tests.product_sim.swarm import (
 from tests.product_sim.swarm.durations import NoEarlyEnd
 from tests.product_sim.swarm.explained import Explained
 from tests.product_sim.swarm.low_bounds import LowBounds
+from tests.product_sim.swarm.on_call import OnCall, Reported, short_scale
 from tests.product_sim.swarm.oracles import BYSTANDER
 from tests.product_sim.swarm.regrants import Regrants
 from tests.product_sim.swarm.repairing import Repairing
@@ -59,7 +60,7 @@ VARIATIONS = (LowBounds, connections.WithStandbys, Regrants)  # of twin seeds
 
 
 def play(seed, *, verbose=False):
-    """One seed in eight has shards, one in 16 reports blocked jobs, and one in 64 has 400 days.
+    """One seed in eight has shards, one in 16 gives each job a fate, and one in 64 has 400 days.
 
     In one of five, the workers are paced and hold standbys. One in eight plays twins.
     One in 16 repairs namespaces and jobs.
@@ -93,6 +94,7 @@ def play_with(kind, seed, *, script=None, verbose=False):
         snoozes.TimerOrder,
         NoEarlyEnd,
         Explained,
+        Reported,
         busy_workers.UsedAttempts,
     )
     return kind(seed, oracles.with_oracles(usual), verbose).play(script)
@@ -112,6 +114,7 @@ class Swarm(simulation.Simulation):
         self.crosses_midnight, self.world.now = False, 0.0
         self.waiters = set()  # the runs that snooze until the export has succeeded
         self._export_index = None  # any later success of the bystander is the export
+        self.on_call = OnCall(self, short_scale(self.seed), self._state_of)
         self._draw_work()
         self._draw_site()
         self._draw_access()
@@ -166,6 +169,9 @@ class Swarm(simulation.Simulation):
         if self._watches_slips:
             self.behaviours.append(handlers.fail)
 
+    def _state_of(self, team):
+        return self.replicas.state_of(team)
+
     # For actions, handlers and checks
 
     @property
@@ -200,9 +206,14 @@ class Swarm(simulation.Simulation):
         with (
             mock.patch.multiple(site, TEAMS=self.teams, HOSTS=self.hosts),
             sign_on.provider(),
+            self.on_call.scale.applied(),
             mock.patch.object(ready, "AGING_MS", oracles.AGING_MS),
         ):
             return super().play(script)
+
+    def start(self):
+        super().start()
+        self.do(lambda *_: self.on_call.subscribe(self.users["admin"].client))
 
     def random_steps(self):
         rng = self.rng

@@ -21,9 +21,8 @@ CASES = {
 def play_every_fate():
     seen = Counter()
     for seed in range(100):
-        if (sim := seeds.Watched(seed, (), False)).fates:
-            print("seed", seed)
-            seen.update(sim.play().seen)
+        print("seed", seed)
+        seen.update(seeds.Watched(seed, (), False).play().seen)
         if set(seen) >= CASES:
             break
     return seen

@@ -11,6 +11,7 @@ from collections import Counter
 
 from tests.product_sim import site
 from tests.product_sim.swarm import episodes
+from tests.product_sim.swarm.on_call import OnCall, short_scale
 from tests.product_sim.workers import HostProcess
 from tests.scheduler_sim import history, simulation
 from tests.scheduler_sim.network import Endpoint
@@ -68,6 +69,11 @@ class _History(history.History):
     def index(self):
         return self._index
 
+    def applied(self, changes):
+        if changes.index > self._index:
+            super().applied(changes)
+            self._sim.on_call.applied(changes.state)
+
 
 class Play(simulation.Simulation):
     """A secured cluster with the teams and hosts of site.py. Each team has a subscription."""
@@ -83,6 +89,7 @@ class Play(simulation.Simulation):
         self.slots = self.rng.choice((1, 4, 64))
         self.clients = {}  # of the admin and of each team
         self.tokens = {}  # of each team's workers
+        self.on_call = OnCall(self, short_scale(seed), lambda _: self.history.state)
         self.episodes = [episodes.Episode(self, number) for number in range(2)]
 
     def behaviour_for(self, context):
@@ -112,7 +119,7 @@ class Play(simulation.Simulation):
         return AsyncClient(self.endpoint.pool(token), timeout=RECOVER_WITHIN)
 
     def play(self, script=None):
-        with self.variation.patches():
+        with self.variation.patches(), self.on_call.scale.applied():
             return super().play(script)
 
     def start(self):
@@ -120,6 +127,8 @@ class Play(simulation.Simulation):
         self.cluster = site.SecuredCluster(self)
         self.endpoint = Endpoint(self, Loop(self))
         self._do(self._onboard())
+        self._do(self.on_call.subscribe(self.clients["admin"]))
+        self.on_call.keep_judging()
         self._do(self.variation.prepare(self))
         for node in self.cluster.nodes.values():
             self.cluster.catch_up(node)

@@ -1,29 +1,28 @@
 """Swarm seeds in which each team subscribes to `default,blocked`, with the delays shortened.
 
-In half of them, each job has one fate, so that both trouble and its absence last long enough to be
-judged. The others take the usual random steps, and check only the events that are sent.
+Each job has one fate, which lasts long enough to show that the team gets the right kind of event,
+once, and none for a healthy job. on_call.py checks that no undone work goes unreported.
 """
 
 import asyncio
 from collections import Counter, defaultdict
 from dataclasses import replace
-from unittest import mock
 
 from tests.product_sim import definitions, site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.history import History
 from tests.product_sim.model import ms
 from tests.product_sim.swarm.handlers import never_end, succeed, wait_for_the_export
+from tests.product_sim.swarm.on_call import Scale
 from tests.scheduler_sim.faults import hand_over, kill_leader
 from tocsin.errors import Permanent
 from tocsin.types import Job, Notify, OverlapPolicy
 from tocsin_node.core.model import DEFAULT_EVENTS
-from tocsin_node.leader import incidents
 from tocsin_node.leader.dispatch.returns import CONNECT_MS
-from tocsin_node.leader.stalls import progress
 
 SUBSCRIPTIONS = tuple(f"{team}/ops" for team in site.TEAMS)
 FLOOR_MS, LASTS_MS = 6_000, 3_000
+SCALE = Scale(FLOOR_MS, held_up_ms=FLOOR_MS, look_ms=250, lasts_ms=LASTS_MS, gone_ms=500)
 SLACK_MS = 1_500  # for a scan, a commit and a tick
 FAILOVER_MS = LASTS_MS + 4_000  # a new leader is elected, and then times each problem again
 STORY_S = 30
@@ -64,7 +63,6 @@ class NoSilence(Check):
         self.first_call_ms = {}  # by run
         self.owed = {}  # by job: the event's kind, its run, and its latest time
         self.heard = defaultdict(Counter)  # by job, then by kind
-        self._open = {}
 
     def called(self, run, call):
         self.first_call_ms.setdefault(run.name, self.history.now_ms)
@@ -75,21 +73,15 @@ class NoSilence(Check):
     def notified(self, event):
         incident, now_ms = event.incident, self.history.now_ms
         if event.kind == "unblocked":
-            assert self._open.pop(incident.id, None), f"{incident} ends, but is not open"
             return
         kind = incident.kind if incident else str(event.kind)
-        if incident:
-            cause = kind, incident.subject, incident.jobs, kind == "held_up" or incident.message
-            assert cause not in self._open.values(), f"{cause} is repeated"
-            self._open[incident.id] = cause
-        if kind == "held_up":
-            self.sim.seen["held_up"] += 1
-            # A lost worker may have been granted the run without calling its handler.
-            if (first_ms := self.first_call_ms.get(incident.blocked_by)) and not self.sim.faults:
-                assert now_ms - first_ms >= FLOOR_MS, f"{incident} is early"
-        for job in (incident.jobs if incident else [event.job]) if self._is_judging else ():
+        if kind == "held_up" and (first_ms := self.first_call_ms.get(incident.blocked_by)):
+            assert now_ms - first_ms >= FLOOR_MS, f"{incident} is early"
+        for job in (incident.jobs if incident else [event.job]) if self.sim.faulty else ():
             if (self.sim.fates[job], kind) == ("deserted", "dead_letter"):
                 continue  # An `each_host` run fails if its only host stays away.
+            if kind == "blocked" and self.sim.fates[job] in ("hung", "snoozing"):
+                self.expect(job, kind, 0)  # No work waits for the run.
             owed, run, _ = self.owed.get(job, ("", "", 0))
             assert kind == owed, f"{job} is {self.sim.fates[job]}, but raises {kind}"
             assert not (incident and self.heard[job][kind]), f"{kind} of {job} is repeated"
@@ -98,12 +90,8 @@ class NoSilence(Check):
 
     def tick(self):
         now_ms = self.history.now_ms - self.sim.failover_count * FAILOVER_MS
-        for job, (kind, _, by_ms) in self.owed.items() if self._is_judging else ():
+        for job, (kind, _, by_ms) in self.owed.items() if self.sim.faulty else ():
             assert self.heard[job][kind] or now_ms <= by_ms, f"{job} raises no {kind}"
-
-    @property
-    def _is_judging(self):
-        return self.sim.fates and self.sim.faulty
 
 
 class Watching:
@@ -115,10 +103,10 @@ class Watching:
         super().__init__(seed, (*checks, NoSilence), verbose)
         self.limits |= {"pending_runs": 1_000, "finished_runs": 1_000}  # Deliveries count too.
         self.config = site.config(self.limits)
-        self.fates, self.failover_count, self.seen = {}, 0, Counter()
+        self.on_call.scale = SCALE
+        self.failover_count, self.seen = 0, Counter()
         self._stuck = {}  # the run that never ends, by job
-        if self.rng.random() < 0.5:
-            self._draw_fates()
+        self._draw_fates()
 
     def _draw_fates(self):
         rng = self.rng
@@ -129,18 +117,8 @@ class Watching:
         self.features, self.periods, self.faults = rng.sample(OPTIONS, 2), (1, 2), ()
         self.has_bystander, self.slots, self.teams, self.hosts = False, 64, site.TEAMS, site.HOSTS
 
-    def play(self, script=None):
-        with (
-            mock.patch.object(progress, "FLOOR_MS", FLOOR_MS),
-            mock.patch.multiple(incidents, LOOK_MS=250, LASTS_MS=LASTS_MS, GONE_MS=500),
-        ):
-            return super().play(script)
-
     def random_steps(self):
         self.do(_subscribe)
-        if not self.fates:
-            super().random_steps()
-            return
         self.note(f"fates {self.fates}")
         for job in self.jobs:
             self.do(_create, job)
@@ -166,7 +144,7 @@ class Watching:
         self.seen.update((fate, *self.silence.heard[job]) for job, fate in self.fates.items())
 
     def behaviour_for(self, context):
-        if not (self.fates and self.faulty):
+        if not self.faulty:
             return super().behaviour_for(context)
         fate, job = self.fates[context.job], self.history.jobs[context.job].definition
         if fate == "failing":
