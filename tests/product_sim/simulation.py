@@ -23,6 +23,8 @@ from tocsin_node.core.rules.pauses import silence
 STEPS = 10
 CATCH_UP_MS = 2_000  # after a silent pause; a minute would outlast most histories
 SETTLES_WITHIN = 2.0  # seconds in which a new leader and its workers have caught up
+# worker-protocol.md: the seconds of a heartbeat's interval, of silence, and of a wait for a call.
+UNCALLED_RETURN_WITHIN = 1 + 3 + 3
 
 
 def play(seed, *, checks=CHECKS, script=None, limits=None, verbose=False):
@@ -66,6 +68,7 @@ class Simulation(simulation.Simulation):
         self.tokens = {}  # of each team's workers
         self.subscriptions = {}  # the `Notify` of each
         self._disturbed_time = 0.0
+        self._uncalled_until = {}  # by the id of a leader that died without closing connections
 
     # For actions and checks
 
@@ -92,6 +95,11 @@ class Simulation(simulation.Simulation):
     def hides(self, run, user):
         return user.name != "admin" and self.is_hidden(run)
 
+    def hid_during(self, run, request):
+        """access.md: a run may have been hidden for a request, and reinstated before the answer."""
+        was_hidden = run.root.shown.create_time_ms <= getattr(request, "hidden_until_ms", 0)
+        return was_hidden or self.hides(run, request.user)
+
     @property
     def is_calm(self):
         """Whether the same node has led, and every worker has been up, for a while."""
@@ -113,7 +121,10 @@ class Simulation(simulation.Simulation):
 
     def inject(self, fault):
         self._disturbed_time = self.world.now + 1
+        leader = self.cluster.leader
         super().inject(fault)
+        if leader and leader.dead and leader.silent:
+            self._uncalled_until[leader.id] = self.world.now + UNCALLED_RETURN_WITHIN
 
     # Phases
 
@@ -180,8 +191,18 @@ class Simulation(simulation.Simulation):
                 elif not life.paused and not life.overdue(self.history.now_ms - 1_000):
                     self.act(_pause, life.name)
 
+    def _awaits_uncalled_workers(self, leader):
+        """A node that restarts and leads again has lost the standbys on which it would call."""
+        may_wait = self.world.now < self._uncalled_until.get(leader.id, 0)
+        return may_wait and len(leader.group.dispatcher.workers()) < len(self.workers)
+
     def _tick(self):
-        if self.cluster.leader is None or len(self.workers) < len(site.HOSTS):
+        leader = self.cluster.leader
+        if (
+            leader is None
+            or len(self.workers) < len(site.HOSTS)
+            or self._awaits_uncalled_workers(leader)
+        ):
             self._disturbed_time = self.world.now
         if not self._closed:
             self.replicas.tick()

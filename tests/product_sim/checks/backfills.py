@@ -93,7 +93,7 @@ class Backfills(Check):
             is_named = run.cause == "BACKFILL" and run.request.name == cancel.name
             if is_named and cancel.user.may_use(run.name) and run.queue_index <= cancel.sent_index:
                 is_left = run.state == "PENDING" and not run.was_assigned
-                is_left = is_left and not self.sim.hides(run, cancel.user)
+                is_left = is_left and not self.sim.hid_during(run, cancel)
                 assert not is_left, f"{run} waits after its backfill was cancelled"
 
     def awaited(self):

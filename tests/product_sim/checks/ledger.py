@@ -16,7 +16,7 @@ class Ledger(Check):
         if request.method == "audit_jobs":
             self._compare_audit(life, *request.reply)
         else:
-            self._compare_ranges(life, request.reply, request.user)
+            self._compare_ranges(life, request.reply, request)
 
     def _compare_audit(self, life, audit):
         assert not audit.faults, f"the audit of {life.name} finds {audit.faults}"
@@ -29,7 +29,7 @@ class Ledger(Check):
         expected = len(results), Counter(results.values())["SUCCEEDED"]
         assert got == expected, f"{life.name} shows {got} times and successes, not {expected}"
 
-    def _compare_ranges(self, life, ranges, user):
+    def _compare_ranges(self, life, ranges, request):
         for time_ms, run in life.times.items():
             found = [each for each in ranges if ms(each.from_time) <= time_ms <= ms(each.to_time)]
             assert len(found) == 1, f"{life.name} has {len(found)} outcomes for {time_ms}"
@@ -38,7 +38,7 @@ class Ledger(Check):
             elif run.shown.nominal_time_ms == time_ms:
                 is_right = found[0].outcome == "RUN"
             else:
-                is_hidden = self.sim.hides(run, user)
+                is_hidden = self.sim.hid_during(run, request)
                 names = ("", run.name) if is_hidden else (run.name,)  # `NextTeam` judges the name
                 is_right = found[0].outcome == "COALESCED" and found[0].run in names
             assert is_right, f"{life.name} shows {found[0]} for {time_ms}, which {run} has"

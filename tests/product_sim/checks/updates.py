@@ -19,6 +19,10 @@ class Updates(Check):
         assert not run.was_assigned, f"{run} was updated after it had started"
         assert run.shown.template.description == run.definition.description, f"{run} is outdated"
         assert _kept(run.shown) == _kept(before), f"an update changed more of {run}"
+        expected = str(before.state), before.ready_time_ms
+        if run.releases >= 4:  # workers.md, "Busy workers": the update ends its backoff.
+            expected = "PENDING", self.history.time_ms
+        assert (run.state, run.shown.ready_time_ms) == expected, f"{run} is ready at a wrong time"
 
     def answered(self, request):
         """Each run that still waits with its old definition is named, unless it has started."""
@@ -26,7 +30,7 @@ class Updates(Check):
             is_same = (run.shown.version, run.shown.hand_retry_count) == then
             if (
                 is_same
-                and not self.sim.hides(run, request.user)
+                and not self.sim.hid_during(run, request)
                 and run.state == "PENDING"
                 and not (run.shown.last_token or run.life.deleted)
             ):
@@ -43,11 +47,4 @@ class Updates(Check):
 
 def _kept(run):
     origin = run.origin
-    return (
-        run.state,
-        run.ready_time_ms,
-        origin.due_time_ms,
-        origin.period,
-        origin.key,
-        origin.key_state,
-    )
+    return origin.due_time_ms, origin.period, origin.key, origin.key_state

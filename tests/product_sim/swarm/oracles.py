@@ -175,6 +175,20 @@ class Progress(checks.Progress):
         )
 
 
+class HiddenRuns(Check):
+    """Records on a team's open requests which runs a withdrawn policy hides meanwhile."""
+
+    def sent(self, request):
+        team = request.user.name
+        if team != "admin" and self.sim.withdraws_grants:
+            lost_ms = self.sim.replicas.state_of(team).access.offboarded_ms(team)
+            request.hidden_until_ms = max(lost_ms, getattr(request, "hidden_until_ms", 0))
+
+    def entry_applied(self):
+        for request in self.history.requests:
+            self.sent(request)
+
+
 class _WithoutGrant:
     """While a grant is withdrawn, even an admin cannot use the queue."""
 
@@ -185,7 +199,8 @@ class _WithoutGrant:
 
 def with_oracles(usual):
     """The checks of a simulation, for its swarm seeds."""
-    return [*map(_changed, usual), NoIdleWorker, Bystander, Concurrency, NamespacePauses]
+    own = NoIdleWorker, Bystander, Concurrency, NamespacePauses, HiddenRuns
+    return [*map(_changed, usual), *own]
 
 
 def _changed(check):
