@@ -87,7 +87,8 @@ class Notifications(Check):
         self._check_labels(subscription, event)
         if not self._is_about_a_key(subscription, cause):
             self._heard[subscription].append(cause)
-        if event.failed_times_ms or event.failed_run_count:
+        was_held = subscription in self._was_paused or self._silent_until[site.team_of(event.job)]
+        if event.failed_times_ms or (event.failed_run_count and was_held):
             self._with_open_times.add(cause)
         if subscription == site.ALL_NAMESPACES:
             return  # another shard learns of its pause later

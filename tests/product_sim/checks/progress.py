@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from tests.product_sim import site
 from tests.product_sim.checks.check import Check
 
 TICKS_MAX = 6  # longer than a retry's backoff and than `host_wait`
@@ -25,13 +26,33 @@ class Progress(Check):
             runs = life.unfinished.values()
             ready = [run for run in runs if self._is_ready(run)]
             is_idle = is_free and ready and not any(run.is_running for run in runs)
-            is_idle = is_idle and not self._may_wait(life)
+            is_idle = is_idle and not (self._may_wait(life) or self._feeds_backlog(life))
             self._ticks[life] = self._ticks[life] + 1 if is_idle else 0
             assert self._ticks[life] <= TICKS_MAX, f"nothing holds back {ready}"
 
     def _may_wait(self, life):
         """Whether something outside the job holds it back. Only swarm seeds have such things."""
         return False
+
+    def _feeds_backlog(self, life):
+        """sharing.md: near the ceiling, a fixed delay waits for the jobs that run after it."""
+        limit = self.sim.limits["pending_runs"]
+        has_delay = any(run.cause == "FIXED_DELAY" for run in life.unfinished.values())
+        if not has_delay or self.history.waiting_count() < limit * 1.125:
+            return False
+        held = Counter(site.team_of(run.name) for run in self.history.waiting())
+        large = {team for team, count in held.items() if count * 10 >= limit}
+        return any(
+            site.team_of(life.name) in large
+            or (each.unfinished and site.team_of(each.name) in large)
+            for each in self._running_after(life)
+        )
+
+    def _running_after(self, life):
+        for other in self.history.jobs.values():
+            if any(each.job == life.name for each in other.definition.after):
+                yield other
+                yield from self._running_after(other)
 
     def _is_ready(self, run):
         is_due = run.shown.due_time_ms <= self.history.now_ms
