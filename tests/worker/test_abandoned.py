@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,12 +12,19 @@ import pytest
 from tests.support.commands import pid_in
 from tests.workers.processes.test_processes import is_running
 from tocsin import Worker
+from tocsin.errors import ControlFlow, Draining
 from tocsin.worker import _drain
 
 pytestmark = pytest.mark.slow
 
 SLEEP = ["sleep", "30"]
 DUMP = ["sh", "-c", """sh -c 'trap "" TERM; echo $$ > pid; exec sleep 30'; touch continued"""]
+
+
+def check_until_stopped(ctx):
+    while True:
+        ctx.check()
+        time.sleep(0.01)
 
 
 @pytest.mark.parametrize("handler", ["plain", "awaits", "on_thread"])
@@ -92,3 +100,75 @@ async def test_a_pools_process_ends_with_capture_or_with_the_handlers_context(
     worker.drain()
     await served.finished()
     assert not is_running(pid)
+
+
+@pytest.mark.parametrize("handler", ["checks", "awaits", "on_thread"])
+async def test_a_drained_attempt_is_reported_only_after_its_processes_end(kit, tmp_path, handler):
+    node, refusals, may_end = await kit.node(), [], threading.Event()
+    worker = Worker([node.address], drain_timeout="0s")
+    worker.add_handler("slow", lambda ctx: may_end.wait(30))  # keeps the worker alive
+
+    @worker.handler
+    def checks(ctx):
+        process = subprocess.Popen(DUMP, cwd=tmp_path)
+        threading.Thread(target=process.wait, daemon=True).start()
+        check_until_stopped(ctx)
+
+    @worker.handler
+    async def awaits(ctx):
+        await (await asyncio.create_subprocess_exec(*DUMP, cwd=tmp_path)).wait()
+
+    def dump(ctx):
+        subprocess.run(DUMP, cwd=tmp_path, check=False)
+        for step in lambda: ctx.save_checkpoint(b"dumped"), lambda: subprocess.call(SLEEP):
+            try:
+                step()
+            except ControlFlow as refusal:
+                refusals.append(type(refusal))
+
+    @worker.handler
+    async def on_thread(ctx):
+        await asyncio.to_thread(dump, ctx)
+
+    served, stream = kit.serve(worker), await node.accept()
+    stream.welcome()
+    try:
+        stream.assign(kit.item("a/job/slow", 1, "slow"), kit.item("a/job/dump", 2, handler))
+        pid = await kit.until(lambda: pid_in(tmp_path / "pid"))
+        worker.drain()
+        report = await stream.report("a/job/dump", 2)
+        assert not is_running(pid)
+        assert report.error.kind == "draining"
+        if handler == "on_thread":
+            await kit.until(lambda: len(refusals) == 2)
+            assert refusals == [Draining, Draining]
+        stream.acknowledge(report.lease)
+    finally:
+        may_end.set()
+    stream.acknowledge((await stream.report("a/job/slow", 1)).lease)
+    await served.finished()
+
+
+async def test_a_handler_that_finishes_after_the_drain_timeout_keeps_its_process(kit):
+    node, contexts = await kit.node(), []
+    worker = Worker([node.address], drain_timeout="0s")
+
+    @worker.handler
+    def work(ctx):
+        with subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE) as process:
+            contexts.append(ctx)
+            with pytest.raises(Draining):
+                check_until_stopped(ctx)
+            with pytest.raises(subprocess.TimeoutExpired):
+                process.wait(1)
+        return process.returncode
+
+    served, stream = kit.serve(worker), await node.accept()
+    stream.welcome()
+    stream.assign(kit.item("a/job/dump", 1))
+    await kit.until(lambda: contexts)
+    worker.drain()
+    report = await stream.report("a/job/dump", 1)
+    assert report.result == b"0"
+    stream.acknowledge(report.lease)
+    await served.finished()

@@ -24,6 +24,11 @@ _BOOTSTRAP = (
 )
 
 
+def is_monitor(arguments: object) -> bool:
+    """Whether these are the `Popen.args` of a monitor."""
+    return isinstance(arguments, list) and _BOOTSTRAP in arguments
+
+
 class Monitor:
     """The worker's handle on a monitor process."""
 

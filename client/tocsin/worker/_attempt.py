@@ -188,6 +188,7 @@ class WorkerServices:
         ends: the queue that carries the reports of ended attempts to the session's event loop.
         loop: the event loop that runs the async handlers.
         resumable: the attempts that `hand_back` stops. `is_leaving` is set once it was called.
+        drained: the attempts that a drain made fail, until their reports are taken from `ends`.
         ended: reports of async attempts that have not been added to `ends` yet.
     """
 
@@ -204,6 +205,7 @@ class WorkerServices:
     drain: Drain = field(default_factory=Drain)
     resumable: set[Attempt] = field(default_factory=set)
     is_leaving: threading.Event = field(default_factory=threading.Event)
+    drained: dict[Lease, Attempt] = field(default_factory=dict)
     ended: list[Ended] = field(default_factory=list)
     loop_thread_id: int = field(default_factory=threading.get_ident)
     traced: bool = field(default_factory=spans.enabled)
@@ -605,6 +607,8 @@ class Attempt(Control):
         the exception. This method never raises: without a report, the worker would keep renewing
         the run's lease until the attempt timeout.
         """
+        if isinstance(self._cause, Draining):
+            self._services.drained[self._lease] = self
         try:
             if self._tees is not None:
                 self._finish_printing()

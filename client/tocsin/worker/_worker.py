@@ -583,7 +583,10 @@ class Worker(Application):
         self._guard_waits(identity)
 
         def ended(some: list[list[Ended]]) -> None:
-            session.ended(list(itertools.chain(*some)))
+            reports = list(itertools.chain(*some))
+            if services.drained:
+                reports = _abandoned.hold_drained(reports, services)
+            session.ended(reports)
             self._collector.attempts_ended()
 
         if logs is not None:
@@ -591,7 +594,7 @@ class Worker(Application):
         # Each item of this queue is a list of reports, which is cheaper than queueing every report
         # separately.
         ends: LoopQueue[list[Ended]] = LoopQueue(session.soon, ended)
-        self._services = WorkerServices(
+        self._services = services = WorkerServices(
             self.worker_id,
             self._environment,
             session.save,
