@@ -350,7 +350,8 @@ async def test_it_says_why_a_run_waits() -> None:
         assert said(first) == "no worker offers handler 'h' on queue 'default'"
         worker = node.worker(slots=2)
         await worker.greet(credit=0)
-        assert said(first) == "all 2 slots of the workers that offer handler 'h' are busy"
+        no_slots = "worker w1 offers no slots, with 0 of 2 busy; its event loop may be blocked"
+        assert said(first) == no_slots
         worker.credit(1)
         (item,) = await worker.take()
         assert said(first) == ""
@@ -361,7 +362,7 @@ async def test_it_says_why_a_run_waits() -> None:
         await worker.succeed(item.lease)
         assert said(first) == ""
         await asyncio.sleep(0.1)
-        assert said(second) == "all 2 slots of the workers that offer handler 'h' are busy"
+        assert said(second) == no_slots
 
 
 @virtual

@@ -34,3 +34,21 @@ async def test_an_often_released_run_says_why_it_waits_and_goes_to_a_busier_work
         await keep(good, held.lease, seconds=61)
         later = await node.trigger()
         assert await bad.take_runs(1) == [later]
+
+
+@virtual
+async def test_slots_are_called_busy_only_if_runs_take_them():
+    async with Node() as node:
+        await node.create(overlap=Overlap.ALLOW)
+        worker = node.worker(worker_id="web", slots=2)
+        await worker.greet(credit=1)
+        *_, last = [await node.trigger() for _ in range(3)]
+        await worker.take()
+        assert node.dispatcher.explain(node.run(last)) == (
+            "worker web offers no slots, with 1 of 2 busy; its event loop may be blocked"
+        )
+        worker.credit(1)
+        await worker.take()
+        assert node.dispatcher.explain(node.run(last)) == (
+            "all 2 slots of the workers that offer handler 'h' are busy"
+        )

@@ -169,7 +169,7 @@ async def test_a_shard_reports_only_runs_that_the_worker_can_take_now(tmp_path):
             assert (welcome.shard, welcome.shards.active) == (1, [0, 1])
             (run,) = await trigger(cluster, 1)
             assert (await next_frame(call)).backlog.ready
-            assert "slots of the workers" in (await client.get_job(run.job)).waits_for
+            assert "busy with other shards' runs" in (await client.get_job(run.job)).waits_for
             await call.write(worker_pb2.SessionRequest(credit=worker_pb2.Credit(slots=1)))
             assert (await next_frame(call)).HasField("assignments")
             frame = await next_frame(call)

@@ -181,7 +181,15 @@ class Dispatcher(LeaderLoop):
         offering = self.sessions.serving(spec.queue, spec.handler)
         required = features.required_by(run, state.payload_of(run))
         is_early = self.sessions.returns.awaits_fleet()
-        return explain.from_workers(spec, required, offering, blocked=blocked, is_early=is_early)
+        return explain.from_workers(
+            spec,
+            required,
+            offering,
+            busy=self.sessions.busy,
+            blocked=blocked,
+            is_sharded=state.sharding.is_sharded,
+            is_early=is_early,
+        )
 
     # -- the loop ----------------------------------------------------------------------------------
 

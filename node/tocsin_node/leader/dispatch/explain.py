@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 
 from tocsin_node.core import schemas
@@ -137,13 +137,15 @@ def from_workers(
     features: Features,
     offering: Sequence[Session],
     *,
+    busy: Callable[[Session], int],
     blocked: bool,
+    is_sharded: bool,
     is_early: bool = False,
 ) -> str:
     """Explains why a run that could start has no worker yet.
 
     `offering` holds the sessions of the workers that serve the run's queue and handler. `is_early`
-    means that others may not have reached this leader yet.
+    means that others may not have reached this leader yet. `busy` counts a worker's leases.
     """
     if why := unserved(spec.queue, spec.handler, features, offering):
         return "workers are still reconnecting to a new leader" if is_early else why
@@ -151,6 +153,9 @@ def from_workers(
     if not (taking := [session for session in taking if not session.is_away]):
         return f"waits for a worker that offers handler {spec.handler!r} to reconnect"
     if not any(session.has_room() for session in taking):
+        for session in taking:
+            if why := _unoffered_slots(session, busy(session), is_sharded=is_sharded):
+                return why
         slots = sum(session.slots for session in taking)
         stuck = sum(session.stuck for session in taking)
         why = f"all {slots} slots of the workers that offer handler {spec.handler!r} are busy"
@@ -158,6 +163,27 @@ def from_workers(
     if blocked:
         return "waits for another run that is being assigned to a worker"
     return "is being assigned to a worker"
+
+
+def _unoffered_slots(session: Session, lease_count: int, *, is_sharded: bool) -> str:
+    """Explains why a worker without room takes no run; "" if all its slots are in use."""
+    used = lease_count + session.stuck + session.granting
+    if used >= session.slots:
+        return ""
+    worker = f"worker {session.worker_id}"
+    if session.quiet:
+        return f"{worker} has missed its heartbeats"
+    if session.room() > 0:
+        return f"{worker} is still receiving the payloads of other runs"
+    if is_sharded and session.reads_shards:
+        return (
+            f"{worker} offers no slots; they may be busy with other shards' runs, "
+            "or its event loop may be blocked"
+        )
+    return (
+        f"{worker} offers no slots, with {used} of {session.slots} busy; "
+        "its event loop may be blocked"
+    )
 
 
 def _utc(time_ms: int) -> str:
