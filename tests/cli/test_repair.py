@@ -202,3 +202,12 @@ def test_only_an_end_without_a_time_of_day_points_to_through(fixed, command, to,
 def test_a_wrong_range_is_explained(fixed, period, words):
     done = fixed(f"job repair b {period}")
     assert (done.exit_code, words in done.stderr) == (2, True)
+
+
+def test_the_counts_say_how_many_times_after_has_added(tocsin):
+    tocsin.job("a", 1, 2)
+    tocsin.client.apply_job(Job(name="b", handler="step", after=["a"], payload=Job.json(broken=[])))
+    tocsin.advance("2027-03-03T00:30:00Z")
+    tocsin.job("a")
+    done = tocsin(f"job repair a {PERIOD}")
+    assert "ran 2 times; 4 of 4 times succeeded (`after` jobs added 2 to the total)" in done.stdout

@@ -85,9 +85,10 @@ def repair(
             _step(each) for each in found.jobs if _counts(each, _PLANNED) and not each.left_out
         ]
         _plan.review(steps, yes=yes or dry_run, warnings=found.notes)
+        plan = found
         noted = found.notes if steps else ()
         if dry_run:
-            words = _planned(found) if steps else _outcome(found, 0, name)
+            words = _planned(found) if steps else _outcome(found, plan, 0, name)
             _show(settings, found, words, noted)
             return
         failures = FailedAttempts(datetime.now(UTC))
@@ -99,12 +100,12 @@ def repair(
             return
         if not no_wait:
             try:
-                found = _follow(client, found, others, failures)
+                found = _follow(client, found, plan, others, failures)
             except KeyboardInterrupt:
                 cancel = f"tocsin job backfill {found.job} --cancel"
                 _output.note(f"the repair continues in the cluster; to stop it, run: {cancel}")
                 raise
-    _show(settings, found, _outcome(found, run_count, name), noted)
+    _show(settings, found, _outcome(found, plan, run_count, name), noted)
     if not found.complete and not (no_wait and found.in_progress):
         click.get_current_context().exit(EXIT_INCOMPLETE)
 
@@ -123,7 +124,7 @@ def _selected(client: Client, name: str) -> list[str]:
 
 
 def _follow(
-    client: Client, found: Repair, others: Sequence[str], failures: FailedAttempts
+    client: Client, found: Repair, plan: Repair, others: Sequence[str], failures: FailedAttempts
 ) -> Repair:
     """Prints each change of the progress, and returns the survey once nothing more can run."""
     before, idle_count, causes = "", 0, dict[str, list[str]]()
@@ -141,7 +142,7 @@ def _follow(
                 if each.unfinished_count or each not in before_jobs or not found.in_progress
             ),
         )
-        if (words := _progress(found)) != before and found.in_progress:
+        if (words := _progress(found, plan)) != before and found.in_progress:
             _output.note(words)
         before, idle_count = words, idle_count + 1 if words == before else 0
         if idle_count % STALLS_EVERY == 1:
@@ -170,21 +171,33 @@ def _sum(found: Repair, *fields: str) -> int:
     return sum(getattr(job, field) for job in found.jobs for field in fields)
 
 
-def _progress(found: Repair) -> str:
-    total = _sum(found, "succeeded_count", *_TO_RUN, *_LEFT)
+def _total(job: JobRepair) -> int:
+    return sum(getattr(job, field) for field in ("succeeded_count", *_TO_RUN, *_LEFT))
+
+
+def _added_count(found: Repair, plan: Repair) -> int:
+    """The times that `after` jobs have gained since the plan. Each counts once it has a run."""
+    planned = {job.job: _total(job) for job in plan.jobs if job.following_count}
+    return sum(max(0, _total(job) - planned[job.job]) for job in found.jobs if job.job in planned)
+
+
+def _progress(found: Repair, plan: Repair) -> str:
+    total = sum(map(_total, found.jobs))
     words = f"{_sum(found, 'succeeded_count')} of {_times(total)} succeeded"
     if count := _sum(found, "failed_count", "cancelled_count"):
         words += f", {count} failed or cancelled"
+    if count := _added_count(found, plan):
+        words += f" (`after` jobs added {count} to the total)"
     return words
 
 
-def _outcome(found: Repair, run_count: int, name: str) -> str:
+def _outcome(found: Repair, plan: Repair, run_count: int, name: str) -> str:
     subject = name if name.endswith("/") else found.job
     period = f"{shown_instant(found.from_time)} to {shown_instant(found.to_time)}"
     head = "nothing to run"
     if run_count:  # After a failure, some of the planned times may never have started.
         head = f"ran {_times(run_count)}" if found.complete else "incomplete"
-    lines = [f"{subject}, {period}: {head}; {_progress(found)}"]
+    lines = [f"{subject}, {period}: {head}; {_progress(found, plan)}"]
     for job in found.jobs:
         if counts := _counts(job, _TO_RUN | _LEFT):
             lines += [f"{job.job}: {counts}", *_problems(job)]
