@@ -174,3 +174,12 @@ def test_time_becomes_provisional_only_with_the_schema():
     assert (m.state.is_time_provisional, m.state.time_ms) == (False, T0)
     m.done(c.UseSchema(11))
     assert m.state.is_time_provisional
+
+
+def test_the_outage_counts_against_a_start_deadline_from_before_it():
+    m = machine(start_deadline_ms=HOUR)
+    name = timer(m)
+    restart(m)
+    assert lease.deadline_ms(m.state, m.state.runs[name]) == T0 + HOUR > m.now_ms
+    agree(m)
+    assert lease.deadline_ms(m.state, m.state.runs[name]) == T0 + HOUR < m.now_ms
