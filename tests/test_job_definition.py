@@ -20,6 +20,7 @@ from tocsin._specs.job_documents import KEYS, read_documents
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_words import document_of, dumped, words_of
 from tocsin.cli._json import as_json
+from tocsin.cli.job.show import _print_job
 from tocsin.client._job_keys import JobFields, JobKeys
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
@@ -316,3 +317,32 @@ def test_diff_shows_every_field(sample):
     for name in DEFINED & {field.name for field, _ in sample.ListFields()}:
         without = dataclasses.replace(job, **{name: getattr(blank, name)})
         assert words_of(without) != words_of(job), name
+
+
+def with_one_field_removed(value):
+    """Yields the dotted name of each field of a sample, at any depth, and the sample without it."""
+    if isinstance(value, list):
+        for index, item in enumerate(value):
+            for path, rest in with_one_field_removed(item):
+                yield path, [*value[:index], rest, *value[index + 1 :]]
+    elif isinstance(value, dict):
+        # A schedule is invalid without its kind, and a default of today without its type.
+        required = {"type"} if "today_zone" in value else {"cron", "every", "at"}
+        for name in value.keys() - required:
+            yield name, {key: part for key, part in value.items() if key != name}
+            for path, rest in with_one_field_removed(value[name]):
+                yield f"{name}.{path}", value | {name: rest}
+
+
+@pytest.mark.parametrize("name", SAMPLES)
+def test_job_get_shows_every_field(name, config, capsys):
+    def printed(fields):
+        message = definition(NAME, admitted(message_of({}), config))  # the cluster's defaults
+        message.MergeFrom(message_of(fields))
+        _print_job(_convert.from_job(message), priority_cap=None, errors=())
+        return capsys.readouterr().out
+
+    fields = SAMPLES[name] | {"handler": "other"}
+    whole = printed(fields)
+    hidden = [path for path, rest in with_one_field_removed(fields) if printed(rest) == whole]
+    assert not hidden, f"job get does not show {sorted(hidden)}"

@@ -130,7 +130,7 @@ def _reduced(request: Any) -> Any:
 def _attributes(job: Job) -> dict[str, Any]:
     """The written form of everything but the handler and the payload."""
     return {
-        "schedules": [_schedule(schedule) for schedule in job.schedules],
+        "schedules": [written_schedule(schedule) for schedule in job.schedules],
         **{field.key: field.written(job) for field in ATTRIBUTE_FIELDS},
     }
 
@@ -191,7 +191,8 @@ def _is_object(text: str) -> bool:
         return False
 
 
-def _schedule(schedule: Schedule) -> dict[str, str]:
+def written_schedule(schedule: Schedule) -> dict[str, str]:
+    """A schedule as the keys and values of a job file."""
     if isinstance(schedule, At):
         return {"at": shown_instant(schedule.time)}
     if isinstance(schedule, Every):

@@ -10,7 +10,7 @@ import click
 
 from tocsin._display import escape, with_later
 from tocsin._specs.job_params import describe
-from tocsin._specs.job_words import words_of
+from tocsin._specs.job_words import words_of, written_schedule
 from tocsin._specs.subscription_words import content_words, event_names, label_words
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
@@ -35,6 +35,8 @@ from tocsin.cli.job._summary import (
 from tocsin.errors import ApiError
 from tocsin.types import (
     Job,
+    MisfirePolicy,
+    OnExcluded,
     RetryPolicy,
 )
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
@@ -42,6 +44,7 @@ from tocsin.workers.shell_payload import SNOOZE_EXIT_CODE, ShellPayload, ShellPa
 
 if TYPE_CHECKING:
     from tocsin.client import Client
+    from tocsin.schedule import Schedule
 
 
 @click.command()
@@ -97,7 +100,7 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
         [
             ("job", job.name),
             ("description", job.description.splitlines()),
-            *[("schedule", shown_schedule(schedule)) for schedule in job.schedules],
+            *[("schedule", _schedule_with_options(schedule)) for schedule in job.schedules],
             *([("fixed delay", shown_duration(job.fixed_delay))] if job.fixed_delay else []),
             *[("needs", NEED.write(need)) for need in job.needs],
             *([("needs timeout", shown_duration(job.needs_timeout))] if job.needs else []),
@@ -121,12 +124,14 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
             *dismiss.undone_fields(job),
             ("handler", job.handler),
             ("payload", _shown_payload(job)),
+            *_content_type_fields(job),
             *_snooze_fields(job),
             ("queue", job.queue),
             ("priority", _shown_priority(job.priority, priority_cap)),
             ("overlap", job.overlap_policy.lower()),
             ("misfire", misfire),
-            ("retry", _shown_retry(job.retry_policy or RetryPolicy())),
+            *_catchup_fields(job),
+            *_retry_fields(job.retry_policy or RetryPolicy()),
             *([("uncounted drains", str(job.uncounted_drains))] if job.uncounted_drains else []),
             *_fan_out_fields(job),
             ("lease", shown_duration(job.lease_duration)),
@@ -141,6 +146,7 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
                 if (count := job.pause_after_failures)
                 else []
             ),
+            *([("start paused", "yes")] if job.start_paused else []),
             ("keep runs", str(job.keep_runs or "-")),
             ("max runs", f"{job.occurrence_run_count} of {job.max_runs}" if job.max_runs else "-"),
             ("labels", shown_labels(job)),
@@ -149,6 +155,25 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
             ("updated", shown_instant(job.update_time)),
         ]
     )
+
+
+def _schedule_with_options(schedule: Schedule) -> str:
+    written = written_schedule(schedule)
+    keys = ("start", "end", "dst_gap", "dst_fold")
+    options = [f"{key} {written[key]}" for key in keys if key in written]
+    return ", ".join([shown_schedule(schedule), *options])
+
+
+def _content_type_fields(job: Job) -> list[tuple[str, str]]:
+    is_default = job.content_type in ("", "application/json")
+    return [] if is_default else [("content type", job.content_type)]
+
+
+def _catchup_fields(job: Job) -> list[tuple[str, str]]:
+    """The catch-up limit, if the job has one of the two policies that use it."""
+    if job.misfire_policy == MisfirePolicy.ALL or job.on_excluded == OnExcluded.NEXT:
+        return [("catchup limit", str(job.catchup_limit))]
+    return []
 
 
 def _notify_fields(job: Job) -> list[tuple[str, str]]:
@@ -230,6 +255,13 @@ def _watch_fields(job: Job) -> list[tuple[str, str]]:
         fields.append(
             ("ALERT", f"{job.alert.message}, since {shown_instant(job.alert.raise_time)}")
         )
+    return fields
+
+
+def _retry_fields(retry: RetryPolicy) -> list[tuple[str, str]]:
+    fields = [("retry", _shown_retry(retry))]
+    if retry.non_retryable_errors:
+        fields.append(("non-retryable", ", ".join(retry.non_retryable_errors)))
     return fields
 
 
