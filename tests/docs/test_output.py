@@ -1,6 +1,8 @@
 """The output that the guides show is what the commands print, on a cluster with a virtual clock."""
 
 import re
+import sys
+from types import ModuleType
 
 import pytest
 
@@ -9,6 +11,12 @@ from tests.support.team import Team
 from tocsin import Job, Notify, Worker
 from tocsin.testing import Cluster
 from tocsin.workers._messages import Style, message_of
+
+
+def is_excerpt(shown, printed):
+    """Whether a block equals the output. A line of `...` stands for one or more lines."""
+    parts = re.split(r"(?m)^ *\.\.\.\n", shown)
+    return re.fullmatch(r"(?:.*\n)+".join(map(re.escape, parts)), printed) is not None
 
 
 class Guide(Team):
@@ -40,8 +48,7 @@ class Guide(Team):
 
     def shows(self, printed):
         shown = [each.text for each in blocks(f"docs/{self.page}") if each.language == "text"]
-        starts = tuple(text.removesuffix("...\n") for text in shown if text.endswith("\n...\n"))
-        assert printed in shown or printed.startswith(starts), f"{self.page} lacks:\n{printed}"
+        assert any(is_excerpt(text, printed) for text in shown), f"{self.page} lacks:\n{printed}"
 
     def check(self, start, exit_code=0):
         self.shows(self.run_line(start, exit_code))
@@ -83,9 +90,41 @@ async def test_pausing(guide):
     await guide.cluster.advance("2d")
     guide.check("job resume fetch write-db")
 
+    guide.tocsin("job pause fetch")
+    await guide.cluster.advance("2d")
+    guide.tocsin("job update fetch --command 'echo corrected'")
+    guide.shows(guide.tocsin("job resume fetch").output)
+
 
 async def test_jobs(guide):
     guide.shows("".join(map(guide.run_line, ["job create cleanup", "job update", "job list"])))
+    files = block(guide.page, "# jobs/billing.yaml")
+    guide.shows(guide.tocsin("job diff -f -", files, exit_code=9).output)
+
+    guide.tocsin("job create remind --command true")
+    guide.tocsin("job trigger remind --delay 1d")
+    guide.tocsin("job trigger remind --delay 2d")
+    guide.tocsin("job update remind --max-attempts 9")
+    guide.check("job move-runs remind")
+
+
+async def test_applications(guide, monkeypatch):
+    shop = ModuleType("shop")
+    monkeypatch.setitem(sys.modules, "shop", shop)
+    monkeypatch.setattr(sys, "path", list(sys.path))  # A sync adds the current directory.
+    exec(block(guide.page, "# shop.py"), vars(shop))  # noqa: S102
+    guide.check("job sync")
+
+
+async def test_crontab(guide):
+    line, command = re.match(r"echo '(.*)' \| tocsin (.*)", block(guide.page, "echo")).groups()
+    guide.shows(guide.tocsin(command, f"{line}\n").output)
+
+
+async def test_deleting(guide):
+    commands = block(guide.page, "job create remind").splitlines()
+    printed = [guide.tocsin(line.removeprefix("tocsin ")).output for line in commands]
+    guide.shows("".join(printed[-2:]))
 
 
 async def test_schedules(guide):
@@ -122,6 +161,9 @@ async def test_fan_out(guide):
 
 async def test_parameters(guide):
     guide.apply("# export.yaml")
+    guide.tocsin("job trigger export --param customer=acme --request-id acme")
+    await guide.cluster.advance(1)
+    guide.check("run get")
     guide.check("job trigger export --param format=xml", exit_code=2)
 
 
