@@ -528,7 +528,7 @@ ATTRIBUTE_FIELDS = (
     Field(
         "start_deadline",
         DURATION,
-        "Skip a run that has not started this long after it was due.",
+        "Skip a run that has never been assigned to a worker this long after it was due.",
         attribute="start_deadline",
         default="no deadline",
     ),

@@ -198,8 +198,9 @@ class Run:
         event: The event that it delivers, if its job is a subscription.
         checkpoint_size: The size in bytes of the checkpoint saved for the next attempt.
         hand_retry_count: The number of times that `retry_runs` has restarted it.
-        start_deadline_time: It is cancelled if it has not started by this time. None once it has
-            started, or if there is no deadline.
+        start_deadline_time: It is cancelled if it is not assigned to a worker by this time. None
+            without a deadline, or once it was assigned. It applies again if workers release the
+            run four times and never start it.
         output_dropped: Its result or last error message was dropped to stay within
             `limits.total_outputs`.
         params: The final values of its job's parameters, as text. Empty for a viewer.

@@ -701,8 +701,9 @@ class Run(_message.Message):
 
     @_builtins.property
     def start_deadline_time(self) -> _timestamp_pb2.Timestamp:
-        """The run ends as CANCELLED if it has not started by this time. Unset once it has started, or if
-        the job has no start deadline.
+        """The run ends as CANCELLED if it is not assigned to a worker by this time. Unset if the job has
+        no start deadline, or once the run was assigned. It applies again if workers release the run
+        four times and never start it.
         """
 
     @_builtins.property
