@@ -297,12 +297,20 @@ def running(
     probed: bool = False,
     secured: bool = False,
     web: bool = False,
+    metrics: bool = False,
     archive: bool = True,
 ) -> Iterator[Cluster]:
     """A started cluster in a temporary folder that is gone in the end."""
     with tempfile.TemporaryDirectory(dir=folder, prefix="tocsin-bench-") as scratch:
         cluster = Cluster(
-            Path(scratch), nodes, settings, probed=probed, secured=secured, web=web, archive=archive
+            Path(scratch),
+            nodes,
+            settings,
+            probed=probed,
+            secured=secured,
+            web=web,
+            metrics=metrics,
+            archive=archive,
         )
         try:
             cluster.start()
