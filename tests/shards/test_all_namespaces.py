@@ -68,6 +68,26 @@ async def run(admin, job):
     await started.wait(30)
 
 
+async def test_a_recovery_reaches_the_earlier_owner_of_a_moved_job(tmp_path):
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        await add_team(cluster, admin, "a", 1)
+        job, labels = Job(name="a/owned", handler="work", queue="work"), {"owner": "pay"}
+        await admin.apply_job(replace(job, labels=labels))
+        notify = Notify(all_namespaces=True, labels=labels, include_labels=True)
+        await admin.create_job(replace(ALL, notify=notify))
+        async with working(cluster) as (events, healthy):
+            await run(admin, "a/job")
+            await run(admin, job.name)
+            await until(lambda: events)
+            assert [each.event.labels async for each in admin.list_runs(ALL.name)] == [labels]
+            await admin.apply_job(job)
+            await admin.wait_for_move(await admin.move_namespaces(["a"], to=0))
+            healthy.add(job.name)
+            await run(admin, job.name)
+            await until(lambda: len(events) == 2)
+        assert events == [("dead_letter", job.name), ("recovered", job.name)]
+
+
 async def test_events_of_new_shards_and_moved_namespaces_arrive_once(tmp_path):
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
         await add_team(cluster, admin, "a", 1)

@@ -166,6 +166,7 @@ def test_of_endless_output_head_and_tail_are_kept_in_bounded_memory() -> None:
     for _ in range(1000):
         output.add(b"y" * 1000)
     assert len(output._head) + len(output._tail) == 20
+    assert len(output._recent) == 128 * 1024
     assert output.size == 1_000_000
 
 

@@ -37,18 +37,20 @@ class Output:
         self._tail = bytearray()
         self._head_bytes = head_bytes
         self._tail_bytes = tail_bytes
-        self._kept_bytes = max(tail_bytes, STACK_CHARS_MAX)  # to find the error above a stack
+        self._recent = bytearray()  # a longer tail, in which to find the error above a stack
 
     def add(self, data: bytes) -> None:
         self._log(data)
         self.size += len(data)
+        self._recent += data
+        del self._recent[:-STACK_CHARS_MAX]
         room = self._head_bytes - len(self._head)
         if room > 0:
             self._head += data[:room]
             data = data[room:]
         self._tail += data
-        if len(self._tail) > self._kept_bytes:
-            del self._tail[: -self._kept_bytes]
+        if len(self._tail) > self._tail_bytes:
+            del self._tail[: -self._tail_bytes]
 
     def tail(self, limit: int) -> str:
         """Returns the last `limit` bytes as text, with a note if earlier output is left out.
@@ -62,13 +64,12 @@ class Output:
         left_out = self.size - len(kept)
         if not left_out:
             return text
-        is_whole = self.size == len(self._head) + len(self._tail)
-        recent = (self._head + self._tail if is_whole else self._tail).decode("utf-8", "replace")
+        recent = self._recent.decode("utf-8", "replace")
         return with_error_last(f"[... {left_out} bytes left out ...]\n{text}", recent)
 
     def details(self, process: ProcessExit | None) -> AttemptDetails:
         """Returns the output excerpt and exit status to report for an unsuccessful attempt."""
-        text, left_out = self._text(*self._excerpt_sizes())
+        text, left_out = self._text(len(self._head), len(self._tail))
         return AttemptDetails(output=text, output_truncated_bytes=left_out, process=process)
 
     def result(self, *, exit_code: int, **facts: object) -> dict[str, Any]:
@@ -76,7 +77,7 @@ class Output:
 
         JSON escapes can make text six times larger, so it is cut repeatedly until it fits.
         """
-        head, tail = self._excerpt_sizes()
+        head, tail = len(self._head), len(self._tail)
         while True:
             text, left_out = self._text(head, tail)
             result = {
@@ -91,9 +92,6 @@ class Output:
             excess = max(64, (size - RESULT_BYTES_MAX) // 6)
             cut = min(head, excess // 2 + 1)
             head, tail = head - cut, max(0, tail - (excess - cut))
-
-    def _excerpt_sizes(self) -> tuple[int, int]:
-        return len(self._head), min(len(self._tail), self._tail_bytes)
 
     def _text(self, head: int, tail: int) -> tuple[str, int]:
         kept_head = bytes(self._head[:head])
