@@ -23,7 +23,7 @@ EXEMPT = {
         Job.deferred_run_count Job.next_deferred_time Job.only_deferred Queue.deferred_run_count
         Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
-        Job.due_allowance Job.run_allowance Job.idle_allowance
+        Job.due_allowance Job.run_allowance Job.idle_allowance GetJobRequest.with_allowances
         Token.reinstate_until_time Job.catchup_run_count Job.warnings Job.silent Queue.silent
     """,
     "it only shapes the answer to a read": """

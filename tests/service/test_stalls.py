@@ -182,6 +182,7 @@ async def test_a_survey_of_many_stalled_jobs_copies_no_index(cluster, monkeypatc
         indexes = {
             key: NotCopied(getattr(state, key)) for key in ("waiting", "run_indexes", "pauses")
         }
+        indexes |= {key: getattr(state, key) for key in ("families", "owed", "due")}
         return suspects(SimpleNamespace(dependants={}, needed_by={}, leases={}, **indexes), *rest)
 
     monkeypatch.setattr("tocsin_node.leader.stalls.suspects.COPY_MAX", 1)

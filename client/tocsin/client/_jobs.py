@@ -301,7 +301,7 @@ class JobCalls(RunCalls):
             >>> print(client.get_job("report").next_fire_time)
             2027-01-01 07:00:00+00:00
         """
-        request = job_pb2.GetJobRequest(name=to_name(name), stale_ok=stale_ok)
+        request = job_pb2.GetJobRequest(name=to_name(name), stale_ok=stale_ok, with_allowances=True)
         response = await self._pool.call(lambda s: s.jobs.GetJob, request, within=self.timeout)
         return _convert.from_job(response.job)
 

@@ -791,7 +791,8 @@ class Job(_message.Message):
     @_builtins.property
     def due_allowance(self) -> _duration_pb2.Duration:
         """Output only. The job is blocked once it has had due work for this long without a success or a
-        dead letter. It is learned from the job's successes. Only GetJob sets it, from schema 11.
+        dead letter. It is learned from the job's successes. Only GetJob sets it, for
+        `with_allowances` and from schema 11.
         """
 
     @_builtins.property
@@ -1933,6 +1934,7 @@ class GetJobRequest(_message.Message):
     STALE_OK_FIELD_NUMBER: _builtins.int
     WITH_FAILURES_FIELD_NUMBER: _builtins.int
     WITH_SUBSCRIBERS_FIELD_NUMBER: _builtins.int
+    WITH_ALLOWANCES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     stale_ok: _builtins.bool
@@ -1941,6 +1943,8 @@ class GetJobRequest(_message.Message):
     """Set `GetJobResponse.failures`. Default: false."""
     with_subscribers: _builtins.bool
     """Set `GetJobResponse.subscribers`. Default: false."""
+    with_allowances: _builtins.bool
+    """Set `Job.due_allowance` and the other allowances. An older node ignores this. Default: false."""
     def __init__(
         self,
         *,
@@ -1948,10 +1952,11 @@ class GetJobRequest(_message.Message):
         stale_ok: _builtins.bool = ...,
         with_failures: _builtins.bool = ...,
         with_subscribers: _builtins.bool = ...,
+        with_allowances: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok", "with_failures", b"with_failures", "with_subscribers", b"with_subscribers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok", "with_allowances", b"with_allowances", "with_failures", b"with_failures", "with_subscribers", b"with_subscribers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -117,7 +117,7 @@ class JobReads(ServiceBase):
                 state, job, now_ms
             )
         state = self._replica.state
-        if state.schema >= schemas.OUTCOME_CLOCKS:
+        if request.with_allowances and state.schema >= schemas.OUTCOME_CLOCKS:
             allowance = allowances.of(baseline_of(state, name), job.template)
             proto.due_allowance.FromMilliseconds(allowance.due_ms)
             proto.run_allowance.FromMilliseconds(allowance.run_ms)
