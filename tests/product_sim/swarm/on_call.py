@@ -81,6 +81,8 @@ class OnCall:
         self._counted = set()
         self._served = {}  # by team: when it last had a leader and no move, and in which terms
         self._stopped = set()  # teams
+        self._return_ms = 0  # how long paced workers were told that a new leader waits for them
+        self._elected_ms = 0
 
     async def subscribe(self, admin):
         notify = Notify(["BLOCKED", "UNBLOCKED"], all_namespaces=True)
@@ -124,6 +126,8 @@ class OnCall:
             self.excuses.add_stop(team, served_ms, max(served_ms, now_ms))
             for job in [job for job in self._expired_ms if site.team_of(job) == team]:
                 del self._expired_ms[job]  # The wait for the event starts again.
+        if terms != last_terms:
+            self._elected_ms = now_ms
         if is_served:
             self._served[team] = now_ms, terms
             self._stopped.discard(team)
@@ -162,6 +166,9 @@ class OnCall:
         now_ms, self.next_ms = ms(self._sim.now()), math.inf
         for team in site.TEAMS:
             self._note_stop(team, now_ms)
+        for worker in self._sim.workers:
+            if pace := worker.session and worker.session.home.pace():
+                self._return_ms = max(self._return_ms, 1_000 * pace.fleet_return)
         for name, work in self.work.items():
             self._judge(name, work, now_ms)
 
@@ -186,7 +193,8 @@ class OnCall:
             self._catch_up_ms[name] = now_ms + scale.floor_ms
         if causes or any(name in incident.jobs for incident in self.open.values()):
             return
-        by_ms = max(since_ms, self._catch_up_ms.get(name, 0)) + wait_ms
+        returned_ms = self._elected_ms + self._return_ms
+        by_ms = max(since_ms, returned_ms, self._catch_up_ms.get(name, 0)) + wait_ms
         self.next_ms = min(self.next_ms, by_ms)
         if now_ms >= by_ms:
             late = f"{now_ms - expiry_ms} ms past its allowance"
