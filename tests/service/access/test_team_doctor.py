@@ -1,6 +1,7 @@
 """A team's `doctor`: its exit code, its cost beside other teams, and a check that fails."""
 
 import asyncio
+import gc
 import json
 import sys
 from collections import Counter
@@ -19,6 +20,7 @@ from tocsin_node.service.stalls import shebangs
 
 pytestmark = pytest.mark.slow
 
+TIMING_DEPENDENT = {"_fresh", "now_ms", "elapsed_ms"}  # the read barrier and the clock
 CALLS = {
     "stalls": ("ListStalls", {}),
     "notifications": ("ListStalls", {"notifications": True}),
@@ -92,16 +94,22 @@ async def work_of(user):
 
     def count(frame, event, _):
         while frame and frame.f_code.co_name not in (method, "compute"):
+            if frame.f_code.co_name in TIMING_DEPENDENT:
+                return
             frame = frame.f_back
         counts[check] += frame is not None and event in ("call", "c_call")
 
     for check, (method, fields) in CALLS.items():  # noqa: B007 - `count` reads them
         await user.call(method, **fields)
+        was_collecting = gc.isenabled()
+        gc.disable()  # A collection calls finalizers and callbacks, which would be counted.
         sys.setprofile(count)
         try:
             await user.call(method, **fields)
         finally:
             sys.setprofile(None)
+            if was_collecting:
+                gc.enable()
     return counts
 
 
@@ -114,7 +122,7 @@ async def test_each_check_costs_the_same_beside_ten_times_as_many_jobs(teams, mo
     for number in range(27):
         await add_team(teams, f"{'az'[number % 2]}{number}")
     assert all(before.values())
-    assert await work_of(user) == pytest.approx(before, abs=10)  # under one call for each new team
+    assert await work_of(user) == before
 
 
 async def test_a_team_gets_the_same_findings_beside_other_teams(teams):
