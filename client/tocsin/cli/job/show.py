@@ -14,6 +14,7 @@ from tocsin._specs.job_words import words_of, written_schedule
 from tocsin._specs.subscription_words import content_words, event_names, label_words
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
+from tocsin.calendar import OnExcluded
 from tocsin.cli import _complete, _output, _stalls
 from tocsin.cli._attempts import error_fields
 from tocsin.cli._json import as_json
@@ -36,7 +37,6 @@ from tocsin.errors import ApiError
 from tocsin.types import (
     Job,
     MisfirePolicy,
-    OnExcluded,
     RetryPolicy,
 )
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
