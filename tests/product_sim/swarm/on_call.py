@@ -108,6 +108,11 @@ class OnCall:
                     self.work[job].runs.pop(name, None)  # An edit can remove a fixed delay's run.
                 else:
                     self.work[job].run_changed(run, now_ms)
+        for name, work in self.work.items():
+            if self.open and set(self._reported_causes(work)) - {f"clock {name}"}:
+                self._catch_up_ms[name] = math.inf
+            elif self._catch_up_ms.get(name) == math.inf:
+                self._catch_up_ms[name] = now_ms + self.scale.floor_ms
 
     def _note_pauses(self, team, state):
         paused = {(gate.kind.name, gate.name) for gate in state.gates.values() if gate.paused}
@@ -176,7 +181,6 @@ class OnCall:
         scale, (expiry_ms, clock, what) = self.scale, work.expiry()
         if now_ms < expiry_ms:
             self._expired_ms.pop(name, None)
-            self._catch_up_ms.pop(name, None)
             self.next_ms = min(self.next_ms, expiry_ms)
             return
         since_ms = self._expired_ms.setdefault(name, now_ms)
@@ -186,12 +190,8 @@ class OnCall:
         elif (name, since_ms) not in self._counted:
             self._counted.add((name, since_ms))
             self.judged[clock] += 1
-        causes = set(self._reported_causes(work))
-        if causes - {f"clock {name}"}:
-            self._catch_up_ms[name] = math.inf
-        elif self._catch_up_ms.get(name) == math.inf:
-            self._catch_up_ms[name] = now_ms + scale.floor_ms
-        if causes or any(name in incident.jobs for incident in self.open.values()):
+        is_named = any(name in incident.jobs for incident in self.open.values())
+        if is_named or any(self._reported_causes(work)):
             return
         returned_ms = self._elected_ms + self._return_ms
         by_ms = max(since_ms, returned_ms, self._catch_up_ms.get(name, 0)) + wait_ms
