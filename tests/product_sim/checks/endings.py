@@ -158,8 +158,9 @@ class Cancellations(Check):
         return any(request.name == run.root.request.name for request in asked)
 
     def _is_redone(self, run, before):
-        """pipelines.md: a time that needs a repaired one runs again without its checkpoint."""
-        is_stale = before.checkpoint and run.life.definition.needs and before.lease is None
+        """pipelines.md: a time that needs a repaired one keeps no checkpoint or parts."""
+        has_work = before.checkpoint or run.children
+        is_stale = has_work and run.life.definition.needs and str(before.state) != "LEASED"
         others = (each for each in run.life.unfinished.values() if "~repair-" in each.name)
         redone = {each.shown.nominal_time_ms for each in others if each is not run}
         return is_stale and not redone.isdisjoint([before.nominal_time_ms, *run.times])

@@ -182,16 +182,27 @@ class Recovery(Check):
         assert all(time.ms <= self._until_ms for time in times), f"{run} lost later times: {times}"
 
     def queued(self, run, times):
-        """recovery.md: a job that was held, snoozing or changed after the restore gets its runs."""
-        pause = self.history.state.pauses.get(run.life.name)
-        if (pause and pause.hold_index) or max(run.life.versions) > self.history.restore_index:
-            return
-        state = self.history.state
-        if any(state.runs[name].stage.snoozes for name in state.active.get(run.life.name, ())):
+        if self._is_stopped(run.life):
             return
         for each in self.history.ended:
             is_cause = each.shown.name == run.shown.upstream
             assert not (is_cause and each.shown.stage.is_handled), f"skipping {each} started {run}"
+
+    def _is_stopped(self, life):
+        """recovery.md: a job that was held, snoozing or changed after the restore gets its runs."""
+        state = self.history.state
+        pause = state.pauses.get(life.name)
+        if (pause and pause.hold_index) or max(life.versions) > self.history.restore_index:
+            return True
+        return any(state.runs[name].stage.snoozes for name in state.active.get(life.name, ()))
+
+    def _precedes_stopped_job(self, name):
+        """retention.md: its times without a run then stay missed."""
+        return any(
+            self._is_stopped(life) or self._precedes_stopped_job(life.name)
+            for life in self.history.jobs.values()
+            if any(each.job == name for each in self.sim.jobs[life.name].after)
+        )
 
     def sent(self, request):
         if request.method == "skip_handled":
@@ -206,7 +217,8 @@ class Recovery(Check):
             has_needs = self.sim.jobs[found.job].needs  # Its inputs may have been due later.
             last_ms = ms(found.to_time) if has_needs else self._until_ms
             for time in (t for t in history.jobs[found.job].times.values() if t.ms <= last_ms):
-                if time.result == "skipped" and time.skip_index > history.restore_index:
+                is_missed = time.result == "skipped" and time.skip_index > history.restore_index
+                if is_missed and not self._precedes_stopped_job(found.job):
                     time.result = "handled"
                 for run in (run for run in time.unfinished if run.is_first):
                     shown = run.shown
