@@ -10,6 +10,9 @@ route:
   repeat_interval: 4h
   # Match the namespace first. Any team can give its jobs any label.
   routes:
+    # These alerts of alerts.yml add up all teams' jobs, for which paging.yml alerts the owners.
+    - matchers: ['alertname=~"Tocsin(RunsFailed|RunsWaiting|JobAlert|JobHeldUp)"']
+      receiver: nobody
     - matchers: ['tocsin_namespace="pay"']
       receiver: pay
       routes:
@@ -21,6 +24,7 @@ route:
       receiver: shop
 
 receivers:
+  - name: nobody
   - name: platform
     webhook_configs: [{url: "https://pager.example/platform"}]
   - name: pay

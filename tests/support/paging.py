@@ -85,6 +85,8 @@ def _alertmanager_file(folder, port):
     config = yaml.safe_load((SHIPPED / "alertmanager.yml").read_text())
     config["route"] |= {"group_wait": "0s", "group_interval": "1s"}
     for receiver in config["receivers"]:
+        if receiver["name"] == "nobody":
+            continue
         (webhook,) = receiver["webhook_configs"]
         webhook["url"] = f"http://127.0.0.1:{port}{urllib.parse.urlsplit(webhook['url']).path}"
     (path := folder / "alertmanager.yml").write_text(yaml.safe_dump(config))

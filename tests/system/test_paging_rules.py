@@ -108,3 +108,19 @@ def test_a_cluster_that_is_gone_is_forgotten_after_a_day(tmp_path):
 def test_a_label_routes_only_within_its_namespace(namespace, receiver):
     command = block("operations/paging.md", "amtool").replace("=pay ", f"={namespace} ")
     assert run(*shlex.split(command), cwd=ROOT).stdout.split() == [receiver]
+
+
+@pytest.mark.parametrize(
+    ("alert", "receiver"),
+    [
+        ("TocsinRunsFailed", "nobody"),
+        ("TocsinRunsWaiting", "nobody"),
+        ("TocsinJobAlert", "nobody"),
+        ("TocsinJobHeldUp", "nobody"),
+        ("TocsinNoLeader", "platform"),
+        (UNKNOWN, "platform"),
+    ],
+)
+def test_totals_of_the_teams_problems_do_not_page_the_platform(alert, receiver):
+    command = block("operations/paging.md", "amtool").partition("tocsin_namespace")[0]
+    assert run(*shlex.split(command), f"alertname={alert}", cwd=ROOT).stdout.split() == [receiver]
