@@ -50,6 +50,14 @@ def test_each_streak_is_reported_once(while_running, after_failures, count):
     assert events(m)[1:] == [("recovered", count + 2), ("dead_letter", count)]
 
 
+def test_a_cancelled_key_does_not_count_as_recovered():
+    m = watched(schema=11)
+    fail(m, 3)
+    m.done(c.CancelRuns(m.request(), (trigger(m, "k"),), ""))
+    execute(m)
+    assert events(m) == [("dead_letter", 3)]
+
+
 def test_each_key_is_named_and_no_job_is_started_or_paused():
     m = watched()
     m.create("default/next", every_s=0, after=(After(NAME, Condition.FAILURE),))
