@@ -107,3 +107,37 @@ def test_the_last_success_is_listed_even_after_failures_have_evicted_it(tocsin, 
     reminders.send(*"cde", fail=True)
     assert reminders.job.last_success_time == success
     assert f"{success:%F %T}" in tocsin("job list").stdout
+
+
+def test_the_advised_retry_uses_a_corrected_definition(tocsin, reminders):
+    reminders.send("a", fail=True)
+    tocsin.client.pause_job("remind")
+    tocsin.client.resume_job("remind")
+    assert "--current" not in tocsin("job get remind").stdout
+    tocsin.client.update_job("remind", handler="hear")
+    (group,) = tocsin.client.list_stalls(undone=True)
+    assert group.stall.fix in tocsin("job get remind").stdout
+    tocsin(group.stall.fix.removeprefix("tocsin ") + " --yes")
+    tocsin.advance("1m")
+    assert reminders.job.failed_run_count == 0
+
+
+def test_only_the_next_success_ends_a_problem(tocsin, reminders):
+    (failed,) = reminders.send("a", fail=True)
+    tocsin("job dismiss remind")
+    tocsin.advance("1m")
+    assert [event.kind for event in reminders.events] == ["DEAD_LETTER"]
+    reminders.send("other")
+    tocsin(f"run retry {failed.name}")
+    tocsin.advance("1m")
+    assert [event.kind for event in reminders.events] == ["DEAD_LETTER", "RECOVERED"]
+
+
+def test_adding_blocked_shows_all_of_the_earlier_events(tocsin):
+    notes = tocsin("notification create ops --destination chat").stderr
+    assert "does not send blocked" in notes
+    warning = next(line for line in notes.splitlines() if "blocked" in line)
+    _, old, new = tocsin(warning.partition("run: tocsin ")[2]).stdout.splitlines()
+    before, after = (set(line.partition(": ")[2].strip("[]").split(", ")) for line in (old, new))
+    assert after - before == {"blocked", "unblocked"}
+    assert "hangs or keeps snoozing" in warning

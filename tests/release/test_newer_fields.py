@@ -19,7 +19,7 @@ EXEMPT = {
         Stall.blocked_by Job.skipped_run_count Job.skipped_timer_count Job.held_for_restore
         Job.dropped_run_count Job.last_dropped_run_time Job.unrepaired_count
         Job.first_unrepaired_time Job.last_unrepaired_time
-        Job.failed_run_count Job.first_failed_run_time
+        Job.failed_run_count Job.first_failed_run_time Job.failed_runs_outdated
         Job.deferred_run_count Job.next_deferred_time Job.only_deferred Queue.deferred_run_count
         Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
@@ -32,6 +32,7 @@ EXEMPT = {
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related SearchJobsRequest.blocked
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
         ListStallsRequest.notifications ListStallsRequest.undone ListStallsRequest.ignored_shebangs
+        ListStallsRequest.failing
         ListStallsRequest.script_warnings GetJobRequest.with_failures GetJobRequest.with_subscribers
         ListStallsRequest.short_leases ListWorkersRequest.queue ListWorkersRequest.query
         ListWorkersRequest.state ListWorkersRequest.with_counts ListRunsRequest.with_small_payloads

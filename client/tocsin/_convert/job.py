@@ -255,6 +255,7 @@ def from_job(message: job_pb2.Job) -> Job:
         dropped_run_count=message.dropped_run_count,
         last_dropped_run_time=optional_time(message, "last_dropped_run_time"),
         failed_run_count=message.failed_run_count,
+        failed_runs_outdated=message.failed_runs_outdated,
         first_failed_run_time=optional_time(message, "first_failed_run_time"),
         unrepaired_count=message.unrepaired_count,
         first_unrepaired_time=optional_time(message, "first_unrepaired_time"),

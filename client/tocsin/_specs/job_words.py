@@ -18,6 +18,7 @@ import yaml
 from tocsin._scripts import interpreter
 from tocsin._specs.job_documents import BadDocuments, read_documents
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS
+from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import Job
@@ -38,6 +39,8 @@ def words_of(job: Job) -> dict[str, str]:
     Of the keys that describe what to run, only those that apply to this job are included.
     """
     values = {"schedules": None, "after": None, **_work(job), **_attributes(job)}  # in this order
+    if job.notify is not None and job.notify.events:
+        values["notify_on"] = sorted(event_names(job.notify))
     return {key: _text(value) for key, value in values.items()}
 
 

@@ -83,7 +83,8 @@ def notification() -> None:
 
     \b
     Examples:
-      tocsin notification create ops --webhook https://example.com/hook --secret ops
+      tocsin notification create ops --webhook https://example.com/hook --secret ops \\
+          --on default,blocked,unblocked
       tocsin notification create chat --on default,blocked,unblocked --destination team
       tocsin notification create pager --on dead_letter --job report -- /usr/local/bin/page
       tocsin worker notify --secret ops=/etc/tocsin/ops.secret
@@ -208,7 +209,8 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
 
     \b
     Examples:
-      tocsin notification create ops --webhook https://example.com/hook --secret ops
+      tocsin notification create ops --webhook https://example.com/hook --secret ops \\
+          --on default,blocked,unblocked
       tocsin notification create chat --destination team-chat --after-failures 1 --summary 5m
       tocsin notification create pay --destination pager --label severity=page --include-labels
       tocsin notification create admin/all --all-namespaces --destination on-call \\
@@ -238,7 +240,8 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
             fix = f"to add it, run: {add_blocked_command(stored.name, events)}"
             _output.note(
                 f"warning: {stored.name} does not send blocked, so it will not report a missing "
-                f"worker; {'add blocked,unblocked to --on' if dry_run else fix}"
+                "worker, or a run that hangs or keeps snoozing; "
+                f"{'add blocked,unblocked to --on' if dry_run else fix}"
             )
     done = f"would {verb}" if dry_run else f"{verb}d"
     sentence = f"{done} {stored.name}" if verb else f"no change to {stored.name}"

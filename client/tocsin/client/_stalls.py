@@ -16,6 +16,7 @@ from tocsin.v1 import job_pb2
 
 UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender", "blocked_unwatched")
 UNDONE_KINDS = ("unrepaired", "failed_runs", "dropped_runs")
+FAILING_KINDS = ("failing", "overdue", "alert")
 SCRIPT_KINDS = (
     "ignored_shebang",
     "unusable_shebang",
@@ -37,6 +38,7 @@ class StallCalls(ServiceCalls):
         short_leases: bool = False,
         ignored_shebangs: bool = False,
         script_warnings: bool = False,
+        failing: bool = False,
     ) -> list[StallGroup]:
         """Returns up to 100 causes that keep work from starting, those with the most jobs first.
 
@@ -51,6 +53,8 @@ class StallCalls(ServiceCalls):
             ignored_shebangs: Instead, list the shell jobs whose `#!` line is ignored.
             script_warnings: As `ignored_shebangs`, but also those with an unusable `#!` line or
                 bash syntax under `/bin/sh`, and those that use their own location.
+            failing: Instead, list the jobs that have an overdue run or an alert, or that have
+                failed with no success or dismissal since.
 
         Example:
             >>> queue = client.pause_queue("default")
@@ -65,6 +69,7 @@ class StallCalls(ServiceCalls):
             short_leases=short_leases,
             ignored_shebangs=ignored_shebangs or script_warnings,
             script_warnings=script_warnings,
+            failing=failing,
         )
         for tries_left in reversed(range(SCAN_TRIES)):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)
@@ -73,6 +78,7 @@ class StallCalls(ServiceCalls):
                 kinds: tuple[str, ...] = (
                     UNDONE_KINDS if undone else UNHEARD_KINDS if notifications else ()
                 )
+                kinds = FAILING_KINDS if failing else kinds
                 kinds = ("ignored_shebang",) if ignored_shebangs else kinds
                 kinds = SCRIPT_KINDS if script_warnings else kinds
                 kinds = ("short_lease",) if short_leases else kinds

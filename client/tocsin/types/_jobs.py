@@ -283,6 +283,7 @@ class Job:
         failed_run_count: Output only. Failed triggered runs that were neither retried nor
             dismissed.
         first_failed_run_time: Output only. When the earliest of those runs failed.
+        failed_runs_outdated: Output only. Whether some of them have an earlier definition.
         waits_for: Output only. Why its oldest waiting run has not started. Only `get_job` sets it.
         stalls: Output only. What keeps the job from running until someone acts.
         warnings: Output only. Likely mistakes in the definition. Only the calls that create or
@@ -390,6 +391,7 @@ class Job:
     last_dropped_run_time: datetime | None = None
     failed_run_count: int = 0
     first_failed_run_time: datetime | None = None
+    failed_runs_outdated: bool = False
     unrepaired_count: int = 0
     first_unrepaired_time: datetime | None = None
     last_unrepaired_time: datetime | None = None

@@ -388,6 +388,7 @@ class Job(_message.Message):
     LAST_UNREPAIRED_TIME_FIELD_NUMBER: _builtins.int
     FAILED_RUN_COUNT_FIELD_NUMBER: _builtins.int
     FIRST_FAILED_RUN_TIME_FIELD_NUMBER: _builtins.int
+    FAILED_RUNS_OUTDATED_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     STALLS_FIELD_NUMBER: _builtins.int
     EXCLUSIONS_FIELD_NUMBER: _builtins.int
@@ -511,6 +512,8 @@ class Job(_message.Message):
     """Output only. The number of failed triggered runs, and runs after them, that were neither retried
     nor dismissed. It leaves out those that are `superseded`, `key_cancelled` or dropped.
     """
+    failed_runs_outdated: _builtins.bool
+    """Output only. Whether those runs include one that is `outdated`. Up to 100 are examined."""
     waits_for: _builtins.str
     """Output only. Why the job's oldest waiting run has not started, and whether the limit on pending
     runs affects the job, as text. Only GetJob sets it.
@@ -855,6 +858,7 @@ class Job(_message.Message):
         last_unrepaired_time: _timestamp_pb2.Timestamp | None = ...,
         failed_run_count: _builtins.int = ...,
         first_failed_run_time: _timestamp_pb2.Timestamp | None = ...,
+        failed_runs_outdated: _builtins.bool = ...,
         waits_for: _builtins.str = ...,
         stalls: _abc.Iterable[Global___Stall] | None = ...,
         exclusions: _abc.Iterable[_builtins.str] | None = ...,
@@ -902,7 +906,7 @@ class Job(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "finish_within", b"finish_within", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -1243,6 +1247,7 @@ class ListStallsRequest(_message.Message):
     SHORT_LEASES_FIELD_NUMBER: _builtins.int
     IGNORED_SHEBANGS_FIELD_NUMBER: _builtins.int
     SCRIPT_WARNINGS_FIELD_NUMBER: _builtins.int
+    FAILING_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
@@ -1275,6 +1280,12 @@ class ListStallsRequest(_message.Message):
     """As `ignored_shebangs`, but also list the kinds `unusable_shebang`, `bash_syntax`, `only_comments`
     and `own_location`. A job is listed once. An older leader ignores this field. Default: false.
     """
+    failing: _builtins.bool
+    """Instead of stalls, list the jobs that are failing or late, with a group for each job, which is
+    the subject. The kinds are `failing` (no success or dismissal since a run failed), `overdue`
+    (see `Job.finish_within`) and `alert` (see `Job.alert`). It needs the viewer role. An older
+    leader ignores this field. Default: false.
+    """
     def __init__(
         self,
         *,
@@ -1285,10 +1296,11 @@ class ListStallsRequest(_message.Message):
         short_leases: _builtins.bool = ...,
         ignored_shebangs: _builtins.bool = ...,
         script_warnings: _builtins.bool = ...,
+        failing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "stale_ok", b"stale_ok", "undone", b"undone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "stale_ok", b"stale_ok", "undone", b"undone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

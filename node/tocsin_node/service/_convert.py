@@ -137,6 +137,7 @@ def job(state: State, stored: Job, now_ms: int = 0) -> job_pb2.Job:
         put_time(proto.last_unrepaired_time, times.last_ms)
     if count := failed_runs.count(state, stored.name):
         proto.failed_run_count = count
+        proto.failed_runs_outdated = failed_runs.are_outdated(state, stored)
         put_time(proto.first_failed_run_time, failed_runs.first_end_ms(state, stored.name))
     if (dropped := state.dropped_runs.get(stored.name)) is not None:
         proto.dropped_run_count = dropped.count

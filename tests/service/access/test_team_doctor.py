@@ -25,6 +25,7 @@ CALLS = {
     "stalls": ("ListStalls", {}),
     "notifications": ("ListStalls", {"notifications": True}),
     "undone": ("ListStalls", {"undone": True}),
+    "jobs": ("ListStalls", {"failing": True}),
     "leases": ("ListStalls", {"short_leases": True}),
     "scripts": ("ListStalls", {"script_warnings": True}),
     "queues": ("ListQueues", {}),

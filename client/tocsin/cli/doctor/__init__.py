@@ -41,6 +41,7 @@ def doctor(
     It also lists all findings about queues, workers and hosts, instead of ten of each.
 
     With --team, the nodes are not checked, and the viewer role of a namespace is enough.
+    A job that is blocked, failing or late, or has undone work, then fails a check.
 
     Exit code: 0 if there are at most warnings, 8 if a check failed or could not run.
 
@@ -53,7 +54,7 @@ def doctor(
     if team and node:
         raise click.UsageError("--team and --node cannot be used together")
     if team:
-        findings = list(survey_work(settings, unanswered=Level.SKIPPED))
+        findings = list(survey_work(settings, for_team=True))
     else:
         findings = list(survey_host(settings, node) if node else survey_cluster(settings))
     failures = _failures(findings)

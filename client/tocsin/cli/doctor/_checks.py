@@ -20,6 +20,7 @@ SYNC_WARNING = timedelta(milliseconds=50)
 SYNC_FAILURE = timedelta(milliseconds=500)  # at which a leader hands over
 FREE_WARNING_FACTOR = 4  # times raft.disk_min_free
 ADVISED_MAX = 10  # queues
+_EARLY_KINDS = "no_worker", "queue_paused", "namespace_paused", "not_granted"
 
 CERTIFICATE_FIX = "copy valid files to the node; tocsin certs renew reissues them"
 _CLOCK_FIX = "run a time service such as NTP on every host"
@@ -349,12 +350,18 @@ def hosts(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
         )
 
 
-def stalls(groups: Sequence[StallGroup], earlier: Iterable[Finding]) -> list[Finding]:
+def stalls(
+    groups: Sequence[StallGroup], earlier: Iterable[Finding], level: Level = Level.WARNING
+) -> list[Finding]:
     """Does not detail the runs of a queue that is already reported as having no worker."""
     unserved = {each.subject for each in earlier if each.level is not Level.OK}
     return [
         Finding(
-            "stalls", group.stall.subject or "jobs", _stalled(group), Level.WARNING, group.stall.fix
+            "stalls",
+            group.stall.subject or "jobs",
+            _stalled(group),
+            Level.WARNING if _is_early(group) else level,
+            group.stall.fix,
         )
         for group in groups
         if group.stall.kind != "no_worker" or group.stall.subject not in unserved
@@ -369,6 +376,17 @@ def stalls(groups: Sequence[StallGroup], earlier: Iterable[Finding]) -> list[Fin
     ]
 
 
+def _is_early(group: StallGroup) -> bool:
+    """Whether no run waits for the cause yet, as when idle workers have scaled to zero."""
+    return group.stall.kind in _EARLY_KINDS and not group.stall.run_count
+
+
+def failing(groups: Iterable[StallGroup]) -> Iterator[Finding]:
+    for group in groups:
+        stall = group.stall
+        yield Finding("jobs", stall.subject, stall.message, Level.FAILED, stall.fix)
+
+
 def job_warnings(check: str, groups: Iterable[StallGroup]) -> Iterator[Finding]:
     """Warns of each group, and names its jobs if the caller may see them."""
     for group in groups:
@@ -379,12 +397,12 @@ def job_warnings(check: str, groups: Iterable[StallGroup]) -> Iterator[Finding]:
         yield Finding(check, subject, message, Level.WARNING, group.stall.fix)
 
 
-def undone(groups: Iterable[StallGroup]) -> Iterator[Finding]:
-    """Warns of failed work that later successes would hide."""
+def undone(groups: Iterable[StallGroup], level: Level = Level.WARNING) -> Iterator[Finding]:
+    """Reports failed work that later successes would hide."""
     for group in groups:
         stall = group.stall
         message = stall.message if group.jobs else f"{stall.message} ({stall.run_count} in all)"
-        yield Finding("undone", stall.subject or "jobs", message, Level.WARNING, stall.fix)
+        yield Finding("undone", stall.subject or "jobs", message, level, stall.fix)
 
 
 def _stalled(group: StallGroup) -> str:

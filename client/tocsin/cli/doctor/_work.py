@@ -31,20 +31,28 @@ _SCANS: dict[str, dict[str, bool]] = {
     "leases": {"short_leases": True},
     "scripts": {"script_warnings": True},
 }
+_TEAM_SCANS = _SCANS | {"jobs": {"failing": True}}
 
 
-def survey_work(settings: Settings, *, unanswered: Level = Level.WARNING) -> Iterator[Finding]:
-    """`unanswered` is the level for a check of jobs that could not run."""
+def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Finding]:
+    """A job's problem fails a team's check, but is at most a warning for the cluster."""
+    scans = _TEAM_SCANS if for_team else _SCANS
+    level = Level.FAILED if for_team else Level.WARNING
+    unanswered = Level.SKIPPED if for_team else Level.WARNING
     with settings.client() as client:
-        groups, errors = _scan(client)
+        groups, errors = _scan(client, scans)
         fleet = list(_fleet(client, groups.get("notifications", [])))
+        if for_team and any(each.stall.kind == "no_worker" for each in groups.get("stalls", [])):
+            # A queue is not served just because it has a worker for another handler.
+            fleet = [each for each in fleet if (each.check, each.level) != ("queues", Level.OK)]
         yield from fleet
         if "stalls" in groups:
             queues = (each for each in fleet if each.check == "queues")
-            yield from _checks.stalls(groups["stalls"], queues)
+            yield from _checks.stalls(groups["stalls"], queues, level)
+        yield from _checks.failing(groups.get("jobs", []))
         for check in "notifications", "leases", "scripts":
             yield from _checks.job_warnings(check, groups.get(check, []))
-        yield from _checks.undone(groups.get("undone", []))
+        yield from _checks.undone(groups.get("undone", []), level)
         try:
             yield from _snoozes(client)
         except ApiError as error:
@@ -56,9 +64,11 @@ def survey_work(settings: Settings, *, unanswered: Level = Level.WARNING) -> Ite
         yield Finding(check, "cluster", problem.message, unanswered, fix)
 
 
-def _scan(client: Client) -> tuple[dict[str, list[StallGroup]], dict[str, ApiError]]:
+def _scan(
+    client: Client, scans: dict[str, dict[str, bool]]
+) -> tuple[dict[str, list[StallGroup]], dict[str, ApiError]]:
     groups, errors = {}, {}
-    for check, options in _SCANS.items():
+    for check, options in scans.items():
         try:
             groups[check] = client.list_stalls("", **options)
         except ApiError as error:

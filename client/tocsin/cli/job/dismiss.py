@@ -54,7 +54,8 @@ def undone_fields(job: Job) -> Iterator[tuple[str, str]]:
         yield "to repair", f"{_times(job)}: {_repair_command(job)}"
     if first := job.first_failed_run_time:
         runs = _failed_runs.counted(job.failed_run_count)
-        yield "still failed", f"{runs}: {_failed_runs.retry_command(job.name, first)}"
+        retry = _failed_runs.retry_command(job.name, first, current=job.failed_runs_outdated)
+        yield "still failed", f"{runs}: {retry}"
     if count := job.dropped_run_count:
         last = shown_instant(job.last_dropped_run_time)
         yield "dropped runs", f"{count} failed triggered run{'s' * (count != 1)}, the last {last}"

@@ -95,6 +95,7 @@ class _Hider:
             yield
         if not job.failed_run_count:
             job.ClearField("first_failed_run_time")
+            job.ClearField("failed_runs_outdated")
         if job.dead_letter_count:
             for name in [*state.failed.get(job.name, ()), *state.extras.undone_of(job.name)]:
                 job.dead_letter_count = max(0, job.dead_letter_count - self._is_hidden(name))

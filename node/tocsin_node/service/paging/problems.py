@@ -18,7 +18,7 @@ from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.leader.stalls.explanations import Serving
 from tocsin_node.leader.stalls.suspects import Seen, suspects
-from tocsin_node.service.access.caller import ANONYMOUS
+from tocsin_node.service.access.caller import ANONYMOUS, Caller
 from tocsin_node.service.overview._runs import failure_since_success
 
 RECENT_MS = 60_000
@@ -37,7 +37,10 @@ class Problem(NamedTuple):
 class ProblemScan:
     """One pass. Each method that is named after a kind returns its cause, or "" for none."""
 
-    def __init__(self, state: State, now_ms: int, serving: Serving) -> None:
+    def __init__(
+        self, state: State, now_ms: int, serving: Serving, caller: Caller = ANONYMOUS
+    ) -> None:
+        self._caller = caller
         self._state = state
         self._now_ms = now_ms
         self._diagnosis = Diagnosis(state, now_ms, serving, lambda job: True)
@@ -61,6 +64,10 @@ class ProblemScan:
         yield from self._examine([*state.failed, *state.dropped_runs], failing=self._failing)
         alerts = state.alerts
         yield from self._examine([*alerts.raised, *alerts.unplannable], alert=self._alert)
+
+    def failing_or_late(self, names: Iterable[str | None]) -> Iterator[Problem | None]:
+        """Like `steps`, for the named jobs and every kind but `blocked`."""
+        return self._examine(names, failing=self._failing, overdue=self._overdue, alert=self._alert)
 
     def _has_only_recent_work(self, name: str) -> bool:
         """Whether the diagnosis can wait. It would slow a herd of jobs that have just come due."""
@@ -116,7 +123,7 @@ class ProblemScan:
 
     def _failing(self, job: Job) -> str:
         state = self._state
-        last = failure_since_success(state, job.name, ANONYMOUS)
+        last = failure_since_success(state, job.name, self._caller)
         if last is not None and (last.end_time_ms or 0) >= failed_runs.from_ms(state, job.name):
             return "dead_letter"
         if failed_runs.count(state, job.name):

@@ -31,7 +31,8 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import JobScope, batches
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
-from tocsin_node.service.stalls import shebangs, short_leases, undone
+from tocsin_node.service.paging.problems import ProblemScan
+from tocsin_node.service.stalls import failing, shebangs, short_leases, undone
 from tocsin_node.service.stalls.short_leases import ShortLeases
 from tocsin_node.service.stalls.survey import StallScan, by_namespace
 from tocsin_node.service.stalls.unheard import UnheardScan
@@ -90,7 +91,7 @@ class Stalls(ServiceBase):
 
         options = request.stale_ok, request.notifications, request.undone, request.short_leases
         scripts = request.ignored_shebangs, request.script_warnings
-        key = namespace, caller.roles, caller.closed, options, scripts
+        key = namespace, caller.roles, caller.closed, options, scripts, request.failing
         newest = job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
         newest.outdated = self._scans.is_outdated(key)
         return newest
@@ -107,6 +108,9 @@ class Stalls(ServiceBase):
             every_kind = request.script_warnings
             found = self._scripts.find(state, scope.batches(), pace, every_kind=every_kind)
             response = await by_namespace(found, shebangs.stall, scope, pace)
+        elif request.failing:
+            problems = ProblemScan(state, now_ms, self._serving, caller)
+            response = await failing.scan(state, problems, scope, pace)
         elif request.undone:
             response = await undone.scan(state, now_ms, scope, pace)
         elif request.notifications:

@@ -67,11 +67,14 @@ async def _still_failed(
         return []
     stall = job_pb2.Stall(kind="failed_runs", subject=job)
     put_time(stall.since_time, failed_runs.first_end_ms(state, job))
+    is_outdated = failed_runs.are_outdated(state, state.jobs[job])
     async for hidden in pace.parts(hides_failed_runs(state, job, caller)):
         count -= sum(hidden)
     stall.run_count = count
     stall.message = f"job {job} has {_failed_runs.counted(count)} still failed"
-    stall.fix = _failed_runs.retry_command(job, stall.since_time.ToDatetime(UTC))
+    stall.fix = _failed_runs.retry_command(
+        job, stall.since_time.ToDatetime(UTC), current=is_outdated
+    )
     return [stall] if count > 0 else []
 
 

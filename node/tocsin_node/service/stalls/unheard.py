@@ -87,7 +87,10 @@ class UnheardScan:
         name, fix = "a subscription", "add the events blocked and unblocked to it"
         if sees := self._caller.sees(job.name):
             name, fix = job.name, add_blocked_command(job.name, events)
-        message = f"nobody would hear of a missing worker, because {name} does not send blocked"
+        message = (
+            "nobody would hear of a hung run or a missing worker, "
+            f"because {name} does not send blocked"
+        )
         self._add(_NO_BLOCKED, namespace if sees else "", message, fix, job)
 
     def _check_watched(self, job: Job) -> None:
