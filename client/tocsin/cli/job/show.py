@@ -27,6 +27,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._output import Column
 from tocsin.cli.job import dismiss
+from tocsin.cli.job._missed_deadlines import missed_deadline_fields
 from tocsin.cli.job._summary import (
     shown_after,
     shown_labels,
@@ -72,7 +73,10 @@ def get(settings: Settings, /, *, name: str, stale: bool) -> None:
             text=lambda: _print_job(
                 found,
                 None if stale else _priority_cap(client, found),
-                error_fields(client, found, stale=stale),
+                [
+                    *error_fields(client, found, stale=stale),
+                    *missed_deadline_fields(client, found, stale=stale),
+                ],
             ),
         )
 
