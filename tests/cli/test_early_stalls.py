@@ -58,7 +58,8 @@ def test_a_run_that_holds_up_its_job_is_named_with_the_command_that_ends_it(site
     site("job create stock --cron '0 * * * *' --handler wait")
     site.advance(at(2, 31))
     run = "default/stock/20270301T010000Z"
-    message = f"run {run} has held up later work for over 30m (finish_within allows longer)"
+    advice = "(if that is normal, set or raise finish_within)"
+    message = f"run {run} has held up later work for over 30m {advice}"
     assert f"blocked: default/stock: {message}" in site("job list").stderr
     (finding,) = _checks.stalls(site.client.list_stalls(), [])
     assert finding.message == f"{message}; 1 waiting; blocks default/stock"

@@ -54,6 +54,9 @@ class Fleet:
     def __iter__(self):
         return iter([self.worker])
 
+    def gone(self, queue, now_ms):
+        return []
+
     def serving(self, queue, handler):
         return [each for each in self if queue in each.queues and handler in each.handlers]
 

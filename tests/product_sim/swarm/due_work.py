@@ -80,6 +80,7 @@ class DueWork:
         self._excuses = excuses
         self._scale = scale
         self._dropped = {}  # since when work without a run is due, by trigger key
+        self._superseded = {}  # by key: the first due time that its newest run may have taken over
         self._successes = []
         self._outcome_ms = 0
         self._running = set()  # with children
@@ -119,6 +120,12 @@ class DueWork:
             run.assigned_ms = math.inf  # A lease that is withdrawn was never an attempt.
 
     def _end(self, run, shown, now_ms):
+        key = shown.origin.key
+        run.first_due_ms = min(run.first_due_ms, self._superseded.get(key, math.inf))
+        if shown.reason == "superseded by a newer run of its key":
+            self._superseded[key] = run.first_due_ms
+        elif not shown.origin.is_superseded:
+            self._superseded.pop(key, None)
         if shown.state == "CANCELLED":
             self._cancel(run, shown, now_ms)
             return

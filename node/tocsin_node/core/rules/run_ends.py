@@ -56,6 +56,7 @@ def after_end(state: State, run: Run, own: RunIndex) -> None:
     if run.origin.key and state.schema >= schemas.REPORTS_FAILING_KEYS:
         if _was_replaced(run):
             failing_keys.superseded(state, run)
+            outcomes.run_superseded(state, run)
         elif run.origin.key_streak and run.state is RunState.SUCCEEDED:
             failing_keys.succeeded(state, run, run.origin.key_streak)
     if state.subscriptions and counts:

@@ -92,8 +92,7 @@ def due_since_ms(run: Run) -> int:
     """Since when a run has been due. A backfill or a manual retry counts from its request."""
     stage = run.stage
     if stage.due_since_ms:
-        # A trigger for now keeps the wait of the input that it replaces. Rescheduling does not.
-        return max(stage.due_since_ms, 0 if run.origin.is_for_now else run.due_time_ms)
+        return max(stage.due_since_ms, run.due_time_ms if stage.hand_retry_count else 0)
     if not stage.hand_retry_count:
         return max(run.origin.due_time_ms, run.origin.create_time_ms)
     # An older schema did not record the time of the retry.
@@ -102,6 +101,11 @@ def due_since_ms(run: Run) -> int:
     if stage.snoozes:
         times.append(stage.snoozes.first_time_ms)
     return min([stage.ready_time_ms, *times])
+
+
+def continues_superseded(run: Run) -> bool:
+    """Whether a run has taken over the clock of its key's earlier run, which never finished."""
+    return bool(run.origin.key) and 0 < run.stage.due_since_ms < run.create_time_ms
 
 
 def assigned_ms(run: Run) -> int | None:

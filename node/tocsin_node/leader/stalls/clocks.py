@@ -22,6 +22,7 @@ from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.baselines import (
     assigned_ms,
     baseline_of,
+    continues_superseded,
     due_since_ms,
     is_paused,
     resumed_time_ms,
@@ -115,6 +116,8 @@ class Clocks:
             start_ms = assigned_ms(run)
             if start_ms and self._has_lasted(job, run, start_ms, allowance.run_ms):
                 return Expiry(start_ms, allowance.run_ms, run)
+            if continues_superseded(run) and self._has_lasted(job, run, due_ms, allowance.due_ms):
+                return Expiry(due_ms, allowance.due_ms, run)
             passed_ms = next((by_ms for later_ms, by_ms in baseline.passes if later_ms > due_ms), 0)
             if passed_ms and self._has_lasted(job, run, passed_ms, allowance.due_ms):
                 return Expiry(due_ms, allowance.due_ms, run)

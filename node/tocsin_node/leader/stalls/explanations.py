@@ -18,7 +18,7 @@ from tocsin_node.core.model import Job, Run, RunState, ScopeKind, namespace_of, 
 from tocsin_node.core.rules import lease, stops
 from tocsin_node.core.rules.events import audience
 from tocsin_node.core.rules.resources import limits
-from tocsin_node.core.store.baselines import assigned_ms
+from tocsin_node.core.store.baselines import assigned_ms, continues_superseded, due_since_ms
 from tocsin_node.core.store.counters import key_scope
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch import explain
@@ -89,6 +89,10 @@ class Explanations:
         stall = self._of_limit(run) or self._of_slots(run.job, spec.queue, spec.handler)
         if stall is None and assigned_ms(run):
             return _handed_back(run) if is_handed_back(run, self._now_ms) else self._unfinished(run)
+        if stall is None and continues_superseded(run) and self._is_visible(run.job, run):
+            message = f"run {run.name} has not started; {_superseded(run)}"
+            stall = Stall(BLOCKED, run.job, message, cause=kinds.own_cause(run.job))
+            return _with_cancel(stall, [run.name])
         return stall
 
     def _oldest_child(self, parent: Run) -> Run | None:
@@ -111,7 +115,9 @@ class Explanations:
         else:
             what = "is still running"
         start = utc_text(assigned_ms(run) or run.due_time_ms)
-        message = f"run {run.name} started at {start} and {what} (finish_within allows longer)"
+        message = f"run {run.name} started at {start} and {what} {kinds.IF_NORMAL}"
+        if continues_superseded(run):
+            message += f"; {_superseded(run)}"
         return _with_cancel(Stall(BLOCKED, run.job, message, cause=cause), [run.name])
 
     def _of_needs(self, run: Run, steps: int) -> Stall | None:
@@ -124,11 +130,16 @@ class Explanations:
         if upstream is not None and upstream.end_time_ms is None:
             root = self._of_run(upstream, steps - 1) or unknown(upstream.job)
         cause = root.cause if root else kinds.own_cause(gap.job)
+        if_normal = "set its finish_within if this wait is normal"
         if namespace_of(gap.job) != namespace_of(run.job):
             message = f"runs of {namespace_of(run.job)} wait for a job of another namespace"
-            return Stall(BLOCKED, run.job, message, cause=cause)
+            fix = f"ask the team whose job {run.job} needs, or {if_normal}"
+            return Stall(BLOCKED, run.job, message, fix=fix, cause=cause)
         message = f"runs wait for their needs: {judge.describe(gap)}"
-        return root or Stall(BLOCKED, gap.job, message, cause=cause)
+        fix = (
+            f"schedule {run.job} after {gap.job}, or {if_normal}" if gap.why is Why.NOT_DUE else ""
+        )
+        return root or Stall(BLOCKED, gap.job, message, fix=fix, cause=cause)
 
     def _of_limit(self, run: Run) -> Stall | None:
         scopes = limits.applicable(self._state, self._state.index_for(run), run)
@@ -204,6 +215,11 @@ def _by_grant(run: Run) -> tuple[int, str]:
 def _with_cancel(stall: Stall, runs: list[str]) -> Stall:
     fix = f"tocsin run cancel {' '.join(runs)}"
     return replace(stall, fix=fix, blocked_by=runs[0], fixes_subject=True)
+
+
+def _superseded(run: Run) -> str:
+    since = utc_text(due_since_ms(run))
+    return f"since {since}, its key's earlier runs were superseded before they finished"
 
 
 def _handed_back(run: Run) -> Stall:

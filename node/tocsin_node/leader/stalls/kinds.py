@@ -78,6 +78,7 @@ NO_WORKER = Kind(
     "no worker on queue {subject} offers the handler of some runs",
     "start a worker that offers the handler on queue {subject}, or correct the job",
 )
+IF_NORMAL = "(if that is normal, set or raise finish_within)"
 STUCK_FIX = "restart the workers that tocsin worker list shows as stuck"
 STRANDED = Kind(
     "stranded",

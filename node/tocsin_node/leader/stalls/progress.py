@@ -18,7 +18,7 @@ from tocsin_node.core.rules.recovery import outages
 from tocsin_node.core.rules.runs import DEADLINE
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.kinds import EXAMPLES, HELD_UP, RUNS_MAX, Stall
+from tocsin_node.leader.stalls.kinds import EXAMPLES, HELD_UP, IF_NORMAL, RUNS_MAX, Stall
 
 FLOOR_MS = 30 * 60_000  # the lowest threshold
 SUCCESS_FACTOR = 3  # the threshold is this many times the job's longest retained success
@@ -179,7 +179,7 @@ def _stall(run: Run, waiting: list[Run], since_ms: int, limit_ms: int) -> Stall:
     return Stall(
         HELD_UP,
         run.job,
-        f"run {run.name} has held up later work for over {limit} (finish_within allows longer)",
+        f"run {run.name} has held up later work for over {limit} {IF_NORMAL}",
         len(waiting),
         tuple(each.name for each in waiting[:EXAMPLES]),
         since_ms if waiting else None,

@@ -64,7 +64,11 @@ def _with_old_leased_run(state: State, now_ms: int) -> Iterator[str | None]:
     old_ms = now_ms - min(progress.FLOOR_MS, allowances.FLOOR_MS)
     for start in range(0, len(names), NAMES_PER_STEP):
         runs = filter(None, map(state.runs.get, names[start : start + NAMES_PER_STEP]))
-        yield from [run.job for run in runs if run.origin.create_time_ms <= old_ms]
+        yield from [
+            run.job
+            for run in runs
+            if run.origin.create_time_ms <= old_ms or 0 < run.stage.due_since_ms <= old_ms
+        ]
         yield None
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tocsin_node.core.model import SECOND_MS, Incident, RunState, namespace_of
+from tocsin_node.core.rules.by_request.cancel_retry import cannot_retry
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.sessions import Sessions
@@ -86,11 +87,20 @@ def with_gone_workers(
 def at_its_end(state: State, incident: Incident) -> Incident:
     """Returns the incident as it is reported when it ends.
 
-    If runs were waiting for an upstream run that is still failed, the message gains a note. Without
-    it, the end of the incident would suggest that the upstream run had been fixed.
+    If the run at its root is still failed, or was only cancelled, the message gains a note. Without
+    it, the end of the incident would suggest that the run's work had been done.
     """
     root = state.runs.get(incident.blocked_by)
-    if incident.kind != kinds.NEEDS_UNMET.name or root is None or root.state is not RunState.FAILED:
+    if root is None:
         return incident
-    note = "that run has not been retried, but no run waits for it any longer"
+    was_unfinished = incident.kind in (kinds.BLOCKED.name, kinds.HELD_UP.name)
+    if incident.kind == kinds.NEEDS_UNMET.name and root.state is RunState.FAILED:
+        note = "that run has not been retried, but no run waits for it any longer"
+    elif was_unfinished and root.state is RunState.CANCELLED and not root.origin.is_superseded:
+        note = "the run was cancelled before it finished"
+        whole = root.origin.child.parent if root.origin.child else root.name
+        if cannot_retry(state, whole) is None:
+            note += f" (to run it again: tocsin run retry {whole})"
+    else:
+        return incident
     return replace(incident, message=f"{incident.message}; {note}")

@@ -40,7 +40,6 @@ from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store import used_keys
-from tocsin_node.core.store.baselines import due_since_ms
 from tocsin_node.core.store.runs import put_quietly, put_rescheduled, put_run, release_version
 from tocsin_node.core.store.state import State
 
@@ -108,8 +107,7 @@ def replace_run(state: State, job: Job, old: Run, origin: Origin) -> Run:
         pending = lease.without_backoff(old, ready_time_ms=origin.due_time_ms)
         stage = replace(pending.stage, revision=state.index, hand_retry_count=0)
     outcomes.run_dropped(state, old, Loss.REPLACED, key=origin.key)
-    if state.schema >= schemas.OUTCOME_CLOCKS and origin.is_for_now:
-        stage = replace(stage, due_since_ms=min(due_since_ms(old), state.time_ms))
+    stage = replace(stage, due_since_ms=outcomes.inherited_ms(state, old, origin))
     run = new_run(job, old.name, origin, stage)
     release_version(state, old)
     state.deadlines.pop(old.name, None)

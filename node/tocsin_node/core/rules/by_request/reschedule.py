@@ -36,6 +36,8 @@ def reschedule_run(state: State, command: RescheduleRun) -> Result:
             if state.schema >= schemas.HOLDS_TIMERS:
                 origin = replace(origin, set_index=state.index, is_for_now=False)
             run = lease.without_backoff(replace(run, origin=origin), ready_time_ms=due_ms)
+            if not run.hand_retry_count:
+                run = changed(run, due_since_ms=0)  # It drops the wait of any earlier input.
             put_rescheduled(state, run)
             if run.template.finish_within_ms:
                 overdue.watch(state, run)

@@ -10,8 +10,9 @@ from msgspec.structs import replace
 from tocsin_node.core import allowances, schemas
 from tocsin_node.core.allowances import Baseline, Loss, Owed
 from tocsin_node.core.command import Decision
-from tocsin_node.core.model import Job, KeyState, Run, RunState
+from tocsin_node.core.model import Job, KeyState, Origin, Run, RunState, changed
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.by_request import turns
 from tocsin_node.core.store.baselines import (
     baseline_of,
     due_since_ms,
@@ -21,6 +22,7 @@ from tocsin_node.core.store.baselines import (
     stopped_periods,
 )
 from tocsin_node.core.store.run_index import RunIndex
+from tocsin_node.core.store.runs import put_quietly
 from tocsin_node.core.store.state import State
 
 _SUCCEEDED = RunState.SUCCEEDED
@@ -91,7 +93,9 @@ def _settle(state: State, run: Run) -> int:
     is_done = run.state is _SUCCEEDED and (caused_skip or not run.origin.only)
     if is_done or (is_cancelled and key and key == owed.key):
         del state.owed[run.job]
-    return min(owed.since_ms, due_since_ms(run)) if key and owed.loss is Loss.REPLACED else 0
+    # Learning from another key's wait would let a stuck key lengthen its own allowance.
+    was_replaced = key and key == owed.key and owed.loss is Loss.REPLACED
+    return min(owed.since_ms, due_since_ms(run)) if was_replaced else 0
 
 
 def time_skipped(state: State, job: Job, decision: Decision, loss: Loss) -> None:
@@ -109,11 +113,32 @@ def run_dropped(state: State, run: Run, loss: Loss, *, key: str = "") -> None:
     if due_ms > state.time_ms or run.cancel_requested or offboarding.is_withheld(state, run):
         return
     # An interruption that left the run half of its time did not make it miss its deadline.
-    halfway_ms = (due_ms + state.time_ms) // 2
+    halfway_ms = (max(due_ms, run.due_time_ms) + state.time_ms) // 2
     if loss is Loss.DEADLINE and _was_stopped(state, run.job, queue, halfway_ms):
         return
     from_ms, to_ms = run.covers_from_ms or due_ms, run.covers_to_ms or due_ms
     _owe(state, run.job, queue, Owed(due_ms, from_ms, to_ms, loss, key))
+
+
+def run_superseded(state: State, run: Run) -> None:
+    """Hands an ended run's clock to its key's newest run, which other keys do not settle."""
+    heir = state.runs.get(state.keyed.newest(run.job, run.origin.key))
+    if heir is None or heir.end_index or run.reason != turns.SUPERSEDED:
+        return
+    if 0 < (since_ms := inherited_ms(state, run, heir.origin)) < due_since_ms(heir):
+        put_quietly(state, changed(heir, due_since_ms=since_ms))
+
+
+def inherited_ms(state: State, old: Run, new: Origin) -> int:
+    """Since when a key's new input counts as due, if it keeps the clock of `old`; otherwise 0.
+
+    A short delay, such as a debounce, keeps the clock. A longer one postpones the work on purpose.
+    """
+    due_ms, delay_ms = due_since_ms(old), new.due_time_ms - state.time_ms
+    if state.schema < schemas.OUTCOME_CLOCKS or due_ms > state.time_ms:
+        return 0
+    is_postponed = allowances.FACTOR * delay_ms > allowances.FLOOR_MS
+    return 0 if is_postponed or offboarding.precedes_handover(state, old.job, due_ms) else due_ms
 
 
 def _was_stopped(state: State, job: str, queue: str, since_ms: int) -> bool:
