@@ -256,5 +256,7 @@ OUTCOME_CLOCKS = 11
 FAILED_RUNS_IN_EVENTS = 11
 # Subscriptions could neither select jobs by label nor include labels, and no event named an edit.
 ROUTED_EVENTS = 11
+# If a move separated the namespaces of an incident, each shard sent its `unblocked` event.
+OWNED_INCIDENTS = 11
 # An alert waited for the concurrency limit of its queue or namespace, even if hung runs filled it.
 ALERTS_PASS_LIMITS = 11

@@ -8,6 +8,9 @@ to connect to it.
 
 One worker can serve several queues and handlers. All the queues and handlers that lose their
 workers at about the same time therefore form one incident, unless they have no team in common.
+
+An incident belongs to the namespace of its event's job. If a move separates other namespaces from
+that one, they leave the incident, so that only one shard can end it.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import itertools
 from collections import Counter
 from collections.abc import Generator, Iterator
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import ReportIncident
 from tocsin_node.core.incidents import IncidentStep, OpenIncident
 from tocsin_node.core.model import INCIDENT_EVENTS, Incident, Job, ScopeKind, namespace_of
@@ -124,9 +128,8 @@ class Incidents(LeaderLoop):
         self._is_wanted = bool(audiences)
         opened: dict[str, dict[str, list[OpenIncident]]] = {name: {} for name in audiences}
         for namespace in list(state.incidents.by_namespace):
-            is_here = state.sharding.owns(namespace) or state.moves.halts(namespace)
-            for part in state.incidents.within(namespace) if is_here else ():
-                audience = audiences.get(part.subscription)
+            for part in state.incidents.within(namespace) if _is_here(state, namespace) else ():
+                audience = None if _is_separated(state, part) else audiences.get(part.subscription)
                 if audience is not None and audience.subscription.uid == part.uid:
                     audience.told.update(part.keys)
                     audience.told_jobs.update(part.incident.jobs)
@@ -187,6 +190,10 @@ class Incidents(LeaderLoop):
                 k for k in gone if not self._timers.has_lasted((timer, namespace, k), GONE_MS)
             ]
             after[namespace] = tuple(sorted((*now, *recent)))
+        owner = _owner(first.incident)
+        if not after.get(owner) and state.schema >= schemas.OWNED_INCIDENTS:
+            # Keep the owner's record, which takes the incident along in a move.
+            after[owner] = (f"owner {first.incident.id}",)
         return None if after == before else _report(IncidentStep.UPDATE, first, (*after.items(),))
 
     def _beginning(
@@ -240,7 +247,19 @@ def _newly_expired(audience: Audience) -> Iterator[dict[str, Finding]]:
 
 
 def _quota(incident: Incident) -> tuple[str, str]:
-    return incident.kind, namespace_of(incident.jobs[0])
+    return incident.kind, _owner(incident)
+
+
+def _owner(incident: Incident) -> str:
+    return namespace_of(incident.jobs[0])
+
+
+def _is_here(state: State, namespace: str) -> bool:
+    return state.sharding.owns(namespace) or state.moves.halts(namespace)
+
+
+def _is_separated(state: State, part: OpenIncident) -> bool:
+    return state.schema >= schemas.OWNED_INCIDENTS and not _is_here(state, _owner(part.incident))
 
 
 def _by_team(findings: dict[str, Finding]) -> list[dict[str, Finding]]:

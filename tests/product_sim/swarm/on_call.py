@@ -129,7 +129,8 @@ class OnCall:
         served_ms, last_terms = self._served.get(team, (now_ms, terms))
         if not is_served or team in self._stopped or terms != last_terms:
             self.excuses.add_stop(team, served_ms, max(served_ms, now_ms))
-            for job in [job for job in self._expired_ms if site.team_of(job) == team]:
+            teams = {team, *self._sharing_incidents_of(team)}
+            for job in [job for job in self._expired_ms if site.team_of(job) in teams]:
                 del self._expired_ms[job]  # The wait for the event starts again.
         if terms != last_terms:
             self._elected_ms = now_ms
@@ -138,6 +139,13 @@ class OnCall:
             self._stopped.discard(team)
         else:
             self._stopped.add(team)
+
+    def _sharing_incidents_of(self, owner):
+        """notifications.md: the teams that get a new incident if a move takes the owner away."""
+        for team in site.TEAMS:
+            parts = self._state_of(team).incidents.within(team)
+            if any(site.team_of(part.incident.jobs[0]) == owner for part in parts):
+                yield team
 
     def _job_changed(self, name, job, now_ms):
         if job is None or job.deleted or job.template.notify:
