@@ -63,6 +63,7 @@ class NoSilence(Check):
         self.first_call_ms = {}  # by run
         self.owed = {}  # by job: the event's kind, its run, and its latest time
         self.heard = defaultdict(Counter)  # by job, then by kind
+        self.expiring = {}  # by job: when its clock may be reported, ahead of its missing worker
 
     def called(self, run, call):
         self.first_call_ms.setdefault(run.name, self.history.now_ms)
@@ -80,6 +81,8 @@ class NoSilence(Check):
         for job in (incident.jobs if incident else [event.job]) if self.sim.faulty else ():
             if (self.sim.fates[job], kind) == ("deserted", "dead_letter"):
                 continue  # An `each_host` run fails if its only host stays away.
+            if kind in ("blocked", "held_up") and now_ms in self.expiring.pop(job, ()):
+                continue  # The allowance is shortened, but the wait for a paced worker is not.
             if kind == "blocked" and self.sim.fates[job] in ("hung", "snoozing"):
                 self.expect(job, kind, 0)  # No work waits for the run.
             owed, run, _ = self.owed.get(job, ("", "", 0))
@@ -134,6 +137,8 @@ class Watching:
             return_ms = CONNECT_MS + 1_000 * (pace.interval + pace.return_after) if pace else 0
             worker.kill(silent=False)
             self.silence.expect("bravo/c", "no_worker", return_ms + LASTS_MS)
+            told_ms = self.history.now_ms + LASTS_MS
+            self.silence.expiring["bravo/c"] = range(told_ms + FLOOR_MS, told_ms + round(return_ms))
         self.run_for(before := self.rng.uniform(0, STORY_S - 8))
         self.failover_count += 1
         if pace:  # The next leader waits for the fleet again.
