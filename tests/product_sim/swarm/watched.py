@@ -83,6 +83,8 @@ class NoSilence(Check):
                 continue  # An `each_host` run fails if its only host stays away.
             if kind in ("blocked", "held_up") and now_ms in self.expiring.pop(job, ()):
                 continue  # The allowance is shortened, but the wait for a paced worker is not.
+            if kind == "blocked" and self._is_always_replaced(job):
+                self.expect(job, kind, 0)
             if kind == "blocked" and self.sim.fates[job] in ("hung", "snoozing"):
                 self.expect(job, kind, 0)  # No work waits for the run.
             owed, run, _ = self.owed.get(job, ("", "", 0))
@@ -90,6 +92,20 @@ class NoSilence(Check):
             assert not (incident and self.heard[job][kind]), f"{kind} of {job} is repeated"
             assert not run or incident.fix == f"tocsin run cancel {run}", f"{run} is not named"
             self.heard[job][kind] += 1
+
+    def _is_always_replaced(self, job):
+        """A slow job is not healthy if each run cancels the one before."""
+        life = self.history.jobs[job]
+        ends = [
+            run.shown.end_time_ms
+            for run in life.runs
+            if run.state == "SUCCEEDED" and not run.parent
+        ]
+        return (
+            self.sim.fates[job] in ("slow", "limited")
+            and life.definition.overlap_policy == OverlapPolicy.CANCEL_RUNNING
+            and self.history.now_ms - max(ends, default=0) >= FLOOR_MS
+        )
 
     def tick(self):
         now_ms = self.history.now_ms - self.sim.failover_count * FAILOVER_MS
