@@ -112,8 +112,18 @@ class Play(simulation.Simulation):
             unfinished = [*state.waiting, *state.leases, *state.families.started]
             if not (unfinished or state.wide_active):
                 return
+            if self.world.now > deadline - RECOVER_WITHIN:
+                await self._cancel_refused(unfinished)
             if self.world.now > deadline:
                 self.fail(f"Twins: work does not end: {unfinished or state.wide_active}")
+
+    async def _cancel_refused(self, names):
+        """A run whose input the ledger has dropped waits for a person. An incident must say so."""
+        for incident in list(self.on_call.open.values()):
+            runs = [name for name in names if name.rpartition("/")[0] in incident.jobs]
+            if runs and incident.message.endswith("is no longer known"):
+                self._episode_of(runs[0]).refused("UNKNOWN_TIMES")
+                await self.clients["admin"].cancel_runs(runs)
 
     def client_with(self, token):
         return AsyncClient(self.endpoint.pool(token), timeout=RECOVER_WITHIN)
