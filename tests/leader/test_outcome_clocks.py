@@ -100,6 +100,20 @@ def test_the_runs_that_hold_what_a_job_awaits_are_named(t, resource):
     assert t.incidents()[0].fix == f"tocsin run cancel {holder}"
 
 
+def test_a_job_joins_an_incident_whose_first_job_is_silently_paused(t):
+    t.worker.slots = 1
+    t.job(B, does=FOREVER)
+    healthy(t, A)
+    t.handlers[A] = FOREVER
+    t.until(60)
+    t.pause(A, silent=True, until_ms=START_MS + ms(DAY))
+    t.send(B)
+    t.until(2 * HOUR)
+    (part,) = t.state.incidents.rows()
+    assert {f"clock {A}", f"clock {B}"} <= set(part.keys)
+    assert t.events() == [("blocked", 51)]
+
+
 def test_another_teams_run_is_never_named(t):
     t.worker.slots = 1
     t.subscribe("admin/all", all_namespaces=True)

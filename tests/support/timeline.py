@@ -96,10 +96,12 @@ class Timeline(Machine):
     def cancel(self, *runs):
         self.done(c.CancelRuns(self.request(), runs, ""))
 
-    def pause(self, name):
+    def pause(self, name, **options):
         job = self.state.jobs[name]
         seen = name, job.uid, job.version, job.mark_time_ms
-        self.done(c.PauseJob(self.request(), *seen, "", *planner.settle(job, self.now_ms)))
+        self.done(
+            c.PauseJob(self.request(), *seen, "", *planner.settle(job, self.now_ms), **options)
+        )
 
     def resume(self, name):
         job = self.state.jobs[name]

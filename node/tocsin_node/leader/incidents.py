@@ -167,10 +167,12 @@ class Incidents(LeaderLoop):
         timer = first.subscription, first.incident.id
         jobs = list(filter(None, map(state.job, first.incident.jobs)))
         is_silent = jobs and all(silence.covers(state, job, now_ms) for job in jobs)
-        if is_silent or any(state.moves.halts(part.namespace) for part in parts):
+        if any(state.moves.halts(part.namespace) for part in parts):
             return None
         keys = dict.fromkeys(key for part in parts for key in part.keys)
         found = {key: audience.findings[key] for key in keys if key in audience.findings}
+        if is_silent and not any(finding.clocks for finding in found.values()):
+            return None  # During a silent pause, jobs can join an incident, but none leaves it.
         if not any(finding.is_blocking for finding in found.values()):
             if not self._timers.has_lasted(timer, GONE_MS):
                 return None
@@ -187,7 +189,9 @@ class Incidents(LeaderLoop):
             now = after.get(namespace, ())
             gone = (key for key in own if key not in now)
             recent = [
-                k for k in gone if not self._timers.has_lasted((timer, namespace, k), GONE_MS)
+                k
+                for k in gone
+                if is_silent or not self._timers.has_lasted((timer, namespace, k), GONE_MS)
             ]
             after[namespace] = tuple(sorted((*now, *recent)))
         owner = _owner(first.incident)
