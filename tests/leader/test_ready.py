@@ -18,7 +18,7 @@ class Line:
     def __init__(self, limited=()):
         self.ready = {}
         self.shut = set()
-        self.order = ReadyOrder(lambda s, _: int(s[1] not in self.shut), lambda s: s[1] in limited)
+        self.order = ReadyOrder(lambda s: int(s[1] not in self.shut), lambda s: s[1] in limited)
         self.offers = {}
         self.numbers = itertools.count(1)
 

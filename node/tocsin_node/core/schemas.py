@@ -258,5 +258,3 @@ FAILED_RUNS_IN_EVENTS = 11
 ROUTED_EVENTS = 11
 # If a move separated the namespaces of an incident, each shard sent its `unblocked` event.
 OWNED_INCIDENTS = 11
-# An alert waited for the concurrency limit of its queue or namespace, even if hung runs filled it.
-ALERTS_PASS_LIMITS = 11

@@ -361,9 +361,6 @@ def enter_leased(state: State, own: RunIndex, run: Run) -> None:
     own.leased += 1
     state.leases[name] = token = run.stage.last_token
     queue.granted_index = namespace.granted_index = own.granted_index = token
-    if spec.notify is not None:
-        queue.deliveries += 1
-        namespace.deliveries += 1
     if spec.concurrency_key:
         key = state.key_leases[key_name(run.job, spec)]
         key.leased += 1
@@ -380,9 +377,6 @@ def leave_leased(state: State, own: RunIndex, run: Run) -> None:
     own.leased -= 1
     own.namespace.leased -= 1
     state.queue_leases[spec.queue].leased -= 1
-    if spec.notify is not None:
-        state.queue_leases[spec.queue].deliveries -= 1
-        own.namespace.deliveries -= 1
     if spec.concurrency_key:
         state.key_leases[key_name(run.job, spec)].leased -= 1
         unindex_stray(state, name)

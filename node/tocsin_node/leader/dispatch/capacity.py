@@ -55,7 +55,7 @@ class Capacity:
     def has_limits(self, scope: Scope) -> bool:
         return scope in self._replica.state.gates
 
-    def room(self, scope: Scope, for_alerts: bool = False) -> int:
+    def room(self, scope: Scope) -> int:
         """How many more runs a queue or namespace may start now."""
         counter = self._replica.state.counters[scope[0]].get(scope[1])
         if counter is None or (gate := counter.gate) is None:
@@ -63,8 +63,6 @@ class Capacity:
         if gate.paused:
             return 0
         room = gate.max_held - counter.leased if gate.max_held else UNLIMITED
-        if for_alerts and not counter.deliveries:
-            room = max(room, 1)  # See `limits.is_alert`.
         if gate.rate_runs:
             now_ms = self._replica.clock.now_ms()
             permits = limits.level(gate, now_ms) // gate.rate_interval_ms

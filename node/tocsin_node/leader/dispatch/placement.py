@@ -24,7 +24,6 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rules import lease as rules
 from tocsin_node.core.rules.resources.capacity import fixed_delay_refusal
-from tocsin_node.core.rules.resources.limits import is_alert
 from tocsin_node.core.rules.waiting_keys import (
     POLLED,
     child_scopes,
@@ -187,8 +186,6 @@ class Placement:
             due_ms = run.stage.ready_time_ms if run.stage.snoozes else origin.due_time_ms
             ticket = Ticket(due_ms, order, name, job, namespace, spec, priority, size_bytes, own)
             ticket.features = features.required_by(run, payload)
-            if spec.notify is not None:
-                ticket.is_alert = is_alert(state, run)
             tickets[name] = ticket
             if spec.needs and run.awaits_needs:
                 del tickets[name]  # the run is placed again once its needs are met
@@ -406,7 +403,6 @@ class Placement:
         number is doubled in each pass that leaves some of the room unused.
         """
         before = self._reopening.pop(scope)
-        self.ready.reopen_alerts(scope)
         if room := self.capacity.room(scope):
             count = min(max(room, 2 * before), BATCH_MAX)
             self.ready.reopen(scope, count)

@@ -99,7 +99,6 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     job_runs: RunIndex | None = None
     features: Features = ()  # the features that a worker needs to take the run
     place: Place = NOWHERE
-    is_alert: bool = False  # see `limits.is_alert`
 
     def rank(self) -> int:
         """The sort key across priorities: the due time, made earlier for a higher priority."""
@@ -135,19 +134,13 @@ class Pool:
 
     signature: _Signature
     keys: list[Key] = field(default_factory=list)
-    # By priority. Alerts have their own levels, because they can pass a limit that stops others.
-    levels: dict[int | tuple[int, str], _Level] = field(default_factory=dict)
+    levels: dict[int, _Level] = field(default_factory=dict)
     unserved: list[Ticket] = field(default_factory=list)  # the runs, if no worker can take them
     due_time_ms: int = 0  # of the last run that was first in line when it arrived
 
     @property
     def offers(self) -> frozenset[Offer]:
         return self.signature[0]
-
-    def has_alerts(self) -> bool:
-        if self.unserved and self.unserved[0].spec.notify is not None:  # They share one handler.
-            return any(ticket.is_alert for ticket in self.unserved)
-        return any(level.for_alerts and level.queues for level in self.levels.values())
 
 
 @dataclass(slots=True, eq=False)
@@ -157,7 +150,6 @@ class _Level:
     priority: int
     limited_queue: Scope | None
     watchers: list[Offer]  # the offers to notify when this level has a new first run
-    for_alerts: bool
     queues: dict[str, ReadyQueue] = field(default_factory=dict)  # by namespace
     # The values of `queues`, as a heap in the order in which their namespaces get a turn. The item
     # of a namespace that is at its limit is taken out ("parked") until the namespace has room.
@@ -199,8 +191,8 @@ class ReadyOrder:
     """Keeps the ready runs in the order in which they are dispatched.
 
     Args:
-        room: returns how many more runs, or alerts, a queue or namespace may start now. One that
-            has no room is skipped until `reopen` is called for it.
+        room: returns how many more runs a queue or namespace may start now. One that has no room is
+            skipped until `reopen` is called for it.
         has_limits: returns whether a queue has limits. Call `limits_changed` when that changes.
 
     Attributes:
@@ -212,9 +204,7 @@ class ReadyOrder:
         closed: the queues and namespaces that are skipped because they have no room.
     """
 
-    def __init__(
-        self, room: Callable[[Scope, bool], int], has_limits: Callable[[Scope], bool]
-    ) -> None:
+    def __init__(self, room: Callable[[Scope], int], has_limits: Callable[[Scope], bool]) -> None:
         self._room = room
         self._has_limits = has_limits
         self.candidates: dict[Offer, None] = {}
@@ -232,9 +222,7 @@ class ReadyOrder:
         self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
         # For each queue that is paused or at a limit, the groups of runs that are skipped for it.
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}
-        self._parked_alert_levels: dict[Scope, dict[_Level, None]] = {}
         self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
-        self._parked_alerts: dict[Scope, list[ReadyQueue]] = {}  # by namespace
         self._numbers = itertools.count(FIRST_TURNS)
         # numbers for each namespace's first turn, which sort before all of `_numbers`
         self._first_turns = itertools.count(1)
@@ -268,7 +256,7 @@ class ReadyOrder:
                     pool = self._pool_by_key[key]
                     turns = (turn for level in pool.levels.values() for turn in level.turns)
                     has_runs = pool.unserved or any(ready.tickets for _, ready in turns)
-                    if has_runs and self._room((QUEUE, queue), pool.has_alerts()):
+                    if has_runs and self._room((QUEUE, queue)):
                         yield pool
 
     # -- offers and pools --------------------------------------------------------------------------
@@ -411,15 +399,13 @@ class ReadyOrder:
             ticket.place, spec, priority = READY, ticket.spec, ticket.priority
             key = spec.queue, spec.handler, ticket.features
             pool = self._pool_by_key.get(key) or self.pool_of(spec, ticket.features)
-            level_key = (priority, "alerts") if ticket.is_alert else priority
-            level = pool.levels.get(level_key)
+            level = pool.levels.get(priority)
             if level is None:
                 offers, limited, _ = pool.signature
                 if not offers:
                     pool.unserved.append(ticket)
                     continue
-                level = _Level(priority, limited, list(offers), ticket.is_alert)
-                pool.levels[level_key] = level
+                level = pool.levels[priority] = _Level(priority, limited, list(offers))
             queue = level.queues.get(ticket.namespace) or self._add_queue(level, ticket.namespace)
             if queue.sequence is None:
                 if len(queue.tickets) >= SEQUENCE_MIN:
@@ -461,23 +447,14 @@ class ReadyOrder:
             self._notify(level)
         parked = self._parked_queues.get(scope, [])
         for _ in range(min(most, len(parked))):
-            self._unpark(heappop(parked)[2])
+            queue = heappop(parked)[2]
+            if queue.tickets:  # empty if `regroup` has moved its tickets elsewhere
+                heappush(queue.level.turns, (queue.turn.number, queue))
+                if queue.level.turns[0][1] is queue:
+                    self._notify(queue.level)
         if not parked:
             self._parked_queues.pop(scope, None)
             self.closed.discard(scope)
-
-    def reopen_alerts(self, scope: Scope) -> None:
-        """Lets the alerts of a queue or namespace be tested again. Call it before `reopen`."""
-        for level in self._parked_alert_levels.pop(scope, ()):
-            self._notify(level)
-        for queue in self._parked_alerts.pop(scope, ()):
-            self._unpark(queue)
-
-    def _unpark(self, queue: ReadyQueue) -> None:
-        if queue.tickets:  # empty if `regroup` has moved its tickets elsewhere
-            heappush(queue.level.turns, (queue.turn.number, queue))
-            if queue.level.turns[0][1] is queue:
-                self._notify(queue.level)
 
     # -- choosing ----------------------------------------------------------------------------------
 
@@ -512,7 +489,7 @@ class ReadyOrder:
     def room(self, queue: ReadyQueue) -> int:
         """How many runs the limits allow to start from the queue just returned by `next_queue`."""
         room, limited = queue.turn.room, queue.level.limited_queue
-        return room if limited is None else min(room, self._room(limited, queue.level.for_alerts))
+        return room if limited is None else min(room, self._room(limited))
 
     def turn_length(self, least: int) -> int:
         """How many runs a namespace may have dispatched before the next namespace gets a turn."""
@@ -563,10 +540,8 @@ class ReadyOrder:
 
     def _first_of_level(self, level: _Level) -> ReadyQueue | None:
         turns = level.turns
-        scope = level.limited_queue
-        if turns and scope is not None and not self._room(scope, level.for_alerts):
-            levels = self._parked_alert_levels if level.for_alerts else self._parked_levels
-            levels.setdefault(scope, {})[level] = None
+        if turns and (scope := level.limited_queue) is not None and not self._room(scope):
+            self._parked_levels.setdefault(scope, {})[level] = None
             self.closed.add(scope)
             return None
         while turns and self.skips_left > 0:
@@ -581,20 +556,13 @@ class ReadyOrder:
             elif tickets[0].place is not READY:
                 queue.pop()
                 self._garbage -= 1
-            elif room := self._room(turn.namespace, level.for_alerts):
+            elif room := self._room(turn.namespace):
                 turn.room = room
                 return queue
             else:
                 heappop(turns)
-                self._park(queue)
+                parked = self._parked_queues.setdefault(turn.namespace, [])
+                heappush(parked, (tickets[0].rank(), next(self._numbers), queue))
+                self.closed.add(turn.namespace)
             self.skips_left -= 1
         return None
-
-    def _park(self, queue: ReadyQueue) -> None:
-        namespace = queue.turn.namespace
-        if queue.level.for_alerts:
-            self._parked_alerts.setdefault(namespace, []).append(queue)
-        else:
-            parked = self._parked_queues.setdefault(namespace, [])
-            heappush(parked, (queue.tickets[0].rank(), next(self._numbers), queue))
-        self.closed.add(namespace)

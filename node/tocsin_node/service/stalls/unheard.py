@@ -12,6 +12,8 @@ from tocsin.workers.notify_payload import NotifyPayload, NotifyPayloadError
 from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, RunState, namespace_of
 from tocsin_node.core.rules.events import notifications, selection
+from tocsin_node.core.rules.resources import limits
+from tocsin_node.core.store.baselines import is_paused
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.leader.stalls.kinds import EXAMPLES
@@ -22,6 +24,7 @@ from tocsin_node.service.overview._runs import last_failure
 from tocsin_node.service.stalls.survey import GROUPS_MAX, GROUPS_SHOWN, Group, order
 
 DELIVERIES_MAX = 100  # most unfinished runs of one subscription that are examined
+LIMITED_MS = 5 * 60_000  # how long a delivery may wait for a limit before that is reported
 _NO_BLOCKED = "blocked_unwatched"
 
 
@@ -124,6 +127,22 @@ class UnheardScan:
             message = f"notifications on queue {queue} are not being delivered"
             fix = "tocsin notification test NAME"
             self._add("delivery_failing", queue, message, fix, job)
+        if limit := self._limit_in_the_way(job):
+            fix = "raise that limit, or move the subscription to a queue and namespace without one"
+            self._add("delivery_failing", queue, f"notifications are waiting: {limit}", fix, job)
+
+    def _limit_in_the_way(self, job: Job) -> str:
+        """The limit that holds back the oldest pending delivery, once that has waited long."""
+        name = next(iter(self._state.pending.get(job.name, ())), None)
+        if name is None:
+            return ""
+        run = self._state.runs[name]
+        is_late = self._now_ms - run.due_time_ms >= LIMITED_MS
+        if not is_late or is_paused(self._state, job.name, run.template.queue):
+            return ""
+        if not self._caller.sees(job.name):  # The explanation can name its namespace.
+            return ""
+        return limits.explain(self._state, run, now_ms=self._now_ms)
 
     def _is_retrying(self, job: Job) -> bool:
         names = islice(self._state.active.get(job.name, ()), DELIVERIES_MAX)

@@ -69,29 +69,13 @@ def applicable(state: State, own: RunIndex, run: Run) -> Applicable:
                 or gate.rate_runs
                 or 0 < gate.max_held <= counter.leased + 1
             ):
-                found += ((counter, _gate_limit(state, counter, gate, run)),)
+                found += ((counter, gate.max_held),)
     if own.max_held or exclusive:
         found += ((own, _job_limit(state, own, run)),)
     if spec.concurrency_key:
         counter = state.key_leases.peek(key_name(run.job, spec))
         found += ((counter, most_held(state, run, counter.scope)),)
     return found
-
-
-def is_alert(state: State, run: Run) -> bool:
-    """Whether a run may pass a queue's or namespace's concurrency limit that no delivery is using.
-
-    Other handlers than the sender's do a user's work, which may rely on the limit for exclusion.
-    """
-    spec, event = run.template, run.origin.event
-    if spec.notify is None or spec.handler != "notify":
-        return False
-    return state.schema >= schemas.ALERTS_PASS_LIMITS and not (event and event.is_success)
-
-
-def _gate_limit(state: State, counter: LeaseCounter, gate: ScopeLimits, run: Run) -> int:
-    is_filled_by_others = counter.leased >= gate.max_held and not counter.deliveries
-    return 0 if is_filled_by_others and is_alert(state, run) else gate.max_held
 
 
 def _job_limit(state: State, own: RunIndex, run: Run) -> int:
