@@ -13,17 +13,19 @@ KEY = 'cus_"Nf3X"/é\x1b[2J'
 def test_a_timer_is_set_found_and_cancelled_by_its_key(tocsin):
     tocsin.client.create_job(Job(name="remind", handler="h"))
     tocsin("job trigger remind --delay 1h --key other")
-    line = f"job trigger remind --key {KEY} --delay"
+    line = f"job trigger remind --key '{KEY}' --delay"
     assert "replaced" not in tocsin(f"{line} 1h").stderr
     assert "replaced" in tocsin(f"{line} 2h").stderr
     assert json.loads(tocsin(f"{line} 3h --keep-existing -o json").stdout)["kept"]
-    run = json.loads(tocsin(f"run get remind --key {KEY} -o json").stdout)
+    run = json.loads(tocsin(f"run get remind --key '{KEY}' -o json").stdout)
     assert (run["key"], run["dueTime"][:16]) == (KEY, "2027-03-01T02:30")
     for command in "list", "list remind", "get remind":
-        assert tocsin(f"run {command} --key {KEY} -o name").stdout.split() == [run["name"]]
-        assert 'cus_"Nf3X"/é\\x1b[2J' in tocsin(f"run {command} --key {KEY}").stdout
+        assert tocsin(f"run {command} --key '{KEY}' -o name").stdout.split() == [run["name"]]
+        assert 'cus_"Nf3X"/é\\x1b[2J' in tocsin(f"run {command} --key '{KEY}'").stdout
     for count in "1 run, including 1 future timer", "0 runs":
-        assert tocsin(f"run cancel remind --key {KEY}").stdout == f"cancel requested for {count}\n"
+        assert (
+            tocsin(f"run cancel remind --key '{KEY}'").stdout == f"cancel requested for {count}\n"
+        )
 
     tocsin(f"{line} 1h")
     tocsin("run cancel remind --key other")

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from tocsin_node.core import command as c
-from tocsin_node.core import machine
+from tocsin_node.core import machine, schemas
 from tocsin_node.core.batch import pack
 from tocsin_node.core.model import (
     FINAL_STATES,
@@ -871,6 +871,12 @@ class World:
         assert kept.outcome is (Outcome.SKIPPED if lapsed else Outcome.RUN), (run, kept)
         assert kept.reason == (DEADLINE if lapsed else ""), (run, kept)
         waits = lease.deadline_ms(self.state, run) is not None
+        if self.state.schema >= schemas.UNCOUNTED_RELEASES and not waits:
+            # Until an attempt has counted, releases can bring the deadline back.
+            has_started = run.attempt_count > bool(run.lease) or run.stage.snoozes
+            has_deadline = run.template.start_deadline_ms is not None and not run.hand_retry_count
+            is_open = run.end_time_ms is None and run.cause.name != "BACKFILL"
+            waits = has_deadline and is_open and not has_started
         assert kept.run == (run.name if waits else ""), (run, kept)
 
     def check_audit(self) -> None:
