@@ -13,9 +13,9 @@ from tocsin import ApiError, AsyncClient, Calendar, Cron, Job
 
 
 async def stored_jobs(client):
-    """Without the last run, which released nodes do not report."""
+    """Without the last run and last success, which released nodes do not report."""
     return [
-        replace(job, last_run="", last_run_state=None, last_run_time=None)
+        replace(job, last_run="", last_run_state=None, last_run_time=None, last_success_time=None)
         async for job in client.list_jobs()
     ]
 

@@ -300,7 +300,8 @@ def test_waiting_runs_are_not_busy_slots():
         assert [each.busy for each in listed if each.worker_id == worker.id] == [2]
         assert sim.cluster.leader.group.load().busy == 2
         demand = call(sim, sim.client.get_demand("green"))
-        assert (demand.running_count, demand.ready_count) == (2, leased - 2)
+        unassigned = len(sim.history.state.waiting)
+        assert (demand.running_count, demand.ready_count) == (2, leased - 2 + unassigned)
 
     test()
 
