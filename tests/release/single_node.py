@@ -41,7 +41,9 @@ def metrics_after_use(folder, variables):
         while True:  # gauges are refreshed periodically
             with opener.open(f"http://{address}/metrics", timeout=PATIENCE_S) as response:
                 text = response.read().decode()
-            if "tocsin_jobs 2.0" in text:
+            # The queues' series have a period of their own. Early releases lack them.
+            awaits_queues = "TYPE tocsin_queue_demand " in text and "queue_demand{" not in text
+            if "tocsin_jobs 2.0" in text and not awaits_queues:
                 break
             assert time.monotonic() < deadline, text
             time.sleep(0.1)
