@@ -15,6 +15,8 @@ from tocsin_node.runtime.ports import free_ports
 from tocsin_node.verify.scratch import Scratch
 
 USER_PROGRAM = Path(__file__).with_name("user_program.py")
+# A queue has series only while it is in use.
+LEAVE_A_RUN = "import sys, tocsin; tocsin.Client(sys.argv[1]).trigger('double')"
 
 
 @contextmanager
@@ -35,6 +37,7 @@ def metrics_after_use(folder, variables):
         cluster.scratch.environment["n1"] = variables
         cluster.start()
         python(variables, USER_PROGRAM, cluster.scratch.config)
+        python(variables, "-c", LEAVE_A_RUN, cluster.scratch.config)
         address = config.load(cluster.scratch.config, {}).node("n1").http_address
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         deadline = time.monotonic() + PATIENCE_S
