@@ -876,7 +876,7 @@ class World:
             has_started = run.attempt_count > bool(run.lease) or run.stage.snoozes
             has_deadline = run.template.start_deadline_ms is not None and not run.hand_retry_count
             is_open = run.end_time_ms is None and run.cause.name != "BACKFILL"
-            waits = has_deadline and is_open and not has_started
+            waits = has_deadline and is_open and not (has_started or run.cancel_requested)
         assert kept.run == (run.name if waits else ""), (run, kept)
 
     def check_audit(self) -> None:
