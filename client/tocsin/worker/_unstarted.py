@@ -72,14 +72,16 @@ class Unstarted:
 
     def confirm(self, tokens: set[int]) -> bool:
         """Confirms the leases with these tokens. Returns False if that needs a heartbeat."""
-        leases = [each[0] for each in self.unconfirmed if each[1].token in tokens]
+        leases = [
+            lease for lease, assignment, _, _ in self.unconfirmed if assignment.token in tokens
+        ]
         return self._table.confirm(leases, self._clock())
 
     def move_confirmed(self) -> None:
         """Lets the confirmed runs wait for a slot, and forgets those that were lost."""
         now, unconfirmed, self.unconfirmed = self._clock(), self.unconfirmed, []
         for assigned in unconfirmed:
-            lease = assigned[0]
+            lease, _, _, _ = assigned
             if lease.dropped:
                 continue
             if lease.confirmed:
@@ -97,11 +99,11 @@ class Unstarted:
         while (queue := self.waiting or self.prefetched) and len(started) < free:
             count = min(free - len(started), len(queue))
             if queue is self.prefetched and self.unconfirmed:
-                reserved = sum(not each[0].prefetched for each in self.unconfirmed)
+                reserved = sum(not lease.prefetched for lease, _, _, _ in self.unconfirmed)
                 if (count := min(count, free - len(started) - reserved)) <= 0:
                     break
             turn = [queue.popleft() for _ in range(count)]
-            found = [each[0] for each in turn]
+            found = [lease for lease, _, _, _ in turn]
             may_start = self._table.start(found, now)
             started += compress(turn, may_start)
             leases += compress(found, may_start)
@@ -114,29 +116,35 @@ class Unstarted:
     def withdraw(self, lease: Lease) -> bool:
         """Removes an assignment that has not started, and returns whether there was one."""
         for unstarted in (self.unconfirmed, self.prefetched, self.waiting):
-            for index, assigned in enumerate(unstarted):
-                if assigned[0] is lease:
+            for index, (queued, _, _, _) in enumerate(unstarted):
+                if queued is lease:
                     del unstarted[index]
                     return True
         return False
 
     def take_overdue(self, now: float, within: float) -> Iterator[Lease]:
-        while self.waiting and now - self.waiting[0][0].received > within:
-            yield self.waiting.popleft()[0]
+        while self.waiting:
+            oldest, _, _, _ = self.waiting[0]
+            if now - oldest.received <= within:
+                return
+            self.waiting.popleft()
+            yield oldest
 
     def return_time(self, prefetch: Prefetch | None) -> float:
         """When the prefetched runs must go back."""
         if prefetch is None or not self.prefetched:
             return math.inf
-        return min(prefetch.overrun_time(), self.prefetched[0][0].received + OVERRUN)
+        oldest, _, _, _ = self.prefetched[0]
+        return min(prefetch.overrun_time(), oldest.received + OVERRUN)
 
     def take_prefetched(self) -> list[Lease]:
-        leases = [each[0] for each in self.prefetched if not each[0].dropped]
+        leases = [lease for lease, _, _, _ in self.prefetched if not lease.dropped]
         self.prefetched.clear()
         return leases
 
     def take_all(self) -> list[Lease]:
-        leases = [each[0] for each in (*self.waiting, *self.unconfirmed)] + self.take_prefetched()
+        leases = [lease for lease, _, _, _ in (*self.waiting, *self.unconfirmed)]
+        leases += self.take_prefetched()
         self.waiting.clear()
         self.unconfirmed.clear()
         return leases

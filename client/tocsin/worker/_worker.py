@@ -595,17 +595,17 @@ class Worker(Application):
         # separately.
         ends: LoopQueue[list[Ended]] = LoopQueue(session.soon, ended)
         self._services = services = WorkerServices(
-            self.worker_id,
-            self._environment,
-            session.save,
-            ends,
-            logs,
-            hooks,
-            secrets,
-            self.capture_logging,
-            self._loop,
-            self.capture_printing,
-            session.home.draining,
+            worker_id=self.worker_id,
+            environment=self._environment,
+            save=session.save,
+            ends=ends,
+            logs=logs,
+            hooks=hooks,
+            secrets=secrets,
+            capture_logging=self.capture_logging,
+            loop=self._loop,
+            capture_printing=self.capture_printing,
+            drain=session.home.draining,
         )
         self._threads = ThreadRunner(ends.send, new_context)
         self._handler_loop = HandlerLoop(
@@ -730,7 +730,8 @@ class Worker(Application):
         calls: list[Attempt] = []  # attempts of async handlers
         blocking: list[Attempt] = []
         for each in assigned:
-            name = each[1].handlers[each[3]]
+            _, assignment, _, index = each
+            name = assignment.handlers[index]
             handler = self._handlers.get(name)
             attempt = Attempt(each, handler, services)
             attempts.append(attempt)
