@@ -37,6 +37,10 @@ metrics:
   jobs: true                # the default is false
   # job_labels: [owner, severity]
 
+# Workers behind a load balancer keep a connection to every node: see docs/operations/network.md.
+workers:
+  proxy_standbys: true      # the default is false
+
 # The values below are the defaults, except the examples for certs, first_index and attempt_timeout.
 raft:
   # The profile sets how quickly a silent leader is replaced. lan uses the two timings shown;

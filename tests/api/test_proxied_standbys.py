@@ -3,6 +3,8 @@
 # ruff: noqa: F811
 
 import asyncio
+from dataclasses import replace
+from unittest import mock
 
 import pytest
 
@@ -10,8 +12,11 @@ from tests.api.test_failover import net  # noqa: F401
 from tests.api.test_paces import connections  # noqa: F401
 from tests.api.test_standbys import only_calls, open_links  # noqa: F401
 from tests.support.api import until
+from tests.support.async_waiting import until as eventually
 from tocsin import Worker
+from tocsin.v1.cluster_pb2 import GetStatusRequest
 from tocsin.worker import _standbys
+from tocsin_node.config._sections import WorkersConfig
 
 pytestmark = pytest.mark.slow
 
@@ -22,8 +27,8 @@ async def start(net, connections, only_calls, monkeypatch):
     monkeypatch.setattr(_standbys, "ACCEPT_WITHIN", 1.0)
     net.firewalled, tasks = True, []
 
-    async def start(endpoints, count):
-        worker = Worker(endpoints, proxy_connections=count)
+    async def start(endpoints, count, *, is_set=True):
+        worker = Worker(endpoints, proxy_connections=count if is_set else None)
         worker.add_handler("work", lambda context: None)
         tasks.append(asyncio.create_task(worker.serve()))
         await until(lambda: connections and len(connections[0].standbys.nodes) == count)
@@ -33,6 +38,66 @@ async def start(net, connections, only_calls, monkeypatch):
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def set_proxy_standbys(net, value):
+    for server in net.cluster.servers.values():
+        replica = server.group.replica
+        replica.config = replace(replica.config, workers=WorkersConfig(proxy_standbys=value))
+
+
+async def until_warned(net, remedy):
+    """Waits for the leader's warning with this remedy, or for none."""
+    stubs = net.cluster.stubs[await net.cluster.leader()]
+
+    async def is_shown():
+        warnings = (await stubs.cluster.GetStatus(GetStatusRequest())).warnings
+        if remedy is None:
+            return not warnings
+        return any("100% of the workers (1 of 1)" in each and remedy in each for each in warnings)
+
+    await eventually(is_shown)
+
+
+async def test_the_clusters_setting_adds_and_removes_a_running_workers_connection(
+    net, start, connections
+):
+    address = await net.proxy(await net.cluster.leader(), *await net.cluster.followers())
+    held = await start([address], 2, is_set=False)
+    await until_warned(net, "set workers.proxy_standbys: true")
+    held._backoff = _standbys.BACKOFF_MAX
+
+    set_proxy_standbys(net, "true")
+    await until(lambda: set(held.nodes.values()) == set(net.cluster.servers))
+    await until(lambda: net.sockets[address] == 3)
+    await until_warned(net, None)
+
+    set_proxy_standbys(net, "false")
+    await until(lambda: net.sockets[address] == 2)
+
+
+async def test_a_workers_own_limit_outranks_the_clusters(net, start, connections):
+    set_proxy_standbys(net, "true")
+    leader = await net.cluster.leader()
+    held = await start([await net.proxy(leader, *await net.cluster.followers())], 2)
+    await until(lambda: held._backoff > 1)  # two rounds have ended
+    assert len(held.nodes) == 2
+    await until_warned(net, "TOCSIN_PROXY_CONNECTIONS")
+
+
+async def test_a_sticky_load_balancer_soon_gets_one_dial_a_round(
+    net, start, connections, monkeypatch
+):
+    monkeypatch.setattr(_standbys, "REST_FACTOR", 0)
+    set_proxy_standbys(net, "true")
+    leader = await net.cluster.leader()
+    held = await start([await net.proxy(leader)], 1, is_set=False)
+    await until(lambda: held._backoff > 1)
+    with mock.patch.object(held._pool, "spare_link", wraps=held._pool.spare_link) as dial:
+        backoff = held._backoff
+        await until(lambda: held._backoff > backoff)
+    assert dial.call_count == 1
+    await until_warned(net, "no affinity by client address")
 
 
 async def test_a_node_that_returns_gets_its_share(net, start, connections, monkeypatch):

@@ -61,6 +61,15 @@ def test_standby_coverage_is_shown_only_in_a_large_fleet_and_degrades_nothing(
     assert shown == [0, 1, None]
 
 
+def test_the_warning_of_another_shards_leader_is_shown_and_degrades_nothing(tocsin, client):
+    nodes = client.statuses = {node: make_status(node, "n2") for node in ("n1", "n2", "n3")}
+    nodes["n2"] = replace(nodes["n2"], warnings=["no limit"])
+    nodes["n3"] = replace(nodes["n3"], warnings=["no limit", "shard 1: no standby"])
+    result = tocsin("cluster", "status")
+    assert result.exit_code == 0
+    assert result.stdout.endswith("warning: no limit\nwarning: shard 1: no standby\n")
+
+
 def test_a_dead_node_is_degraded(tocsin: Tocsin, client: FakeClient) -> None:
     client.statuses = {node: make_status(node, "n2") for node in ("n1", "n2")}
     result = tocsin("cluster", "status")

@@ -192,7 +192,7 @@ logs: {level: info}
     )
     assert found == [
         "logs: got an unknown key, expected one of version, cluster_id, nodes, data_dir, raft, "
-        "scheduler, leases, retry, limits, archive, run_logs, "
+        "scheduler, leases, workers, retry, limits, archive, run_logs, "
         "log, metrics, web, auth, issuers; did you mean log?",
         "version: got '2', expected 1",
         "cluster_id: got 'No', expected 1 to 63 of a-z 0-9 . _ -, beginning with a letter or digit",
@@ -367,7 +367,7 @@ def test_text_never_turns_into_something_else() -> None:
     ("text", "fault"),
     [
         ("", "got nothing, expected the keys version, cluster_id, nodes, data_dir, raft, "
-         "scheduler, leases, retry, limits, archive, run_logs, "
+         "scheduler, leases, workers, retry, limits, archive, run_logs, "
          "log, metrics, web, auth, issuers"),
         ("version: 1\nversion: 1",
          "version: got the key again after line 1, expected it once"),
@@ -442,11 +442,11 @@ def test_overrides_that_name_no_setting_are_faults() -> None:
         },
     ) == [
         "TOCSIN_NODES__0__API: got an unknown setting, expected TOCSIN_RAFT__..., "
-        "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
+        "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_WORKERS__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
         "TOCSIN_ARCHIVE__..., TOCSIN_RUN_LOGS__..., "
         "TOCSIN_LOG__..., TOCSIN_METRICS__..., TOCSIN_WEB__...",
         "TOCSIN_RAFTT__PROFILE: got an unknown setting, expected TOCSIN_RAFT__..., "
-        "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
+        "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_WORKERS__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
         "TOCSIN_ARCHIVE__..., TOCSIN_RUN_LOGS__..., "
         "TOCSIN_LOG__..., TOCSIN_METRICS__..., TOCSIN_WEB__...",
         "TOCSIN_RAFT__PROFIL: got an unknown key, expected one of profile, election_timeout, "

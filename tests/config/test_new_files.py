@@ -25,6 +25,13 @@ def test_a_moved_cluster_keeps_its_limits(tmp_path, more, kept):
     assert history(moved) == (kept, 1_000_000)
     assert not moved.archive.enabled
     assert not moved.metrics.jobs
+    assert not moved.workers.proxy_standbys
+
+
+def test_new_files_turn_standbys_through_load_balancers_on(tmp_path):
+    assert provision.init(tmp_path / "prod", ["n1=a.example"]).workers.proxy_standbys
+    assert provision.local_node(tmp_path / "cluster.yaml", "n1").workers.proxy_standbys
+    assert load(ROOT / "cluster.yaml", env={}).workers.proxy_standbys
 
 
 def test_new_files_turn_the_series_of_jobs_on(tmp_path):

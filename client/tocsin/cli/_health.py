@@ -88,6 +88,12 @@ class Health:
         return [n for n in unanswered if n.id in self.members and self.members[n.id].reachable]
 
     @property
+    def warnings(self) -> list[str]:
+        """The warnings of all nodes without repeats, since any node may lead a shard."""
+        answers = [self.best, *self.answers]
+        return list(dict.fromkeys(text for answer in answers for text in answer.warnings))
+
+    @property
     def alarms(self) -> list[str]:
         """The alarms of all nodes without repeats, the leader's first."""
         alarms = list(self.best.alarms)

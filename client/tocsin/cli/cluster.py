@@ -67,7 +67,8 @@ def status(ctx: click.Context, settings: Settings) -> None:
 
     SKEW is how far a node's wall clock is ahead of cluster time. A stuck or rejoining node does
     not count towards the quorum. Each ALARM line needs an operator's attention. In a large
-    fleet, standby coverage compares the workers that stand by on each node with the best voter's.
+    fleet, standby coverage compares the workers that stand by on each node with the best voter's,
+    and a warning gives the share of workers that the next leader could not call.
 
     Exit code: 0 if healthy, 8 if a node is down or joining or there is an alarm, 5 if there is
     no leader.
@@ -326,7 +327,7 @@ def _print_nodes(health: Health) -> None:
     click.echo(_clock_words(health.best))
     for alarm in health.alarms:
         click.echo(f"ALARM: {_output.safe(alarm)}")
-    for warning in health.best.warnings:
+    for warning in health.warnings:
         click.echo(f"warning: {_output.safe(warning)}")
     if health.restored is not None:
         _print_restored(health.restored)
@@ -441,7 +442,7 @@ def _status_json(health: Health) -> dict[str, Any]:
         "nodesUp": health.voters_up,
         "nodesNeeded": majority(health.voters),
         "alarms": health.alarms,
-        "warnings": list(health.best.warnings),
+        "warnings": health.warnings,
         "nodes": [
             {
                 "id": node.id,

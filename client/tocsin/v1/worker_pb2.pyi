@@ -541,6 +541,11 @@ class StandbyPlan(_message.Message):
 
     VOTERS_FIELD_NUMBER: _builtins.int
     DELAY_FIELD_NUMBER: _builtins.int
+    PROXY_CONNECTIONS_FIELD_NUMBER: _builtins.int
+    proxy_connections: _builtins.int
+    """The most connections to keep with this shard through a load balancer, including the session's,
+    unless the worker has its own setting. If it is 0, keep 2, or 1 if the cluster has shards.
+    """
     @_builtins.property
     def voters(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The API address of each voter that is up and serves standbys, by node ID. If it is empty, close
@@ -556,10 +561,11 @@ class StandbyPlan(_message.Message):
         *,
         voters: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         delay: _duration_pb2.Duration | None = ...,
+        proxy_connections: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["delay", b"delay"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay", b"delay", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay", b"delay", "proxy_connections", b"proxy_connections", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -21,6 +21,8 @@ from tocsin.worker._identity import Identity
 log = logging.getLogger("tocsin.worker")
 
 PROXY_CONNECTIONS = 2  # the default without shards; with shards, each session already takes one
+DIALS_PER_VOTER = 2  # through a load balancer, in one round
+STICKY_ROUNDS = 2  # a load balancer that leads to no second node in this many is probably sticky
 ACCEPT_WITHIN = 10.0  # seconds
 REST_FACTOR = 50  # after a wasted dial, a worker waits this many times as long as it took
 BACKOFF_MAX = 300.0  # seconds
@@ -44,6 +46,8 @@ class Standbys:
         self._new_voters: set[str] = set()  # listed since the last round of dials
         self._direct: set[str] = set()  # addresses that lead to one node, unlike a load balancer's
         self._backoff = 0.0
+        self._planned_max = 0  # connections through a load balancer; 0 leaves it to the worker
+        self._wasted_dials = 0  # in a row, through a load balancer
 
     def are_majority(self, links: Collection[Link]) -> bool:
         return 2 * len(links) > len(self._voters)
@@ -59,6 +63,11 @@ class Standbys:
             self._voters, self._backoff = voters, 0.0
             addresses = list(map(self._address, voters))
             self._direct |= {each for each in addresses if addresses.count(each) == 1}
+        if plan.proxy_connections != self._planned_max:
+            self.stop_opening()
+            self._planned_max = plan.proxy_connections
+            self._backoff = 0.0
+            self.make_room(session)
         if not voters:
             for task in self._tasks.values():
                 task.cancel()
@@ -72,7 +81,7 @@ class Standbys:
             self._opening = None
 
     def make_room(self, session: Link) -> None:
-        """Closes the standbys that a new session puts over the limit for load balancers."""
+        """Closes the standbys that exceed the limit for load balancers, counting the session."""
         for link in self._proxied(session)[self._proxied_max() :]:
             self._tasks[link].cancel()
 
@@ -105,7 +114,13 @@ class Standbys:
 
     def _proxied_max(self) -> int:
         default = PROXY_CONNECTIONS if self._pool.port_shard is None else 1
-        return self._identity.proxy_connections or default
+        return self._identity.proxy_connections or self._planned_max or default
+
+    def _dials_max(self, *, has_spares: bool) -> int:
+        """The dials of one round. A single one shows whether a load balancer is still sticky."""
+        dials = DIALS_PER_VOTER * len(self._voters)
+        is_sticky = not has_spares and self._wasted_dials >= STICKY_ROUNDS * dials
+        return 1 if is_sticky else dials
 
     async def _open_missing(self, session: Link, leader: str, delay: float) -> None:
         await _rest(delay)
@@ -141,7 +156,7 @@ class Standbys:
         nodes[session.address] = session.node
         addresses = random.sample(list(nodes), len(nodes))
         now = asyncio.get_running_loop().time
-        for turn in range(2 * len(self._voters)):
+        for turn in range(self._dials_max(has_spares=bool(spares))):
             room, wanted = self._proxied_max() - len(self._proxied(session)), self._missing()
             if room < len(wanted) and leader in wanted:
                 wanted.remove(leader)
@@ -149,7 +164,11 @@ class Standbys:
                 break
             self._pool.suspect_proxy(address := addresses[turn % len(addresses)])
             began = now()
-            if not await self._open(self._pool.spare_link(nodes[address], address), wanted):
+            if await self._open(self._pool.spare_link(nodes[address], address), wanted):
+                self._wasted_dials = 0
+                self._backoff = 0.0
+            else:
+                self._wasted_dials += 1
                 # The whole fleet is looking for the same node, and slow dials mean congestion.
                 await _rest(min(REST_FACTOR * (now() - began), ACCEPT_WITHIN))
 

@@ -27,6 +27,7 @@ from tocsin_node.config._sections import (
     RunLogsConfig,
     SchedulerConfig,
     WebConfig,
+    WorkersConfig,
 )
 from tocsin_node.config._values import (
     Bounded,
@@ -111,6 +112,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
     raft = _section(tree, "raft", RaftConfig, faults)
     scheduler = _section(tree, "scheduler", SchedulerConfig, faults)
     leases = _section(tree, "leases", LeasesConfig, faults)
+    workers = _section(tree, "workers", WorkersConfig, faults)
     retry = _section(tree, "retry", RetryConfig, faults)
     limits = _section(tree, "limits", LimitsConfig, faults)
     archive = _section(tree, "archive", ArchiveConfig, faults)
@@ -152,6 +154,7 @@ def parse(text: str, *, path: Path, env: Mapping[str, str]) -> Config:
         raft=raft,
         scheduler=scheduler,
         leases=leases,
+        workers=workers,
         retry=retry,
         limits=limits,
         log=log,

@@ -23,6 +23,7 @@ from tocsin_node.config._sections import (
     RunLogsConfig,
     SchedulerConfig,
     WebConfig,
+    WorkersConfig,
 )
 
 SCHEMA_VERSION = "1"
@@ -56,6 +57,7 @@ class Config:
     metrics: MetricsConfig = MetricsConfig()  # noqa: RUF009 - immutable
     archive: ArchiveConfig = ArchiveConfig()  # noqa: RUF009 - immutable
     run_logs: RunLogsConfig = RunLogsConfig()  # noqa: RUF009 - immutable
+    workers: WorkersConfig = WorkersConfig()  # noqa: RUF009 - immutable
     shard_id: int = 0
     port_offset: int = 0
     held_schema: int = 0

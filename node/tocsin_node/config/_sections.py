@@ -305,6 +305,17 @@ class LeasesConfig(Section):
     )
 
 
+class WorkersConfig(Section):
+    """The connections of workers. The leader's values apply."""
+
+    proxy_standbys: Annotated[bool, BeforeValidator(read_boolean)] = Field(
+        default=False,
+        description="In a large fleet, a worker behind a load balancer keeps a connection to every "
+        "voter, so that it fails over as fast as a direct one. Otherwise it keeps two, or one for "
+        "each shard. New cluster files set it.",
+    )
+
+
 class RetryConfig(Section):
     """Default retry policy. A job can override each value."""
 
@@ -486,6 +497,7 @@ SECTIONS: Mapping[str, type[Section]] = {
     "raft": RaftConfig,
     "scheduler": SchedulerConfig,
     "leases": LeasesConfig,
+    "workers": WorkersConfig,
     "retry": RetryConfig,
     "limits": LimitsConfig,
     "archive": ArchiveConfig,

@@ -42,10 +42,12 @@ PORT_STEP = 100  # between nodes that share a host
 NEW_LIMITS = {"runs_per_job": 1_000, "finished_runs": 250_000}
 # The archive is off by default, because an existing cluster may rely on its limits to erase data.
 # So are the series of jobs, because it may rely on the monitor role seeing no job names.
+# So are standbys on every voter, because its load balancer may have no room for them.
 NEW_SETTINGS: dict[str, Any] = {
     "limits": NEW_LIMITS,
     "archive": {"enabled": True},
     "metrics": {"jobs": True},
+    "workers": {"proxy_standbys": True},
 }
 
 _WITH_PORT = re.compile(r"(\[.*\]|[^:]*):[0-9]{1,9}")

@@ -79,6 +79,7 @@ class ClusterService(MemberMethods, DiagnosticMethods):
         self._backing_up = False
         # Set by `Services`; see `OnlineBackup.unsharded`.
         self.around_backup: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+        self.standby_warnings: Callable[[], list[str]] = list
         self._began_ms = replica.clock.elapsed_ms()
         self._version = importlib.metadata.version("tocsin")
 
@@ -140,6 +141,8 @@ class ClusterService(MemberMethods, DiagnosticMethods):
             warnings=limit_warnings(replica),
             alarms=self._fitness.alarms(leads=self._leadership.serves),
         )
+        if self._leadership.serves and context.caller.sees_totals:
+            response.warnings.extend(self.standby_warnings())
         if (restored := state.restored) is not None:
             proto = response.restored
             proto.index, proto.in_flight_count = restored.index, restored.in_flight_count

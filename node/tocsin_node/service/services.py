@@ -29,6 +29,7 @@ from tocsin_node.service.stalls.service import Stalls
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
 from tocsin_node.service.workers.service import WorkerService
+from tocsin_node.service.workers.uncovered import UncoveredWorkers
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -103,6 +104,7 @@ class Services:
         )
         self.cluster.shards = shards.members
         self.cluster.around_backup = shards.around_backup
+        self.cluster.standby_warnings = UncoveredWorkers(replica, dispatcher).warnings
         self.queues.sharing = shards.sharing
         self.jobs.writes.claim_queues = shards.claim_queues
         self.access.prepare_grant = shards.prepare_grant

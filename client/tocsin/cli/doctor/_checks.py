@@ -24,6 +24,7 @@ _EARLY_KINDS = "no_worker", "queue_paused", "namespace_paused", "not_granted"
 
 CERTIFICATE_FIX = "copy valid files to the node; tocsin certs renew reissues them"
 _CLOCK_FIX = "run a time service such as NTP on every host"
+_SETTINGS_FIX = "edit the cluster file, and restart the nodes one at a time"
 _ALARM_FIXES = {
     "clock": _CLOCK_FIX,
     "tzdata": "run tocsin cluster tzdata plan, then tocsin cluster tzdata apply",
@@ -190,10 +191,10 @@ def quorum(health: Health) -> Iterator[Finding]:
         if answer.rejoining and leader:
             fix = "tocsin cluster member list shows what it is waiting for"
             yield Finding("quorum", answer.node_id, "has no vote yet", Level.WARNING, fix)
-        if answer.node_id == leader:
-            fix = "edit the cluster file, and restart the nodes one at a time"
-            for text in answer.warnings:
-                yield Finding("settings", "cluster", text, Level.WARNING, fix)
+    if leader:
+        for text in health.warnings:
+            message, _, fix = text.partition("; ")
+            yield Finding("settings", "cluster", message, Level.WARNING, fix or _SETTINGS_FIX)
 
 
 def shard(one: Shard, up: Container[str]) -> Iterator[Finding]:

@@ -80,7 +80,7 @@ class Paces(LeaderLoop):
         state, count = self._replica.state, len(self._sessions)
         shards = len(state.sharding.active()) or 1
         self.forget(session)
-        if count * shards <= UNPACED_MAX and not self._sessions.returns.awaits_fleet():
+        if not self.is_fleet_large() and not self._sessions.returns.awaits_fleet():
             return None
         is_unused = self.is_unused(session)
         rank = Rank.SPARE if is_unused else self._rank(session, has_leases=has_leases)
@@ -99,6 +99,10 @@ class Paces(LeaderLoop):
             _return_ms(_uniform(ahead, last + own_extra), count + own_extra),
             slowest_ms + _return_ms(count + extra, count + extra) + CONNECT_MS,
         )
+
+    def is_fleet_large(self) -> bool:
+        shards = len(self._replica.state.sharding.active()) or 1
+        return len(self._sessions) * shards > UNPACED_MAX
 
     def is_unused(self, session: Session) -> bool:
         """Whether the jobs of a worker's queues are all in other shards."""

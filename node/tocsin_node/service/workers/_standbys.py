@@ -80,6 +80,9 @@ class StandbyStreams:
             longest_ms = max(window_ms - interval_ms, SPREAD_MS_MIN)
             plan.delay.FromMilliseconds(random.randint(0, longest_ms))  # noqa: S311 - jitter
             plan.voters.update(self._usable_voters())
+            if self._replica.config.workers.proxy_standbys:
+                # Voters that are down count too: a standby on a silent one keeps its connection.
+                plan.proxy_connections = len(self._replica.engine.members.voters)
 
     def _usable_voters(self) -> dict[str, str]:
         """Leaves out the nodes that are down or too old, which the fleet would dial in vain."""

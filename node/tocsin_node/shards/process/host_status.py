@@ -68,6 +68,9 @@ class HostStatus:
                 room = IN_FLIGHT_MAX - len(own.restored.in_flight_runs)
                 own.restored.in_flight_runs.extend(other.restored.in_flight_runs[:room])
             alarms += (f"shard {shard}: {text}" for text in _problems(other, own))
+            own.warnings.extend(
+                [f"shard {shard}: {text}" for text in other.warnings if text not in own.warnings]
+            )
         if context.caller.sees_totals:
             own.alarms.extend(alarms)
         return own
