@@ -3,7 +3,8 @@
 Each `Worker` has its own token and connections. They share one event loop, because every loop of a
 process would wake for each gRPC event. It also runs with the library of release 0.6.0.
 
-The handler `work` records its start, and `long` runs until the process gets SIGUSR1.
+The handler `work` records its start. `slow` does the same and then sleeps, and `long` runs until
+the process gets SIGUSR1.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import sys
 import threading
 import time
 from collections import Counter
+from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TextIO
@@ -33,6 +35,7 @@ from tocsin.client._logs import log_urls
 from tocsin.v1.worker_pb2 import Welcome
 from tocsin.worker import _logging
 from tocsin.worker._connection import Connection
+from tocsin.worker._lease import LeaseTable
 from tocsin.worker._logs import Uploader
 from tocsin.worker._shards import ShardSessions
 
@@ -91,6 +94,7 @@ class Workers:
         captures = self._plan["logs"]
         worker = Worker(queues=[queue], worker_id=name, host=host, capture_logging=captures)
         worker.add_handler("work", self._work)
+        worker.add_handler("slow", self._slow)
         worker.add_handler("long", self._long)
         nodes = resolve(self._plan["endpoints"] or None, credentials)
         new_pool = functools.partial(Router, nodes, pings_rarely=True)
@@ -107,10 +111,17 @@ class Workers:
             logging.getLogger("reports").info("wrote the report of %s", context.run)
             self._logged += 1
 
+    async def _slow(self, context: Context, seconds: float) -> None:
+        await self._work(context)
+        await self._count_if_lost(asyncio.sleep(seconds))
+
     async def _long(self, context: Context) -> None:
         self.counts["started"] += 1
+        await self._count_if_lost(self._finish.wait())
+
+    async def _count_if_lost(self, work: Awaitable[object]) -> None:
         try:
-            await self._finish.wait()
+            await work
         except asyncio.CancelledError:
             self.counts["lost"] += 1
             raise
@@ -141,6 +152,16 @@ def count_by_leader(counts: Counter[str]) -> None:
     Connection._log_welcome = counted
 
 
+def count_heartbeats(counts: Counter[str]) -> None:
+    sent = LeaseTable.sent
+
+    def counted(*arguments: Any, **options: Any) -> None:
+        counts["heartbeats"] += 1
+        sent(*arguments, **options)
+
+    LeaseTable.sent = counted
+
+
 def reach_only(endpoints: list[str]) -> None:
     """Acts as a firewall. Workers would otherwise learn the nodes' addresses and skip a proxy."""
     secure_channel, refusing = grpc.aio.secure_channel, socket.socket()
@@ -168,6 +189,7 @@ def main(path: Path) -> None:
     with path.with_suffix(".starts").open("w", buffering=1) as starts:
         workers = Workers(plan, starts)
         count_by_leader(workers.counts)
+        count_heartbeats(workers.counts)
         publish(workers.counts, path.with_suffix(".counts"))
         with _logging.serving(capture=plan["logs"]):
             asyncio.run(workers.run())

@@ -33,18 +33,18 @@ async def alternate(
 ) -> Found:
     """Calls `measure` with a version and a seed, and takes the ratios of figures within each pair.
 
-    Every other pair reverses the order, to cancel drift.
+    Every other pair reverses the order, to cancel drift. A figure has no ratio if the other
+    version ever measured 0.
     """
     this, other = [], []
     for pair in range(pairs):
         for runs, version in [(this, ""), (other, against)][:: -1 if pair % 2 else 1]:
             runs.append(await measure(version, pair))
-    ratios = {
-        f"{part}_{name}": spread(
-            [a[part][name] / b[part][name] for a, b in zip(this, other, strict=True)]
-        )
-        for part, name in figures
-    }
+    ratios = {}
+    for part, name in figures:
+        values = [(a[part][name], b[part][name]) for a, b in zip(this, other, strict=True)]
+        if all(base for _, base in values):
+            ratios[f"{part}_{name}"] = spread([value / base for value, base in values])
     return {"this": this, "other": other, "ratios": ratios}
 
 
@@ -62,6 +62,7 @@ class Trial:
         self._sample, self._next_teams = sample, itertools.cycle(self.idle)
         self.fleets: list[Fleet] = []
         self.patience_s = 120 + company.teams / 25
+        self.interval_s = min(company.teams / HEARTBEATS_PER_S, INTERVAL_S_MAX)  # of heartbeats
         self.long_runs: list[AsyncTriggeredRun] = []
         self._fault_s = 0.0
 
@@ -78,9 +79,8 @@ class Trial:
 
     async def settle(self, *, stands_by: bool) -> None:
         """Waits for the standbys, and until each worker has had a heartbeat to update its pace."""
-        teams = self.company.teams
-        paced_s = time.time() + min(teams / HEARTBEATS_PER_S, INTERVAL_S_MAX)
-        if stands_by and teams > UNPACED_MAX:
+        paced_s = time.time() + self.interval_s
+        if stands_by and self.company.teams > UNPACED_MAX:
             await self.until_covered()
         await asyncio.sleep(paced_s - time.time())
 
