@@ -16,6 +16,7 @@ TAIL_BYTES = 32 * 1024 * 1024
 CHUNK_BYTES = 512 * 1024  # per request
 BATCH_CHUNKS_MAX = 200  # of different logs in one request; together at most CHUNK_BYTES
 RELAY_CHUNKS_MAX = 1024  # the same, between a cluster's own processes
+DELAY_MAX_S = 10.0  # by which a leader can postpone uploads while many runs start
 POLL_S = 0.25  # between reads that find nothing new
 HANDOVER_MAX_S = 3600.0  # for a removed node to copy its logs to the members
 

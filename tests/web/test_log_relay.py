@@ -1,4 +1,4 @@
-"""Small logs that reach the stores through a node's API."""
+"""Small logs that workers upload through a node's API, as they do if the leader takes none."""
 
 # ruff: noqa: F811 - the fixture is imported
 
@@ -18,7 +18,7 @@ from tocsin._transport.web import WebClient
 from tocsin.worker import _connection
 from tocsin_node.runlogs import cluster
 from tocsin_node.runlogs.membership import Membership
-from tocsin_node.service import call_queue, log_relay
+from tocsin_node.service import call_queue, log_relay, run_logs
 
 
 @pytest.fixture(autouse=True)
@@ -27,6 +27,7 @@ def posts(site, monkeypatch):
     for app in site.apps.values():
         app.state.node_link.update(Membership(site.config.web_urls(), log_database=True))
     found, post = [], log_relay.LogRelay._post
+    monkeypatch.setattr(run_logs.LogService, "has_store", lambda _: False)
     monkeypatch.setattr(log_relay, "TIMEOUT_S", 60)
     monkeypatch.setattr(_connection, "APPEND_WITHIN", 60)
     monkeypatch.setattr(log_relay.LogRelay, "_post", lambda *a: found.append(a[1:]) or post(*a))

@@ -22,6 +22,7 @@ from google.protobuf import message as _message
 from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from tocsin.v1 import log_pb2 as _log_pb2
 from tocsin.v1 import run_pb2 as _run_pb2
 import builtins as _builtins
 import sys
@@ -134,6 +135,7 @@ class SessionResponse(_message.Message):
     CONFIRMED_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
     BACKLOG_FIELD_NUMBER: _builtins.int
+    LOG_ACKS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """The leader's first frame."""
@@ -182,6 +184,10 @@ class SessionResponse(_message.Message):
     def backlog(self) -> Global___Backlog:
         """Whether runs wait for this worker. Only with `reads_shards`, in a cluster that has shards."""
 
+    @_builtins.property
+    def log_acks(self) -> Global___LogAcks:
+        """Whether the logs in reports were stored. Only for workers that send `Completions.logs`."""
+
     def __init__(
         self,
         *,
@@ -197,12 +203,13 @@ class SessionResponse(_message.Message):
         confirmed: Global___Confirmed | None = ...,
         shards: Global___Shards | None = ...,
         backlog: Global___Backlog | None = ...,
+        log_acks: Global___LogAcks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "backlog", b"backlog", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "shards", b"shards", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "backlog", b"backlog", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "log_acks", b"log_acks", "msg", b"msg", "redirect", b"redirect", "several", b"several", "shards", b"shards", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "backlog", b"backlog", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "msg", b"msg", "redirect", b"redirect", "several", b"several", "shards", b"shards", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "backlog", b"backlog", "cancel", b"cancel", "checkpoint_acks", b"checkpoint_acks", "completion_acks", b"completion_acks", "confirmed", b"confirmed", "drain", b"drain", "heartbeat_ack", b"heartbeat_ack", "log_acks", b"log_acks", "msg", b"msg", "redirect", b"redirect", "several", b"several", "shards", b"shards", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_msg: _TypeAlias = _typing.Literal["welcome", "redirect", "assignments", "heartbeat_ack", "completion_acks", "cancel", "drain", "checkpoint_acks", "several", "confirmed", "shards", "backlog"]  # noqa: Y015
+    _WhichOneofReturnType_msg: _TypeAlias = _typing.Literal["welcome", "redirect", "assignments", "heartbeat_ack", "completion_acks", "cancel", "drain", "checkpoint_acks", "several", "confirmed", "shards", "backlog", "log_acks"]  # noqa: Y015
     _WhichOneofArgType_msg: _TypeAlias = _typing.Literal["msg", b"msg"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_msg) -> _WhichOneofReturnType_msg | None: ...
 
@@ -648,6 +655,7 @@ class Welcome(_message.Message):
     HOST_REFUSAL_FIELD_NUMBER: _builtins.int
     PACE_FIELD_NUMBER: _builtins.int
     ALLOWS_PREFETCH_FIELD_NUMBER: _builtins.int
+    READS_LOGS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The leader's node ID."""
     term: _builtins.int
@@ -674,6 +682,8 @@ class Welcome(_message.Message):
     """
     allows_prefetch: _builtins.bool
     """The node reads `Credit.prefetch`. Set only if Hello sets `prefetches`."""
+    reads_logs: _builtins.bool
+    """The node reads `Completions.logs`, and has a log store."""
     @_builtins.property
     def heartbeat_interval(self) -> _duration_pb2.Duration:
         """The longest allowed time between heartbeats."""
@@ -712,10 +722,11 @@ class Welcome(_message.Message):
         host_refusal: _builtins.str = ...,
         pace: Global___Pace | None = ...,
         allows_prefetch: _builtins.bool = ...,
+        reads_logs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "pace", b"pace", "shards", b"shards"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_prefetch", b"allows_prefetch", "heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "reads_groups", b"reads_groups", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_prefetch", b"allows_prefetch", "heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "reads_groups", b"reads_groups", "reads_logs", b"reads_logs", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1069,6 +1080,7 @@ class Assignments(_message.Message):
     ITEMS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     PREFETCHED_FIELD_NUMBER: _builtins.int
+    LOG_DELAY_FIELD_NUMBER: _builtins.int
     seq: _builtins.int
     """Counts the Assignments frames of this stream, from 1."""
     prefetched: _builtins.bool
@@ -1081,6 +1093,12 @@ class Assignments(_message.Message):
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___Assignments.Group]:
         """More runs. Only for workers whose Hello sets `reads_groups`."""
 
+    @_builtins.property
+    def log_delay(self) -> _duration_pb2.Duration:
+        """Many workers are starting runs, so postpone uploads of new, small logs by this long. It already
+        includes jitter. At most 10 seconds are used. Only in a paced session.
+        """
+
     def __init__(
         self,
         *,
@@ -1088,10 +1106,11 @@ class Assignments(_message.Message):
         items: _abc.Iterable[Global___Assignments.Item] | None = ...,
         groups: _abc.Iterable[Global___Assignments.Group] | None = ...,
         prefetched: _builtins.bool = ...,
+        log_delay: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["log_delay", b"log_delay"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "items", b"items", "prefetched", b"prefetched", "seq", b"seq"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "items", b"items", "log_delay", b"log_delay", "prefetched", b"prefetched", "seq", b"seq"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1394,6 +1413,7 @@ class Completions(_message.Message):
     ITEMS_FIELD_NUMBER: _builtins.int
     SUCCESSES_FIELD_NUMBER: _builtins.int
     CREDIT_FIELD_NUMBER: _builtins.int
+    LOGS_FIELD_NUMBER: _builtins.int
     seq: _builtins.int
     """Counts the Completions frames of this stream, from 1."""
     @_builtins.property
@@ -1408,6 +1428,12 @@ class Completions(_message.Message):
     def credit(self) -> Global___Credit:
         """Equivalent to a Credit frame just before this one. Only if Welcome sets `reads_groups`."""
 
+    @_builtins.property
+    def logs(self) -> _log_pb2.AppendLogsRequest:
+        """The ends of these attempts' logs, with the limits and checks of `AppendLogs`. They are not
+        replicated, so keep them until `LogAcks` names this frame. Only if Welcome sets `reads_logs`.
+        """
+
     def __init__(
         self,
         *,
@@ -1415,14 +1441,45 @@ class Completions(_message.Message):
         items: _abc.Iterable[Global___Completions.Item] | None = ...,
         successes: Global___Completions.Successes | None = ...,
         credit: Global___Credit | None = ...,
+        logs: _log_pb2.AppendLogsRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["credit", b"credit", "successes", b"successes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["credit", b"credit", "logs", b"logs", "successes", b"successes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["credit", b"credit", "items", b"items", "seq", b"seq", "successes", b"successes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credit", b"credit", "items", b"items", "logs", b"logs", "seq", b"seq", "successes", b"successes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Completions: _TypeAlias = Completions  # noqa: Y015
+
+@_typing.final
+class LogAcks(_message.Message):
+    """Answers `Completions.logs`, before or after the reports are acknowledged."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STORED_SEQS_FIELD_NUMBER: _builtins.int
+    FAILED_SEQS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def stored_seqs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The `seq` of each frame whose logs now have all their copies."""
+
+    @_builtins.property
+    def failed_seqs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The `seq` of each frame with a log that may not have them. Upload that frame's logs."""
+
+    def __init__(
+        self,
+        *,
+        stored_seqs: _abc.Iterable[_builtins.int] | None = ...,
+        failed_seqs: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed_seqs", b"failed_seqs", "stored_seqs", b"stored_seqs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogAcks: _TypeAlias = LogAcks  # noqa: Y015
 
 @_typing.final
 class CompletionAcks(_message.Message):

@@ -2,7 +2,7 @@
 
 An attempt's log is created when it first writes output, and is complete once its lease is marked
 `finished`. An attempt without output therefore runs none of this code, and no report waits for an
-upload.
+upload. The end of a small log normally travels with the report instead (_report_logs.py).
 """
 
 from __future__ import annotations
@@ -17,11 +17,18 @@ import os
 import random
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from tocsin._runlog import APPEND_MANY_PATH, APPEND_PATH, BATCH_CHUNKS_MAX, CHUNK_BYTES, web_access
+from tocsin._runlog import (
+    APPEND_MANY_PATH,
+    APPEND_PATH,
+    BATCH_CHUNKS_MAX,
+    CHUNK_BYTES,
+    DELAY_MAX_S,
+    web_access,
+)
 from tocsin._transport.channel import Router, quiet_poller
 from tocsin.errors import (
     ApiError,
@@ -57,6 +64,9 @@ TIMEOUT_S = 10.0
 UPLOADS_MAX = 4  # the most upload requests in progress at once
 SMALL_BYTES = 16 * 1024  # chunks up to this size are sent together with those of other logs
 SESSION_BYTES = 64 * 1024  # of output in a request that shares a connection with heartbeats
+REPORTED_BYTES = 4 * 1024  # the most output that travels with an attempt's report
+# Seconds for the leader to store such a log. It may hold it for two, and readers wait for five.
+REPORTED_WITHIN_S = 3.0
 SESSION_BATCHES_MAX = 4  # in a row; a node relays only ten a second for one worker
 # Old logs of ended attempts are dropped when this many are held. It exceeds the most slots that a
 # worker can have, so running attempts alone never reach it.
@@ -69,10 +79,13 @@ log = logging.getLogger("tocsin.worker")
 
 
 @dataclass(slots=True)
-class _Log:
+class HeldLog:
+    """An attempt's log, until it is stored."""
+
     lease: Lease
     spool: Spool
     echo: Echo | None
+    delay_s: float  # added to its waits, because it began while many workers were starting runs
     due: float = field(default_factory=lambda: time.monotonic() + FIRST_UPLOAD_S)
     ended: float | None = None
     # Whether everything in this log was also written to the output excerpt in the attempt's report.
@@ -81,13 +94,26 @@ class _Log:
     rejected: bool = False
     # When a node last answered that its archive cannot confirm the attempt yet; 0 if none has.
     deferred_at: float = 0.0
+    upload_at: float | None = None  # when to stop waiting for the leader to store its end
+    is_stored: bool = False  # by the leader
+
+    def fits_report(self) -> bool:
+        """Whether the rest of the log may travel with the report. An excerpt is not sent twice."""
+        is_excerpt = self.in_report and not self.spool.sent
+        return not is_excerpt and self.spool.is_in_memory(REPORTED_BYTES)
+
+    def await_leader(self) -> None:
+        self.upload_after(REPORTED_WITHIN_S)
+
+    def upload_after(self, seconds: float) -> None:
+        self.upload_at = time.monotonic() + seconds + self.delay_s
 
 
 @dataclass(slots=True)
 class _Chunk:
     """The next part of a log to upload."""
 
-    log: _Log
+    log: HeldLog
     offset: int
     data: bytes
 
@@ -133,13 +159,15 @@ class Uploader:
         self._pid = os.getpid()
         self._budget = Budget()
         self._lock = threading.RLock()
-        self._logs: dict[Key, _Log] = {}
+        self._logs: dict[Key, HeldLog] = {}
         self._thread: threading.Thread | None = None
         self._web: WebClient | None = None
         self._pool: Router | None = None
         self._urls: list[str] | None = None
         self._discover_at = self._retry_at = self._warn_at = self._append_at = 0.0
         self._archive_retry_at = 0.0
+        self._postponed_until = 0.0
+        self._accepts_reported: dict[int, bool] = {}  # for the latest leader of each shard
         self._gathers = self._closing = self._closed = self._overflowed = False
 
     def write(
@@ -165,6 +193,15 @@ class Uploader:
     def has(self, lease: Lease) -> bool:
         return lease.key in self._logs
 
+    def use_reports(self, shard: int, *, is_accepted: bool) -> Mapping[Key, HeldLog]:
+        """Notes whether a shard's leader accepts logs in reports. Returns the logs to offer it."""
+        self._accepts_reported[shard] = is_accepted
+        return self._logs if is_accepted else {}
+
+    def postpone(self, seconds: float) -> None:
+        """Delays the first upload of the small logs that begin within this time."""
+        self._postponed_until = time.monotonic() + min(seconds, DELAY_MAX_S)
+
     async def close(self, within: float = FLUSH_S) -> None:
         """Waits for the remaining logs to upload, until one fails or `within` seconds pass."""
         self._closing, self._retry_at = True, 0.0
@@ -176,7 +213,7 @@ class Uploader:
         finally:
             self._closed = True
 
-    def _begin(self, lease: Lease) -> _Log:
+    def _begin(self, lease: Lease) -> HeldLog:
         if len(self._logs) >= LOGS_MAX:
             # `_serve` logs the warning later, because logging under the lock could deadlock.
             self._overflowed = True
@@ -184,7 +221,8 @@ class Uploader:
             for entry in ended[: LOGS_MAX // 10]:
                 self._drop(entry)
         echo = Echo(lease) if self.echoes else None
-        entry = self._logs[lease.key] = _Log(lease, Spool(self._budget), echo)
+        delay_s = max(0.0, self._postponed_until - time.monotonic())
+        entry = self._logs[lease.key] = HeldLog(lease, Spool(self._budget), echo, delay_s)
         if self._thread is None:
             thread = threading.Thread(
                 target=lambda: asyncio.run(self._serve()), name=UPLOAD_THREAD, daemon=True
@@ -195,7 +233,7 @@ class Uploader:
                 self._thread = thread
         return entry
 
-    def _drop(self, entry: _Log) -> None:
+    def _drop(self, entry: HeldLog) -> None:
         with self._lock:
             self._logs.pop(entry.lease.key, None)
             entry.rejected = True
@@ -207,7 +245,7 @@ class Uploader:
             if wake is not None:
                 wake()
 
-    def _is_urgent(self, entry: _Log) -> bool:
+    def _is_urgent(self, entry: HeldLog) -> bool:
         return (
             entry.spool.size - entry.spool.sent > SMALL_BYTES or self._budget.memory > CHUNK_BYTES
         )
@@ -224,16 +262,17 @@ class Uploader:
         self._end_rest()
 
     async def _let_others_start(self) -> None:
-        """In a large fleet, many runs are due together. Their starts go before the first logs."""
+        """In a large fleet, many runs are due together. Their starts go before small logs."""
         if self._logs and self.pace() is not None:
             await self._sleep(FIRST_UPLOAD_S, gathers=True)
 
     async def _rest(self) -> None:
-        """Sleeps while there is no log, for at most `RESTING_TICK_S`."""
+        """Sleeps while there is no log, for at most `RESTING_TICK_S`, and briefly if paced."""
         pace, pool = self.pace(), self._pool
         if pool is not None:
             pool.endpoints.follow_members(None if pace is None else pace.membership_index)
         if self._logs:
+            await self._let_others_start()
             return
         await self._sleep(RESTING_TICK_S, gathers=False)
         await self._let_others_start()
@@ -275,27 +314,43 @@ class Uploader:
             if self._pool is not None:
                 await self._pool.close()
 
-    def _is_due(self, entry: _Log) -> bool:
+    def _is_due(self, entry: HeldLog) -> bool:
         """Whether to upload a log now. Drops one that needs no upload or has waited too long."""
         now, spool = time.monotonic(), entry.spool
         if not (entry.lease.finished or self._closing):
+            if entry.delay_s and now >= entry.due:
+                entry.in_report = False  # Without the delay, it would have been stored by now.
+            due = entry.due if spool.sent else entry.due + entry.delay_s
             enough = CHUNK_BYTES if spool.sent else RESULT_BYTES_MAX
-            return spool.size - spool.sent > (0 if now >= entry.due else enough)
+            return spool.size - spool.sent > (0 if now >= due else enough)
         if entry.ended is None:
             with self._lock:  # taking the lock waits for any `write` in progress
                 entry.ended = now
             if entry.echo is not None:
                 entry.echo.write(b"", final=True)
-        if now - entry.ended > GIVE_UP_S or (entry.in_report and _fits_excerpt(spool)):
+        is_kept = entry.is_stored or (entry.in_report and _fits_excerpt(spool))
+        if is_kept or now - entry.ended > GIVE_UP_S:
             self._drop(entry)
+            return False
+        if not self._closing and now < self._upload_time(entry, entry.ended):
             return False
         return not self._waits_for_archive(entry)
 
-    def _waits_for_archive(self, entry: _Log) -> bool:
+    def _upload_time(self, entry: HeldLog, ended: float) -> float:
+        """When to upload a complete log, if it has not been stored with its report by then."""
+        if entry.upload_at is not None:
+            return entry.upload_at
+        lease = entry.lease
+        will_report = self._accepts_reported.get(lease.shard) and not lease.dropped
+        if will_report and entry.fits_report():
+            return ended + REPORTED_WITHIN_S + entry.delay_s
+        return ended
+
+    def _waits_for_archive(self, entry: HeldLog) -> bool:
         """Deferred logs share one pause, so that their retries leave time for the others."""
         return bool(entry.deferred_at) and time.monotonic() < self._archive_retry_at
 
-    async def _upload_all(self, due: list[_Log]) -> None:
+    async def _upload_all(self, due: list[HeldLog]) -> None:
         """Sends one chunk of each log, so that a large log does not hold up the others."""
         due = sorted(due, key=lambda entry: entry.deferred_at)
         sent = await self._append_small([entry for entry in due if not entry.deferred_at])
@@ -327,7 +382,7 @@ class Uploader:
             if error is not None:
                 raise error
 
-    async def _append_small(self, due: list[_Log]) -> set[Key]:
+    async def _append_small(self, due: list[HeldLog]) -> set[Key]:
         """Uploads without a new connection. Returns the lease keys of the chunks that were stored.
 
         Only a log's first and last chunk go this way, so that steady output does not load a node.
@@ -365,7 +420,7 @@ class Uploader:
             self._release(chunk.log, chunk.end)
         return {chunk.log.lease.key for chunk in sent}
 
-    async def _upload(self, entry: _Log) -> None:
+    async def _upload(self, entry: HeldLog) -> None:
         end = entry.spool.size
         if self._urls and not entry.rejected:
             chunk = _Chunk(entry, *entry.spool.peek())
@@ -385,7 +440,7 @@ class Uploader:
                 entry.rejected = True
         self._release(entry, end)
 
-    def _release(self, entry: _Log, end: int) -> None:
+    def _release(self, entry: HeldLog, end: int) -> None:
         entry.spool.release(end)
         entry.deferred_at = 0.0
         entry.due = time.monotonic() + UPLOAD_EVERY_S
@@ -417,7 +472,7 @@ class Uploader:
             log.warning("run logs: %s", problem)
 
 
-def _batches(logs: list[_Log], size_max: int) -> Iterator[list[_Chunk]]:
+def _batches(logs: list[HeldLog], size_max: int) -> Iterator[list[_Chunk]]:
     """Yields the small chunks of these logs in batches that each fit one request to one shard."""
     batch: list[_Chunk] = []
     size = 0

@@ -7,6 +7,7 @@ from tocsin.errors import ControlFlow
 from tocsin.v1 import worker_pb2
 from tocsin.worker._flow_control import StartWindow
 from tocsin.worker._lease import Key
+from tocsin.worker._logs import Uploader
 from tocsin.worker._prefetch import Prefetch
 from tocsin.worker._sharing import Sharing
 from tocsin.worker._stuck import Stoppable
@@ -27,6 +28,7 @@ class Peers(Protocol):
     sharing: Sharing | None
     start_window: StartWindow
     prefetch: Prefetch | None
+    logs: Uploader | None
 
     def soon(self, callback: Callable[[], object]) -> None: ...
     def drain(self, reason: str, until: float | None = None) -> None: ...

@@ -9,6 +9,8 @@ from collections.abc import Mapping, Sequence
 
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, Lease
+from tocsin.worker._logs import Uploader
+from tocsin.worker._report_logs import ReportLogs
 
 log = logging.getLogger("tocsin.worker")
 
@@ -53,11 +55,13 @@ class Reports:
     Attributes:
         uses_groups: whether the leader accepts the compact frame format. It holds successes as
             parallel lists of runs, tokens and results, and can also carry the number of free slots.
+        logs: adds small logs to the frames. None if the worker keeps no logs.
     """
 
     def __init__(self, unacknowledged: Mapping[Key, Ended], slots: int) -> None:
         self.unsent = deque(unacknowledged.values())
         self.uses_groups = False
+        self.logs: ReportLogs | None = None
         self._is_small = slots <= FEW_SLOTS
         self.batch_max = BATCH_DEFAULT
         self._slots = slots
@@ -68,9 +72,11 @@ class Reports:
         self._gathering_since = -math.inf
         self._held_until = -math.inf
 
-    def welcomed(self, welcome: worker_pb2.Welcome) -> None:
+    def welcomed(self, welcome: worker_pb2.Welcome, uploader: Uploader | None = None) -> None:
         self.batch_max = welcome.max_batch or BATCH_DEFAULT
         self.uses_groups = welcome.reads_groups
+        if uploader is not None:
+            self.logs = ReportLogs(uploader, welcome)
 
     def add(self, ends: Sequence[Ended], now: float) -> None:
         if not self.unsent:
@@ -161,6 +167,8 @@ class Reports:
             successes.runs.extend(runs)
             successes.fencing_tokens.extend(tokens)
             successes.results.extend(results if any(results) else ())
+        if self.logs is not None and self.logs.held:
+            self.logs.attach(frame, [lease for lease, _ in sent])
         self._seq, self._sent_time = self._seq + 1, now
         self._unanswered[self._seq] = sent
         return frame

@@ -201,7 +201,7 @@ class Session(Leaseholder):
         self._take_pace(welcome)
         if self.stopping.attempts or self._worker.stuck_count():
             self._heartbeats.hurry()
-        self._reports.welcomed(welcome)
+        self._reports.welcomed(welcome, self._worker.logs)
         self._credit.allows_prefetch = welcome.allows_prefetch
         self.table.proven(hello_sent)
         if self._incarnation and welcome.incarnation != self._incarnation:
@@ -249,6 +249,8 @@ class Session(Leaseholder):
                 self._take(each)
         elif kind == "checkpoint_acks":
             self._take_checkpoint_acks(frame.checkpoint_acks)
+        elif kind == "log_acks" and self._reports.logs is not None:
+            self._reports.logs.answered(frame.log_acks)
         elif kind == "cancel":
             self._take_cancel(frame.cancel)
         elif kind == "drain":
@@ -262,6 +264,8 @@ class Session(Leaseholder):
     def _take_assignments(self, frame: worker_pb2.Assignments) -> None:
         now = self._clock()
         self._credit.assign_seq = frame.seq
+        if frame.HasField("log_delay") and self._reports.logs is not None:
+            self._reports.logs.postpone(frame)
         leases: list[Lease] = []
         known = self.table.keys(), self._running.keys(), self._unacknowledged.keys()
         for added in self.unstarted.add(frame, known, self._lose, now):

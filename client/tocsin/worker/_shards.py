@@ -24,6 +24,7 @@ from tocsin.worker._connection import GOODBYE_WITHIN, HOME, RESTING_TICK, TICK
 from tocsin.worker._flow_control import StartWindow
 from tocsin.worker._identity import Identity
 from tocsin.worker._lease import Key, Lease
+from tocsin.worker._logs import Uploader
 from tocsin.worker._peers import Attempt
 from tocsin.worker._prefetch import Prefetch
 from tocsin.worker._recycling import Lifetime
@@ -52,6 +53,7 @@ class ShardSessions:
             shards.
         start_window: limits the runs that wait for their handlers to be called. All sessions share
             it, because they share the handlers.
+        logs: holds the logs that can travel with reports.
     """
 
     def __init__(
@@ -66,6 +68,7 @@ class ShardSessions:
         self.sharing: Sharing | None = None
         self.start_window = StartWindow(identity.slots)
         self.prefetch = Prefetch(identity.slots) if identity.prefetches else None
+        self.logs: Uploader | None = None
         self._new_pool = new_pool
         self._pool = new_pool()
         pool = self._pool.endpoints

@@ -62,6 +62,10 @@ class Spool:
                 excess = self._budget.memory - MEMORY_BYTES
                 self._trim(max(excess, len(self._buffer) - BUFFER_BYTES))
 
+    def is_in_memory(self, size_max: int) -> bool:
+        """Whether at most `size_max` bytes are unsent, and `peek` returns all of them at once."""
+        return self._file is None and self.size - self.sent <= size_max
+
     def peek(self) -> tuple[int, bytes]:
         """Returns the log offset and the content of the next chunk to send, without removing it."""
         with self._lock:

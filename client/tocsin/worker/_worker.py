@@ -591,6 +591,7 @@ class Worker(Application):
 
         if logs is not None:
             logs.append = session.append_logs
+            session.logs = logs
         # Each item of this queue is a list of reports, which is cheaper than queueing every report
         # separately.
         ends: LoopQueue[list[Ended]] = LoopQueue(session.soon, ended)

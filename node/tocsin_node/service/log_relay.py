@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+import math
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from tocsin._transport.web import WebClient
 
 GATHER_S = 0.1  # between calls, unless a full one is waiting
+REPORTED_GATHER_S = 0.4  # the same, while only the logs of reports are waiting
+CROWDED_S = 2.0  # the longest that those wait for a crowd of runs to start
 TIMEOUT_S = 5.0
 WAITING_BYTES_MAX = 16 * 1024**2
 OVERHEAD_BYTES = CHUNK_BYTES // RELAY_CHUNKS_MAX  # counted for each chunk
@@ -30,29 +33,55 @@ Row = tuple[str, str, int, bytes, bool, str, bool]  # the fields of `runlogs.sto
 log = logging.getLogger(__name__)
 
 
-class LogRelay:
-    """Makes one call at a time, to the web process at `url()`."""
+class _Waiting(NamedTuple):
+    party: str
+    size: int
+    rows: list[Row]
+    answer: Callable[[list[bool]], None]
+    since: float  # on the event loop's clock
 
-    def __init__(self, url: Callable[[], str]) -> None:
+
+class LogRelay:
+    """Makes one call at a time, to the web process at `url()`.
+
+    Args:
+        is_crowded: whether many workers are waiting for this node to start their runs.
+    """
+
+    def __init__(self, url: Callable[[], str], is_crowded: Callable[[], bool]) -> None:
         self.certificates: NodeCertificates | None = None
         self._url = url
-        self._waiting: deque[tuple[str, int, list[Row], asyncio.Future[list[bool]]]] = deque()
+        self._is_crowded = is_crowded
+        self._waiting: deque[_Waiting] = deque()
+        self._upload_count = 0  # calls of `store` in progress
+        self._sent_time = -math.inf
         self._held = Holdings()
         self._sending: asyncio.Task[None] | None = None
         self._web: WebClient | None = None
         self._is_failing = False
 
     async def store(self, party: str, rows: list[Row], request_bytes: int) -> list[bool]:
-        """Returns which rows got all copies. A party may hold only as much as it leaves free."""
+        """Returns which rows got all copies."""
+        stored: asyncio.Future[list[bool]] = asyncio.get_running_loop().create_future()
+        self.offer(party, rows, request_bytes, stored.set_result)
+        self._upload_count += 1
+        try:
+            return await asyncio.shield(stored)
+        finally:
+            self._upload_count -= 1
+
+    def offer(
+        self, party: str, rows: list[Row], request_bytes: int, answer: Callable[[list[bool]], None]
+    ) -> None:
+        """As `store`, for rows that can wait. A party may hold only as much as it leaves free."""
         size = request_bytes + OVERHEAD_BYTES * len(rows)
         if not rows or self._held.total + self._held.get(party, 0) + size > WAITING_BYTES_MAX:
-            return []
-        stored: asyncio.Future[list[bool]] = asyncio.get_running_loop().create_future()
-        self._waiting.append((party, size, rows, stored))
+            answer([])
+            return
+        self._waiting.append(_Waiting(party, size, rows, answer, asyncio.get_running_loop().time()))
         self._held.add(party, size)
         if self._sending is None or self._sending.done():
             self._sending = spawn(self._send(), "passing on run logs")
-        return await stored
 
     def close(self) -> None:
         if self._sending is not None:
@@ -61,20 +90,38 @@ class LogRelay:
             self._web.close()
 
     async def _send(self) -> None:
+        loop = asyncio.get_running_loop()
         while self._waiting:
-            calls, room = [], CHUNK_BYTES
-            while self._waiting and (room := room - self._waiting[0][1]) >= 0:
-                party, size, rows, stored = self._waiting.popleft()
-                self._held.add(party, -size)
-                calls.append((rows, stored))
-            batch = [row for rows, _ in calls for row in rows]
-            answers = iter(await asyncio.to_thread(self._post, self._url(), batch))
-            for rows, stored in calls:
-                own = list(itertools.islice(answers, len(rows)))
-                if not stored.cancelled():
-                    stored.set_result(own)
+            if self._may_wait(loop.time()):
+                await asyncio.sleep(GATHER_S)
+                continue
+            self._sent_time = loop.time()
+            batch = self._take_batch()
+            answers = iter(await self._call([row for each in batch for row in each.rows]))
+            for each in batch:
+                each.answer(list(itertools.islice(answers, len(each.rows))))
             if self._held.total < CHUNK_BYTES:
                 await asyncio.sleep(GATHER_S)
+
+    def _may_wait(self, now: float) -> bool:
+        if self._upload_count or self._held.total > WAITING_BYTES_MAX // 4:
+            return False
+        if self._is_crowded() and now < self._waiting[0].since + CROWDED_S:
+            return True
+        return self._held.total < CHUNK_BYTES and now < self._sent_time + REPORTED_GATHER_S
+
+    def _take_batch(self) -> list[_Waiting]:
+        batch = []
+        room = CHUNK_BYTES
+        while self._waiting and self._waiting[0].size <= room:
+            first = self._waiting.popleft()
+            self._held.add(first.party, -first.size)
+            room -= first.size
+            batch.append(first)
+        return batch
+
+    async def _call(self, rows: list[Row]) -> Any:
+        return await asyncio.to_thread(self._post, self._url(), rows)
 
     def _post(self, url: str, rows: list[Row]) -> Any:
         from tocsin._transport.web import WebClient  # noqa: PLC0415 - would slow a node's start

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+from collections.abc import Callable
 
 from tocsin import _runlog
 from tocsin._transport.addresses import is_loopback
@@ -28,26 +29,35 @@ RECENT_MS = 600_000  # how long after an attempt's end a worker tries to upload 
 
 
 class LogService(ServiceBase):
-    def __init__(self, replica: Replica, open_archive: OpenArchive) -> None:
+    def __init__(
+        self, replica: Replica, open_archive: OpenArchive, is_crowded: Callable[[], bool]
+    ) -> None:
         super().__init__(replica)
         self._open_archive = open_archive
-        self.relay = LogRelay(lambda: log_stores(replica).get(replica.engine.node_id, ""))
+        self.relay = LogRelay(self._own_url, is_crowded)
+
+    def has_store(self) -> bool:
+        return bool(self._own_url())
+
+    def _own_url(self) -> str:
+        return log_stores(self._replica).get(self._replica.engine.node_id, "")
+
+    def take_reported(
+        self, request: log_pb2.AppendLogsRequest, caller: Caller, answer: Callable[[bool], None]
+    ) -> None:
+        """As `AppendLogs`, without waiting. Calls `answer` with whether every chunk was stored."""
+        size = _checked_size(request, "completions.logs.chunks")
+        count = len(request.chunks)
+        rows = list(_writable_rows(self._replica.state, caller, request).values())
+        self.relay.offer(caller.party, rows, size, lambda stored: answer(sum(stored) == count))
 
     async def AppendLogs(  # noqa: N802
         self, request: log_pb2.AppendLogsRequest, context: CallContext
     ) -> log_pb2.AppendLogsResponse:
-        state, caller, faults = self._replica.state, context.caller, Violations()
-        if (count := len(request.chunks)) > _runlog.BATCH_CHUNKS_MAX:
-            faults.expected("chunks", count, f"at most {_runlog.BATCH_CHUNKS_MAX}")
-        if (size := request.ByteSize()) > APPEND_BYTES_MAX:
-            faults.expected("chunks", size, f"at most {APPEND_BYTES_MAX} bytes")
-        faults.refuse_if_any()
-        rows: dict[int, Row] = {}
-        for at, each in enumerate(request.chunks if state.schema >= schemas.RELAYED_LOGS else ()):
-            key = _writable_key(state, caller, state.runs.get(each.run), each.fencing_token)
-            if key and 0 <= each.offset <= 2**53:
-                job = state.runs[each.run].job
-                rows[at] = key, caller.name, each.offset, each.data, each.last, job, each.failed
+        caller = context.caller
+        size = _checked_size(request, "chunks")
+        count = len(request.chunks)
+        rows = _writable_rows(self._replica.state, caller, request)
         answers = await self.relay.store(caller.party, list(rows.values()), size)
         stored = set(itertools.compress(rows, answers))
         return log_pb2.AppendLogsResponse(stored=[at in stored for at in range(count)])
@@ -57,6 +67,28 @@ class LogService(ServiceBase):
     ) -> log_pb2.LocateLogResponse:
         await self._fresh(request.stale_ok, context)
         return await _locate(self._replica, request, context.caller, self._open_archive(context))
+
+
+def _checked_size(request: log_pb2.AppendLogsRequest, field: str) -> int:
+    """Returns the request's size in bytes. Raises RequestError if it exceeds a limit."""
+    if (count := len(request.chunks)) > _runlog.BATCH_CHUNKS_MAX:
+        raise admission.refuse_field(field, count, f"at most {_runlog.BATCH_CHUNKS_MAX}")
+    if (size := request.ByteSize()) > APPEND_BYTES_MAX:
+        raise admission.refuse_field(field, size, f"at most {APPEND_BYTES_MAX} bytes")
+    return size
+
+
+def _writable_rows(
+    state: State, caller: Caller, request: log_pb2.AppendLogsRequest
+) -> dict[int, Row]:
+    """Returns the chunks that the caller may write, by their position in the request."""
+    rows: dict[int, Row] = {}
+    for at, each in enumerate(request.chunks if state.schema >= schemas.RELAYED_LOGS else ()):
+        run = state.runs.get(each.run)
+        key = _writable_key(state, caller, run, each.fencing_token)
+        if run is not None and key and 0 <= each.offset <= 2**53:
+            rows[at] = key, caller.name, each.offset, each.data, each.last, run.job, each.failed
+    return rows
 
 
 async def _locate(

@@ -83,7 +83,8 @@ class Services:
             may_plan_zones=lambda: group.fitness.may_plan_zones,
         )
         self.overview = OverviewService(replica, slices, self.jobs.names, self.stalls, open_archive)
-        self.workers = WorkerService(replica, dispatcher, group.leases)
+        self.logs = LogService(replica, open_archive, dispatcher.is_crowded)
+        self.workers = WorkerService(replica, dispatcher, group.leases, self.logs)
         self.queues = QueueService(
             replica, slices, workers=lambda: list(dispatcher.sessions), job_names=self.jobs.names
         )
@@ -91,7 +92,6 @@ class Services:
         self.usage_metrics = UsageMetrics(self.usage, slices)
         self.job_series = JobSeries(replica, slices, dispatcher, self.jobs.names)
         self.access = AccessService(replica, slices)
-        self.logs = LogService(replica, open_archive)
         self.fences = FenceService(replica)
         self.calendars = CalendarService(replica, slices, group.zones)
         self.cluster = ClusterService(

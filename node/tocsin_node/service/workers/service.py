@@ -14,6 +14,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.node_limit import NodeLimit
+from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.workers import _hosts, _listing
 from tocsin_node.service.workers._drains import (
     drain_deadline_ms,
@@ -40,10 +41,17 @@ DRAIN_REASON_LENGTH_MAX = 256
 class WorkerService:
     """Serves the worker sessions of one node."""
 
-    def __init__(self, replica: Replica, dispatcher: Dispatcher, leases: Leases) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        dispatcher: Dispatcher,
+        leases: Leases,
+        logs: LogService | None = None,
+    ) -> None:
         self.replica = replica
         self.dispatcher = dispatcher
         self.leases = leases
+        self.logs = logs
         self.time_slice = SharedSlice(replica.clock)  # shared by the frames of all sessions
         self.reports = ReportMerger(replica)
         self.timers = SessionTimers(replica.clock)

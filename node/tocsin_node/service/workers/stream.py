@@ -54,6 +54,7 @@ from tocsin_node.service.workers._hello import (
     SLOTS_MAX,
     session_of,
 )
+from tocsin_node.service.workers._logs import ReportedLogs, upload_delay_ms
 from tocsin_node.service.workers._reports import (
     BATCH_MAX,
     RETRY_S,
@@ -124,6 +125,9 @@ class SessionStream:
             self._name,
             context.caller,
         )
+        self._logs = ReportedLogs(
+            service.logs, lambda acks: self._send(_Frame(log_acks=acks), may_wait=True)
+        )
         self._cut_off: asyncio.TimerHandle | None = None
         self._was_cut = False
 
@@ -160,7 +164,7 @@ class SessionStream:
     def release(self) -> None:
         """Breaks the cycles of an ended stream, because a leader rarely collects old garbage."""
         self._session = self._refusal = self._handler = None
-        del self._checkpoints, self._requests, self._context
+        del self._checkpoints, self._logs, self._requests, self._context
 
     def _leave(self, session: Session) -> None:
         dispatcher, pace = self._service.dispatcher, self._pace
@@ -362,6 +366,10 @@ class SessionStream:
     def assign(self, seq: int, runs: Sequence[Assigned], *, prefetched: bool) -> None:
         frame = _Frame()
         frame.assignments.prefetched = prefetched
+        dispatcher = self._service.dispatcher
+        if self._pace is not None and dispatcher.is_crowded():
+            delay_ms = upload_delay_ms(len(dispatcher.sessions))
+            frame.assignments.log_delay.FromMilliseconds(delay_ms)
         size_bytes = put_assignments(
             frame.assignments,
             seq,
@@ -519,6 +527,7 @@ class SessionStream:
             max_batch=REPORTS_ADVISED,
             incarnation=replica.state.incarnation,
             reads_groups=True,
+            reads_logs=self._logs.are_accepted(),
             sends_confirmations=hello.reads_confirmations,
             shard=replica.config.shard_id,
             relayed=hello.reads_shards and (self._context.forwarded or self._context.relay),
@@ -559,6 +568,8 @@ class SessionStream:
             self._take_credit(session, frame.credit)
         elif kind == "completions":
             check_reports(frame.completions)
+            if frame.completions.HasField("logs"):
+                self._logs.take(frame.completions, self._context.caller)
             if frame.completions.HasField("credit"):
                 self._take_credit(session, frame.completions.credit)
             await self._write_to_log(frame.completions)
