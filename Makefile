@@ -258,7 +258,7 @@ $(BIN)/pip:
 	$(@D)/venv/bin/python $(PIP_INSTALL) -r $(@D)/requirements.lock \
 	  && $(@D)/venv/bin/python -m pip check --quiet \
 	  || { rm -rf $(@D)/venv; echo "Celery and Redis could not be installed" >&2; }
-	if command -v npm >/dev/null; then npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund \
+	if command -v npm >/dev/null; then cd $(@D) && npm ci --ignore-scripts --no-audit --no-fund \
 	  || echo "graphile-worker could not be installed" >&2; fi
 	@touch $@
 

@@ -9,20 +9,25 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import functools
 import os
 import sys
 
 from bench import _cluster
 from bench.fleet._steps import Found, progress
-from bench.fleet.company import Company, has_standbys, running
+from bench.fleet.company import Company, has_standbys, new_settings, running
+from bench.fleet.haproxy import start_haproxy
 from bench.fleet.trial import FAULTS, Trial, alternate
+
+PROXIED_PER_WORKER = 5  # connections, as the manual advises
+PROXIED_COVERAGE_S = 30  # Behind a proxy, older releases never get all their standbys.
 
 
 def main() -> int:
     options = parse_options(sys.argv[1:])
     found = {"bench": "failover", "teams": options.teams, "apart": options.apart}
-    found |= _cluster.surroundings()
+    found |= {"haproxy": options.haproxy} | _cluster.surroundings()
     found |= asyncio.run(compare(options) if options.against else measure(options))
     found["load_average_after"] = round(os.getloadavg()[0], 2)
     _cluster.report(found, as_json=options.json)
@@ -43,6 +48,7 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     add("--idle", type=float, default=15, help="seconds for which to measure the idle cost")
     add("--rate", type=float, default=0, help="workers started a second; default: as they connect")
     add("--apart", action="store_true", help="sampled and busy teams get separate processes")
+    add("--haproxy", action="store_true", help="workers reach a new cluster only through HAProxy")
     add("--against", metavar="VERSION", help="a commit or checkout to alternate with")
     add("--pairs", type=int, default=3)
     add("--workers-of", metavar="VERSION", help="default: the version of the nodes")
@@ -64,22 +70,32 @@ async def compare(options: argparse.Namespace) -> Found:
 
 async def measure(options: argparse.Namespace, version: str = "", seed: int = 0) -> Found:
     library = options.workers_of or version
-    stands_by = has_standbys(version) and has_standbys(library)
-    async with running(options.teams, version=version) as company:
+    stands_by = has_standbys(version) and has_standbys(library) and not options.haproxy
+    settings = new_settings(version) if options.haproxy else ""
+    async with running(options.teams, version=version, settings=settings) as company:
         trial = Trial(company, sample=options.sample, busy=options.busy, seed=seed)
         sampled = trial.idle[: options.sample * len(options.faults)]
         apart = sampled + trial.busy if options.apart else []
         groups = filter(None, [apart, sorted(set(range(options.teams)) - set(apart))])
         how = {"version": library, "per_s": options.rate}
+        if options.haproxy:
+            how["endpoints"] = [start_haproxy(company, maxconn=PROXIED_PER_WORKER * options.teams)]
         start = await trial.start(*({"teams": teams, **how} for teams in groups))
         await trial.settle(stands_by=stands_by)
         found = {"start": start, "idle": await _idle_cost(company, options.idle)}
         start["elections"] = (await company.status()).term - start.pop("first_term")
         await trial.start_long_attempts()
         for number, fault in enumerate(options.faults, 1):
-            found[fault] = await trial.fail(fault, delay_s=options.delay)
+            if options.haproxy:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(trial.until_covered(), PROXIED_COVERAGE_S)
+            standbys = await trial.standbys()
+            welcomes = trial.counts()["welcomes"]
+            found[fault] = await trial.fail(fault, delay_s=options.delay) | {"standbys": standbys}
+            found[fault] |= await trial.until_back()
+            found[fault]["reconnects"] = trial.counts()["welcomes"] - welcomes
             if number < len(options.faults):
-                found[fault] |= await trial.recover()
+                await company.restart_failed()
                 await trial.settle(stands_by=stands_by)
         found["lost"] = len(await trial.finish())
     return progress(version or "this checkout", found)

@@ -15,11 +15,14 @@ import subprocess
 import time
 from datetime import UTC, datetime
 
+from bench.fleet._steps import Found
 from bench.fleet.company import Company, running, until
+from bench.fleet.trial import alternate
 from tocsin import Cron, Job
 
 LEAD_S = 12  # lets the leader read the jobs ahead, as it would in production
 PATIENCE_S = 900
+COMPARED = [("midnight", name) for name in ("herd_s", "node_cpu_us_per_run", "tick_wait_s")]
 
 
 def main() -> None:
@@ -35,24 +38,37 @@ def main() -> None:
     add("--version", default="", help="a commit or checkout whose nodes to run")
     add("--settings", default="", help="YAML to append to the cluster file")
     add("--archive", action=argparse.BooleanOptionalAction, default=True)
-    asyncio.run(measure(parser.parse_args()))
+    add("--against", metavar="VERSION", help="a commit or checkout to alternate with")
+    add("--pairs", type=int, default=3)
+    options = parser.parse_args()
+    if options.pairs <= 0:
+        parser.error("--pairs must be positive")
+    asyncio.run(compare(options) if options.against else measure(options, options.version))
 
 
-async def measure(options: argparse.Namespace) -> None:
-    settings, version, archive = options.settings + "\n", options.version, options.archive
+async def compare(options: argparse.Namespace) -> None:
+    async def once(version: str, seed: int) -> Found:
+        return await measure(options, version or options.version)
+
+    print(json.dumps(await alternate(once, options.against, options.pairs, COMPARED)))
+
+
+async def measure(options: argparse.Namespace, version: str) -> Found:
+    settings, archive = options.settings + "\n", options.archive
     async with running(
         options.teams, version=version, settings=settings, archive=archive
     ) as company:
         await company.start_tick()
-        await herd(company, options)
+        figures = await herd(company, options)
         if options.aged:
             unpin(company)
             await asyncio.sleep(options.rest)
             await doctor(company)
             await restart(company)
+    return {"midnight": figures}
 
 
-async def herd(company: Company, options: argparse.Namespace) -> None:
+async def herd(company: Company, options: argparse.Namespace) -> Found:
     queue = "common" if options.workers < options.teams else ""
     fleet = await company.start_workers(options.workers, queue=queue).connected()
     due_s = int(time.time() + LEAD_S + options.jobs / options.store_rate)
@@ -78,7 +94,7 @@ async def herd(company: Company, options: argparse.Namespace) -> None:
     # A late run covers the times that it missed, so its own due time can understate the wait.
     late_s = max(start - due for due, start in company.ticks(due_s))
     wait_s, counts = max(late_s, company.longest_gap_s(due_s) - 1), fleet.counts() - before
-    report(
+    return report(
         herd_s=took_s,
         node_cpu_us_per_run=1e6 * nodes_s / options.jobs,
         worker_cpu_s=fleet.cpu_s() - workers_s,
@@ -140,8 +156,10 @@ async def restart(company: Company) -> None:
     report(restart_s=time.time() - began_s, node_cpu_s=company.cpu_s())
 
 
-def report(**figures: float) -> None:
-    print(json.dumps({name: round(value, 2) for name, value in figures.items()}), flush=True)
+def report(**figures: float) -> Found:
+    rounded = {name: round(value, 2) for name, value in figures.items()}
+    print(json.dumps(rounded), flush=True)
+    return rounded
 
 
 if __name__ == "__main__":

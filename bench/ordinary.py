@@ -42,6 +42,8 @@ LOGS = {"logs": b"done\n", "command": b"hi\n"}
 LOGS_CHECKED = 20
 _SHAPE = re.compile(r"(function|prefetch|logs|command|https?|reuse|slow):([1-9]\d?)x([1-9]\d{0,3})")
 
+Rounds = dict[str, list[dict[str, float]]]  # the figures of each round, for "this" and "other"
+
 
 def main() -> None:
     parser = _cluster.parser(__doc__, jobs=2_000, rounds=3)
@@ -57,27 +59,39 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     found: dict[str, Any] = {"bench": "ordinary", "jobs": options.jobs, **_cluster.surroundings()}
     found |= {"archive": options.archive, "https_key_exchange": _ordinary.CURVE}
+    results = _rounds(options)
     for shape in options.shapes:
-        found[shape] = _rounds(shape, options)
+        found[shape] = _summary(results[shape])
+        silent = shape.replace("logs:", "function:")
+        if silent != shape and silent in results:
+            pairs = zip(results[shape]["this"], results[silent]["this"], strict=True)
+            ratios = [logs["runs_per_s"] / plain["runs_per_s"] for logs, plain in pairs]
+            found[f"{shape}_rate_to_silent"] = _cluster.spread(ratios)
     _cluster.report(found, as_json=options.json)
 
 
-def _rounds(shape: str, options: argparse.Namespace) -> dict[str, Any]:
-    """The medians of a shape. Every other round reverses the order, to cancel drift."""
+def _rounds(options: argparse.Namespace) -> dict[str, Rounds]:
+    """The results of each shape. Every other round reverses the order, to cancel drift."""
     pythons = {"this": Path(sys.executable)}
     if options.against:
         pythons["other"] = options.against.absolute() / ".venv/bin/python"
-    results: dict[str, list[dict[str, float]]] = {name: [] for name in pythons}
+    results = {shape: {name: [] for name in pythons} for shape in options.shapes}
+    turns = [(shape, name) for shape in results for name in pythons]
+    sizes = options.jobs, options.nodes
     for number in range(options.rounds):
-        for name in reversed(pythons) if number % 2 else pythons:
-            sizes = options.jobs, options.nodes
-            results[name].append(run_once(shape, *sizes, pythons[name], archive=options.archive))
-            print(f"{shape}, {name}: {json.dumps(results[name][-1])}", file=sys.stderr, flush=True)
+        for shape, name in reversed(turns) if number % 2 else turns:
+            figures = run_once(shape, *sizes, pythons[name], archive=options.archive)
+            results[shape][name].append(figures)
+            print(f"{shape}, {name}: {json.dumps(figures)}", file=sys.stderr, flush=True)
+    return results
+
+
+def _summary(results: Rounds) -> dict[str, Any]:
     medians = {
         name: {figure: median(each[figure] for each in rounds) for figure in rounds[0]}
         for name, rounds in results.items()
     }
-    if not options.against:
+    if "other" not in results:
         return medians["this"]
     pairs = zip(results["this"], results["other"], strict=True)
     ratios = [this["overhead_us"] / other["overhead_us"] for this, other in pairs]

@@ -3,7 +3,7 @@
 The measurements take turns, and each figure is the median over the rounds. OTHER is a checkout in
 which `make venv` has run.
 
-    python -m bench.ratios OTHER [--jobs 30000] [--rounds 5] [--json]
+    python -m bench.ratios OTHER [--jobs 30000] [--rounds 5] [--herd-only] [--json]
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from bench._cluster import report, spread, surroundings
 from bench.mixed import run_once
 
 PYTHON = Path(".venv/bin/python")
+MIXES = ("all", "uniform", "sync")
 RATIOS = (("herd", "other_herd"), ("all", "other_herd"), ("sync", "uniform"))
 
 
@@ -28,6 +29,7 @@ def main() -> None:
     parser.add_argument("other", type=Path, help="the checkout to compare with")
     parser.add_argument("--jobs", type=int, default=30_000)
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--herd-only", action="store_true", help="leave out the mixed herds")
     parser.add_argument("--json", action="store_true", help="one JSON line")
     options = parser.parse_args()
     if not (options.other / PYTHON).exists():
@@ -35,30 +37,38 @@ def main() -> None:
     if min(options.jobs, options.rounds) < 1:
         parser.error("counts must be at least 1")
     found: dict[str, Any] = {"bench": "ratios", "jobs": options.jobs, **surroundings()}
-    rounds = [_round(options.other.resolve(), options.jobs) for _ in range(options.rounds)]
+    rounds = [_round(options, number) for number in range(options.rounds)]
     for name in rounds[0]:
         fields = "runs_per_s", "cpu_us_per_run"
         found[name] = {field: median(each[name][field] for each in rounds) for field in fields}
     for name, base in RATIOS:
+        if name not in found:
+            continue
         ratios = [each[name]["cpu_us_per_run"] / each[base]["cpu_us_per_run"] for each in rounds]
         found[f"{name}_to_{base}"] = spread(ratios)
+    rates = [each["herd"]["runs_per_s"] / each["other_herd"]["runs_per_s"] for each in rounds]
+    found["herd_rate_to_other"] = spread(rates)
     report(found, as_json=options.json)
 
 
-def _round(other: Path, jobs: int) -> dict[str, Any]:
-    return {
-        "herd": _herd(Path(sys.executable), Path.cwd(), jobs),
-        "other_herd": _herd(other / PYTHON, other, jobs),
-        **{mix: run_once(f"--jobs={jobs}", f"--mix={mix}") for mix in ("all", "uniform", "sync")},
-    }
+def _round(options: argparse.Namespace, number: int) -> dict[str, Any]:
+    """Every other round reverses the order of the two herds, to cancel drift."""
+    pythons = {"herd": Path(sys.executable), "other_herd": options.other.resolve() / PYTHON}
+    found = {}
+    for name in reversed(pythons) if number % 2 else pythons:
+        found[name] = _herd(pythons[name], options.jobs)
+        print(f"{name}: {json.dumps(found[name])}", file=sys.stderr, flush=True)
+    for mix in () if options.herd_only else MIXES:
+        found[mix] = run_once(f"--jobs={options.jobs}", f"--mix={mix}")
+    return found
 
 
-def _herd(python: Path, checkout: Path, jobs: int) -> Any:
+def _herd(python: Path, jobs: int) -> Any:
     command = [str(python), "-m", "bench.herd", f"--jobs={jobs}", "--slots=5000", "--json"]
-    with subprocess.Popen(command, cwd=checkout, stdout=subprocess.PIPE, text=True) as done:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as done:
         output, _ = done.communicate()  # survives Ctrl-C, as in `run_once`
     if done.returncode:
-        raise RuntimeError(f"bench.herd failed in {checkout}: {output}")
+        raise RuntimeError(f"bench.herd failed with {python}: {output}")
     return json.loads(output)
 
 

@@ -64,6 +64,16 @@ def source_of(version: str) -> dict[str, str]:
     return source_of("") | {"PYTHONPATH": f"{folder}/client:{folder}/node"}
 
 
+def new_settings(version: str) -> str:
+    """The sections that `cluster init` of that version adds to the cluster file."""
+    script = (
+        "import yaml; from tocsin_node.security.provision import NEW_SETTINGS;"
+        "print(yaml.safe_dump(NEW_SETTINGS))"
+    )
+    environment = os.environ | source_of(version)
+    return subprocess.check_output([sys.executable, "-c", script], env=environment, text=True)
+
+
 def _has_archive(version: str) -> bool:
     return (_root_of(version) / "node/tocsin_node/archive").is_dir()
 

@@ -22,7 +22,7 @@ from tocsin._transport.web import WebClient
 from tocsin.client._logs import log_urls
 
 EARLY_S = 7  # CPU time counts from here, before any worker prepares for the due time
-SCAN_S = 5  # until the leader notices a new schedule
+SCAN_S = 9  # until the leader notices a new schedule, with a margin
 JOBS_STORED_PER_S = 500  # a low estimate
 FIRED_S = 30  # by then the jobs have fired, even after a failover
 PATIENCE_S = 90  # runs and logs that take longer count as missing, and as this late

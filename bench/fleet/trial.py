@@ -120,6 +120,11 @@ class Trial:
             raise
         progress("covered", {"after_s": round(time.time() - began_s, 1)})
 
+    async def standbys(self) -> Found:
+        """How many each follower holds, in a cluster without shards."""
+        [shard] = await self.company.client.list_shards()
+        return progress("standbys", await self.company.standbys(shard))
+
     async def _busy_in(self, shard: int) -> int:
         places = await self.company.client.locate_namespaces(f"t{n}" for n in self.busy)
         return list(places.values()).count(shard)
@@ -153,10 +158,13 @@ class Trial:
         }
         return progress(f"{fault} {' '.join(sorted(company.down))}", found)
 
+    async def until_back(self) -> Found:
+        await self.until_connected()
+        return progress("back", {"back_s": round(time.time() - self._fault_s, 1)})
+
     async def recover(self) -> Found:
         """Restarts the failed nodes, but only once all workers have returned without them."""
-        await self.until_connected()
-        found = progress("back", {"back_s": round(time.time() - self._fault_s, 1)})
+        found = await self.until_back()
         await self.company.restart_failed()
         return found
 
