@@ -22,7 +22,7 @@ from tocsin.v1.worker_pb2 import StandbyPlan
 from tocsin.worker import _standbys as worker_standbys
 from tocsin.worker._connection import Connection
 from tocsin_node.core import shares
-from tocsin_node.leader.dispatch import standbys
+from tocsin_node.leader.dispatch import standbys, window
 from tocsin_node.service.workers import _standbys as node_standbys
 
 
@@ -70,7 +70,7 @@ async def test_lease_holders_are_called_first_and_then_each_queue_in_turn(
     await session.lease()
     session.stream.cancel()
     await until(lambda: not dispatcher.sessions)
-    monkeypatch.setattr(standbys, "CALLS_MAX", 0)
+    monkeypatch.setattr(window, "SIZE_MIN", 0)
     streams = []
     for queue, name in ("red", "a"), ("red", "b"), ("red", "c"), ("blue", "d"), ("idle", "e"):
         streams.append(await stand_by(teams.root, queue, instance_id=name))
@@ -79,7 +79,7 @@ async def test_lease_holders_are_called_first_and_then_each_queue_in_turn(
         await until(lambda count=count: sum(each.prompted for each in dispatcher.sessions) == count)
     streams.append(await stand_by(teams.root, "green", instance_id="holder"))
 
-    monkeypatch.setattr(standbys, "CALLS_MAX", 64)
+    monkeypatch.setattr(window, "SIZE_MIN", 64)
     await until(lambda: dispatcher.standbys._called)
     called = [each.worker.worker_id for each in dispatcher.standbys._called]
     assert called == ["green", "red", "blue", "red", "red"]

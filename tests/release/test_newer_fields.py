@@ -49,7 +49,7 @@ EXEMPT = {
     "it offers a feature, or is sent only after the leader has offered one": """
         Hello.reads_groups Hello.reads_columns Hello.reads_confirmations Hello.forgotten_token
         Hello.reads_pace Hello.fleet_return Hello.prefetches Credit.prefetch
-        Credit.prefetch_handlers Hello.reads_standbys
+        Credit.prefetch_handlers Hello.reads_standbys Hello.reads_ready_in
         Hello.features Hello.host Hello.reads_shards Completions.successes Completions.credit
         Completions.Item.withdrawn ApplyJobsRequest.columns
     """,

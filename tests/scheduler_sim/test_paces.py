@@ -20,7 +20,7 @@ from tocsin.schedule import Cron
 from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
 from tocsin.worker._session import Session
 from tocsin_node.leader import incidents
-from tocsin_node.leader.dispatch import crowd, dispatcher, paces
+from tocsin_node.leader.dispatch import crowd, dispatcher, paces, window
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.service.workers.stream import SessionStream
 
@@ -96,7 +96,7 @@ def lasting(seconds):
 def test_random_histories_with_slow_paces(seed, monkeypatch):
     if seed % 5 < 2:  # One unanswered prompt makes a crowd.
         monkeypatch.setattr(crowd, "OFFERS_PER_PASS", 1)
-        monkeypatch.setattr(crowd, "UNANSWERED_MAX", 1)
+        monkeypatch.setattr(window, "SIZE_MIN", 1)
     kind = without_standbys() if seed % 4 < 2 else contextlib.nullcontext()
     with paced(interval_s=(1, 4, 30)[seed % 3], return_s=(0.2, 2)[seed % 2]), kind:
         play(seed)
@@ -186,7 +186,7 @@ def test_a_crowd_waits_for_unanswered_prompts_but_only_briefly(monkeypatch):
             worker.kill(silent=True)
         with counting(SessionStream, "prompt") as prompts, counting(Placement, "pick") as passes:
             call(sim, sim.client.trigger_many([f"default/{team}" for team in teams[:-1]]))
-            sim.run_for(0.3)
+            sim.run_for(0.25)
             assert prompts.call_count == 4
             assert passes.call_count < 20
             call(sim, sim.client.trigger(f"default/{teams[-1]}"))
@@ -195,7 +195,7 @@ def test_a_crowd_waits_for_unanswered_prompts_but_only_briefly(monkeypatch):
         WorkerProcess(sim, tuple(teams), slots=4)
 
     monkeypatch.setattr(crowd, "OFFERS_PER_PASS", 2)
-    monkeypatch.setattr(crowd, "UNANSWERED_MAX", 4)
+    monkeypatch.setattr(window, "SIZE_MIN", 4)
     monkeypatch.setattr(dispatcher, "AHEAD_MAX", 0)
     monkeypatch.setattr(WorkerProcess, "_replace", lambda _: None)
     run(script)
@@ -404,6 +404,7 @@ def test_a_worker_searches_for_a_leader_only_if_it_lacks_a_standby():
 
 def test_sessions_with_an_unused_shard_return_last_and_slowly_but_are_awaited():
     class Idle:
+        reads_ready_in = False
         assigned_ms = 0, 0
 
         def __init__(self, number):

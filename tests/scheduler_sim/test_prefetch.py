@@ -173,7 +173,7 @@ def test_free_slots_of_other_workers_come_first(queues):
 
 
 def test_free_slots_come_first_even_if_their_worker_is_served_later():
-    def one_at_a_time(crowd):
+    def one_at_a_time(crowd, ready_runs):
         return sorted(crowd._candidates, key=lambda offer: len(offer.queues))[:1]
 
     with mock.patch.object(Crowd, "next_offers", one_at_a_time):

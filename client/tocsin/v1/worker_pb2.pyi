@@ -368,6 +368,7 @@ class Hello(_message.Message):
     READS_PACE_FIELD_NUMBER: _builtins.int
     FLEET_RETURN_FIELD_NUMBER: _builtins.int
     READS_STANDBYS_FIELD_NUMBER: _builtins.int
+    READS_READY_IN_FIELD_NUMBER: _builtins.int
     PREFETCHES_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Required. A display name, such as the host and process ID. 1 to 128 printable characters."""
@@ -407,6 +408,8 @@ class Hello(_message.Message):
     """The worker follows `Pace` and `HeartbeatAck.prompt`, which makes it much cheaper while idle."""
     reads_standbys: _builtins.bool
     """The worker follows `Pace.standbys`."""
+    reads_ready_in: _builtins.bool
+    """The worker follows `Pace.ready_in`."""
     prefetches: _builtins.bool
     """The worker would like to hold runs beyond its slots. See `Credit.prefetch`."""
     @_builtins.property
@@ -457,11 +460,12 @@ class Hello(_message.Message):
         reads_pace: _builtins.bool = ...,
         fleet_return: _duration_pb2.Duration | None = ...,
         reads_standbys: _builtins.bool = ...,
+        reads_ready_in: _builtins.bool = ...,
         prefetches: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "prefetches", b"prefetches", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_shards", b"reads_shards", "reads_standbys", b"reads_standbys", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "prefetches", b"prefetches", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_ready_in", b"reads_ready_in", "reads_shards", b"reads_shards", "reads_standbys", b"reads_standbys", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -480,6 +484,7 @@ class Pace(_message.Message):
     FLEET_RETURN_FIELD_NUMBER: _builtins.int
     MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
     STANDBYS_FIELD_NUMBER: _builtins.int
+    READY_IN_FIELD_NUMBER: _builtins.int
     membership_index: _builtins.int
     """As in `ListEndpointsResponse`, so that the worker need not poll for new members."""
     @_builtins.property
@@ -503,6 +508,12 @@ class Pace(_message.Message):
     def standbys(self) -> Global___StandbyPlan:
         """Only in a HeartbeatAck, and if Hello sets `reads_standbys`. If unset, keep the open standbys."""
 
+    @_builtins.property
+    def ready_in(self) -> _duration_pb2.Duration:
+        """A run on this worker's queues is about to be due. Unless this is 0, repeat the Credit after this
+        time, so that the run needs no prompt. Only if Hello sets `reads_ready_in`.
+        """
+
     def __init__(
         self,
         *,
@@ -511,10 +522,11 @@ class Pace(_message.Message):
         fleet_return: _duration_pb2.Duration | None = ...,
         membership_index: _builtins.int = ...,
         standbys: Global___StandbyPlan | None = ...,
+        ready_in: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return", "interval", b"interval", "return_after", b"return_after", "standbys", b"standbys"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return", "interval", b"interval", "ready_in", b"ready_in", "return_after", b"return_after", "standbys", b"standbys"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return", "interval", b"interval", "membership_index", b"membership_index", "return_after", b"return_after", "standbys", b"standbys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return", "interval", b"interval", "membership_index", b"membership_index", "ready_in", b"ready_in", "return_after", b"return_after", "standbys", b"standbys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

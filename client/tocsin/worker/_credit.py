@@ -36,6 +36,7 @@ class Credit:
         self.assign_seq = 0  # the number of the last assignment frame received
         self.allows_prefetch = False
         self.prefetch = 0  # the current credit beyond the slots
+        self.repeat_time = math.inf  # when to send it even if unchanged, as a sign of life
         self._handlers = handlers  # a live view of those that may be prefetched
         self._sent: tuple[int, int, int] | None = None  # the slots, `assign_seq` and `prefetch`
         self._sent_time = -math.inf
@@ -57,7 +58,7 @@ class Credit:
                 # it acknowledges them, and they cannot start before that.
                 return -math.inf
             if slots == sent and prefetch == self.prefetch:
-                return math.inf
+                return self.repeat_time
             if slots < sent and is_shared:
                 return -math.inf  # withdraw at once the slots that went to another shard
             if 0 < (slots - sent) * 4 < max(1, slots):
@@ -66,6 +67,8 @@ class Credit:
 
     def next_frame(self, slots: int, now: float) -> worker_pb2.Credit:
         self._sent, self._sent_time = (slots, self.assign_seq, self.prefetch), now
+        if now >= self.repeat_time:
+            self.repeat_time = math.inf
         frame = worker_pb2.Credit(slots=slots, seen_assign_seq=self.assign_seq)
         if self.prefetch:
             frame.prefetch, frame.prefetch_handlers[:] = self.prefetch, sorted(self._handlers)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
+import random
 from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from tocsin import _convert
 from tocsin.v1 import worker_pb2
-from tocsin.worker._lease import Key, Lease, LeaseTable
+from tocsin.worker._lease import PROOF_AGE_MAX, Key, Lease, LeaseTable
 from tocsin.worker._pace import Pace
 from tocsin.worker._reports import put_lease
 
@@ -23,6 +24,11 @@ LEASED_EVERY_MAX = 2.5
 # Seconds to wait for the leader's Confirmed frame for a new lease. After that, the worker sends a
 # heartbeat, whose acknowledgement also confirms the lease.
 NAME_AFTER = 0.25
+PACED_NAME_AFTER = 1.5  # in a large fleet, where that frame is late because the leader is busy
+# A worker that got ready for a due time first renews its lease after a random multiple of the usual
+# time, in this range, so that workers that start together do not renew together.
+FIRST_RENEWAL = 0.5, 1.5
+READY_FOR = 9.0  # seconds for which its heartbeat is proof enough to start a default lease
 # Heartbeats leave out a lease whose handler has not started, or has ended, until this fraction of
 # the lease's duration has passed. Most such leases end before they need renewing.
 IDLE_NAMED_AFTER = 1 / 15
@@ -47,10 +53,12 @@ class Heartbeats:
         self._seq = 0
         self._regular_time = -math.inf
         self._any_time = -math.inf
+        self._first_renewal = -math.inf
 
     def welcomed(self, welcome: worker_pb2.Welcome, hello_sent: float) -> None:
         if welcome.HasField("pace"):
             self._regular_time = hello_sent
+            self._shortest = min((lease.duration for lease in self._new), default=math.inf)
         interval = _convert.seconds(welcome.heartbeat_interval)
         self._every = min(HEARTBEAT_EVERY, interval or HEARTBEAT_EVERY)
         self._name_after = NAME_AFTER if welcome.sends_confirmations else 0.0
@@ -58,27 +66,46 @@ class Heartbeats:
     def assigned(self, leases: Sequence[Lease]) -> None:
         """Records new leases, which have the same duration."""
         self._new.extend(leases)
-        if leases:
-            self._shortest = min(self._shortest, leases[0].duration)
+        if not leases:
+            return
+        self._shortest = min(self._shortest, leases[0].duration)
+        if self.pace is not None and self.is_ready(leases[0].received):
+            factor = random.uniform(*FIRST_RENEWAL)  # noqa: S311 - jitter
+            renewal = leases[0].received + factor * self._leased_every()
+            is_first = len(self._table) == len(leases)
+            self._first_renewal = renewal if is_first else min(renewal, self._first_renewal)
+
+    def is_ready(self, now: float) -> bool:
+        """Whether a recent heartbeat has prepared for a due time, whose run then needs no other."""
+        if self.pace is None or self.pace.ready_in is None:
+            return False
+        return now - self._regular_time < READY_FOR
 
     def hurry(self) -> None:
         """Makes the regular heartbeat due now."""
         self._regular_time = -math.inf
 
+    def _leased_every(self) -> float:
+        return max(self._every, min(self._shortest * LEASED_FRACTION, LEASED_EVERY_MAX))
+
     def _regular_due(self) -> float:
+        last = self._regular_time
         if self.pace is None:
-            return self._regular_time + self._every
-        every = self.pace.interval
-        if self._table:
-            every = min(every, self._shortest * LEASED_FRACTION, LEASED_EVERY_MAX)
-        return self._regular_time + max(every, self._every)
+            return last + self._every
+        due = last + max(self.pace.interval, self._every)
+        if not self._table or last == -math.inf:
+            return due
+        # A new lease counts from the last heartbeat, so its first renewal cannot wait for long.
+        postponed = min(self._first_renewal, last + self._shortest * PROOF_AGE_MAX)
+        return min(due, max(last + self._leased_every(), postponed))
 
     def due(self) -> float:
         """Returns when the next heartbeat is due. An unconfirmed lease can make it due early."""
         due, new = self._regular_due(), self._new
         while new:
             if _awaits_confirmation(new[0]):
-                return min(due, max(self._any_time, new[0].received) + self._name_after)
+                patience = PACED_NAME_AFTER if self.pace and self._name_after else self._name_after
+                return min(due, max(self._any_time, new[0].received) + patience)
             new.popleft()
         return due
 
@@ -95,6 +122,7 @@ class Heartbeats:
         self._new.clear()
         if now >= self._regular_due():
             self._regular_time, held = now, self._table.held()
+            self._first_renewal = -math.inf
             self._shortest = min((lease.duration for lease in held), default=math.inf)
             named = [lease for lease in held if _needs_renewal(lease, now)]
         elif not named:

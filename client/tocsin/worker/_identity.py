@@ -51,6 +51,7 @@ class Identity:
             reads_shards=True,
             reads_pace=True,
             reads_standbys=True,
+            reads_ready_in=True,
             prefetches=self.prefetches,
             features=FEATURES,
             forgotten_token=forgotten_token,

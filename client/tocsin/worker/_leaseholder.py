@@ -57,6 +57,7 @@ class Leaseholder(abc.ABC):
         shard: int,
         identity: Identity,
         start: Callable[[Sequence[Assigned]], Sequence[Attempt]],
+        *,
         clock: Callable[[], float],
         lifetime: Lifetime | None,
     ) -> None:

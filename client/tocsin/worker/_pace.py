@@ -21,6 +21,7 @@ class Pace(NamedTuple):
     return_after: float
     fleet_return: float
     membership_index: int
+    ready_in: float | None = None
 
 
 def pace_of(answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> Pace | None:
@@ -32,6 +33,7 @@ def pace_of(answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> Pace | None
         min(_convert.seconds(pace.return_after), RETURN_AFTER_MAX),
         _convert.seconds(pace.fleet_return),
         pace.membership_index,
+        _convert.seconds(pace.ready_in) if pace.HasField("ready_in") else None,
     )
 
 

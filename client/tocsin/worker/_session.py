@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Sequence
 
 from tocsin import _convert
@@ -54,7 +55,7 @@ class Session(Leaseholder):
         clock: Callable[[], float] = boottime,
         lifetime: Lifetime | None = None,
     ) -> None:
-        super().__init__(worker, shard, identity, start, clock, lifetime)
+        super().__init__(worker, shard, identity, start, clock=clock, lifetime=lifetime)
         self.welcomes = 0  # number of handshakes that a leader has accepted
         self.share = Share()  # this shard's part of the free slots, if the cluster has shards
         self._connection = Connection(
@@ -264,6 +265,7 @@ class Session(Leaseholder):
     def _take_assignments(self, frame: worker_pb2.Assignments) -> None:
         now = self._clock()
         self._credit.assign_seq = frame.seq
+        self._credit.repeat_time = math.inf
         if frame.HasField("log_delay") and self._reports.logs is not None:
             self._reports.logs.postpone(frame)
         leases: list[Lease] = []
@@ -291,7 +293,7 @@ class Session(Leaseholder):
         if ack.seq:
             self._take_pace(ack)
         if ack.prompt:
-            self._heartbeat_at_once()
+            self._answer_prompt()
         for lease in ack.lost:
             self._lose(_key(lease))
         for cancel in ack.cancels:
@@ -299,9 +301,19 @@ class Session(Leaseholder):
         if self.unstarted.unconfirmed:
             self._start_confirmed()
 
+    def _answer_prompt(self) -> None:
+        """Any frame shows that the worker is alive, and a Credit needs no reply."""
+        if self._heartbeats.is_ready(now := self._clock()):
+            self._credit.repeat_time = now
+            self.wake_up()
+        else:
+            self._heartbeat_at_once()
+
     def _take_pace(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
         pace = self._heartbeats.pace = pace_of(answer)
         if pace is not None or self._connection.pace is not None:
+            ready_in = pace.ready_in if pace else None
+            self._credit.repeat_time = self._clock() + (ready_in or math.inf)
             self._connection.follow(pace)
             if pace is None or answer.pace.HasField("standbys"):
                 self._connection.stand_by(answer.pace.standbys)
@@ -359,10 +371,16 @@ class Session(Leaseholder):
                 await stream.finish()
                 return None
             now = self._clock()
-            within = min(self.tick(), max(0.0, self._next_due() - now))
+            within = min(self._writer_tick(), max(0.0, self._next_due() - now))
             self._writer_wake_time = now + within
             await woken(self._wake, within)
             self._writer_wake_time = float("-inf")
+
+    def _writer_tick(self) -> float:
+        """Running attempts need no polling, because `_watch_deadlines` wakes the writer."""
+        if self._connection.pace is None or self.draining.reason is not None:
+            return TICK
+        return self.tick() if self._worker.start_window.is_limiting else RESTING_TICK
 
     def _next_frame(self) -> worker_pb2.SessionRequest | None:
         now = self._clock()
@@ -475,6 +493,8 @@ class Session(Leaseholder):
             self._stop_overdue()
             self._stop_drained()
             self.find_stuck()
+            if self._reports.unsent:
+                self._wake_if_due()
             left = self.table.next_check - self._clock()
             await asyncio.sleep(min(TICK, max(0.001, left)))
             if self._may_rest():

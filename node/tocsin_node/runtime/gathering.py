@@ -18,11 +18,13 @@ class Gathering:
 
     Attributes:
         until_ms: the cluster time at which batching ends. The ticker sets it.
+        is_crowded: workers wait for their turns, so grants will follow. The dispatcher sets it.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self.until_ms = 0
+        self.is_crowded = False
         self._waiting: list[asyncio.Future[None]] = []
         self._timer: asyncio.TimerHandle | None = None
 
@@ -39,7 +41,7 @@ class Gathering:
 
     async def wait(self, *, expects_grant: bool = False) -> None:
         """Returns when something else is proposed, or at once if nothing is expected."""
-        is_active = self.is_active()
+        is_active = self.is_crowded or self.is_active()
         if not (is_active or expects_grant):
             return
         loop = asyncio.get_running_loop()

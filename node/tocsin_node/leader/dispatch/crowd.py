@@ -2,8 +2,9 @@
 
 At midnight, thousands of teams' workers can all take runs. If they got them at once, their replies
 would queue for seconds, and they would suspect the leader and dial again. So the offers wait here
-instead, in order of arrival, where waiting costs nothing and urgent ones can go ahead. The turns
-pause while many prompts are unanswered, so they go only as fast as the replies are handled.
+instead, in order of arrival, where waiting costs nothing and urgent ones can go ahead. A turn
+lasts from a prompt or grant until a worker acknowledges its assignment, and a `Window` limits the
+open turns. An offer has one turn, however many workers share it.
 """
 
 from __future__ import annotations
@@ -12,14 +13,17 @@ from collections.abc import Collection
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from tocsin_node.leader.dispatch.window import Window
+
 if TYPE_CHECKING:
     from tocsin_node.leader.dispatch.ready import Offer, Ticket
 
 OFFERS_PER_PASS = 12  # and as many urgent ones, so neither kind starves
 FREQUENT_MS = 300_000
 DEFAULT_PRIORITY = 5
-UNANSWERED_MAX = 32  # offers
-ANSWER_MS = 500  # for which a prompt counts, so that dead workers delay others only briefly
+TURNS_MAX = 600  # in each window
+# Offers with few runs are served this many times as many at once, so that they share a log entry.
+SPARSE_FACTOR = 4
 
 
 class Crowd:
@@ -37,26 +41,49 @@ class Crowd:
         self.urgent: dict[Offer, None] = {}
         self.answered: dict[Offer, None] = {}
         self._since_ms = 0
-        self._prompted_ms: dict[Offer, int] = {}  # oldest first
+        self._window: Window[Offer] = Window(TURNS_MAX)
+        # Urgent offers bypass that one. They need a limit too, because all offers may be urgent.
+        self._urgent_window: Window[Offer] = Window(TURNS_MAX)
+        self.has_open_turns = False
 
-    def prompted(self, offer: Offer, elapsed_ms: int) -> None:
-        self._prompted_ms.setdefault(offer, elapsed_ms)
+    def is_near(self) -> bool:
+        """Whether enough offers have runs that their turns must be counted."""
+        return len(self._candidates) >= OFFERS_PER_PASS
 
-    def heard(self, offer: Offer) -> None:
-        self._prompted_ms.pop(offer, None)
+    def begin_turn(self, offer: Offer, elapsed_ms: int) -> None:
+        if offer not in self._window.turns and offer not in self._urgent_window.turns:
+            bypasses = offer in self.urgent and self._urgent_window.room() > 0
+            window = self._urgent_window if bypasses else self._window
+            window.begin(offer, elapsed_ms)
+            self.has_open_turns = True
+
+    def heard(self, offer: Offer, elapsed_ms: int) -> None:
+        """Records the answer to a prompt."""
+        self._window_of(offer).extend(offer, elapsed_ms)
         self.answered[offer] = None
 
+    def end_turn(self, offer: Offer, elapsed_ms: int) -> None:
+        self._window_of(offer).end(offer, elapsed_ms)
+
+    def _window_of(self, offer: Offer) -> Window[Offer]:
+        return self._urgent_window if offer in self._urgent_window.turns else self._window
+
     def expire(self, elapsed_ms: int) -> None:
-        times = self._prompted_ms
-        while times and times[oldest := next(iter(times))] <= elapsed_ms - ANSWER_MS:
-            del times[oldest]
+        if self.has_open_turns or self.is_near():
+            self._window.expire(elapsed_ms)
+            self._urgent_window.expire(elapsed_ms)
+            self.has_open_turns = bool(self._window.turns or self._urgent_window.turns)
 
     def is_paused(self) -> bool:
-        """Whether only the `answered` offers get a turn."""
-        return self.is_active and len(self._prompted_ms) >= UNANSWERED_MAX
+        """Whether only the `answered` and `urgent` offers get a turn."""
+        return self.is_active and not _room(self._window)
 
     def has_turns(self) -> bool:
-        return bool(self.answered if self.is_paused() else self._candidates)
+        if not self.is_active:
+            return bool(self._candidates)
+        if self.answered or (self.urgent and _room(self._urgent_window)):
+            return True
+        return not self.is_paused()
 
     def is_urgent(self, ticket: Ticket, previous_due_ms: int) -> bool:
         """Whether a run has a high priority, comes often, or came due after the crowd formed."""
@@ -66,12 +93,14 @@ class Crowd:
             or (self.is_active and ticket.due_time_ms > self._since_ms)
         )
 
-    def next_offers(self) -> list[Offer]:
+    def next_offers(self, ready_runs: int) -> list[Offer]:
         if not self.is_active:
             return list(self._candidates)
-        turns = 0 if self.is_paused() else OFFERS_PER_PASS
-        offers = dict.fromkeys(islice(self._candidates, turns))
-        for line, most in (self.urgent, turns), (self.answered, 2 * OFFERS_PER_PASS):
+        is_sparse = ready_runs <= SPARSE_FACTOR * len(self._candidates)
+        turns = OFFERS_PER_PASS * (SPARSE_FACTOR if is_sparse else 1)
+        offers = dict.fromkeys(islice(self._candidates, min(turns, _room(self._window))))
+        urgent_turns = min(turns, _room(self._urgent_window))
+        for line, most in (self.urgent, urgent_turns), (self.answered, 2 * turns):
             for offer in list(islice(line, most)):
                 if offer in self._candidates:
                     offers[offer] = None
@@ -84,7 +113,7 @@ class Crowd:
         if self.is_active or len(self._candidates) < OFFERS_PER_PASS:
             return False
         served_many = has_backlog and len(served) >= OFFERS_PER_PASS
-        self.is_active = served_many or len(self._prompted_ms) >= UNANSWERED_MAX
+        self.is_active = served_many or not self._window.room()
         self._since_ms = now_ms
         return self.is_active
 
@@ -100,3 +129,9 @@ class Crowd:
             self.answered.pop(offer, None)
             if offer in self._candidates:
                 self._candidates[offer] = self._candidates.pop(offer)
+
+
+def _room(window: Window[Offer]) -> int:
+    """Counts no room until a whole pass fits, because each pass costs a log entry."""
+    room = window.room()
+    return room if room >= OFFERS_PER_PASS else 0

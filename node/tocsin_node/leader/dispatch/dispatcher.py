@@ -29,7 +29,7 @@ from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.paces import Paces
 from tocsin_node.leader.dispatch.placement import Batch, Placement
 from tocsin_node.leader.dispatch.prompts import ROUND_MS
-from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY, Ticket
+from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY, Offer, Ticket
 from tocsin_node.leader.dispatch.returns import Returns
 from tocsin_node.leader.dispatch.sessions import (
     Assigned,
@@ -87,7 +87,8 @@ class Dispatcher(LeaderLoop):
             self._placement.ready, self.holders, leases, Returns(replica.clock), self._wake.set
         )
         self.paces = Paces(replica, self.sessions, lambda: self._placement)
-        self.standbys = Standbys(replica, self.sessions, self.holders)
+        self.standbys = Standbys(replica, self.sessions, self.holders, self.paces)
+        self.sessions.on_acknowledged = self._end_turn
         # The unfinished runs from earlier terms that have not been loaded yet. None once all are.
         self._inherited: Iterator[str] | None = None
         self._later: deque[str] = deque()  # those that are left to load between grants
@@ -122,10 +123,16 @@ class Dispatcher(LeaderLoop):
         if session.prompted:
             self._placement.prompts.answered(session)
             if session.offer is not None:
-                self._placement.ready.crowd.heard(session.offer)
+                self._placement.ready.crowd.heard(session.offer, self._replica.clock.elapsed_ms())
             self._wake.set()
         session.quiet = session.resting = session.prompted = False
         self.sessions.reconsider(session)
+
+    def _end_turn(self, offer: Offer) -> None:
+        crowd = self._placement.ready.crowd
+        crowd.end_turn(offer, self._replica.clock.elapsed_ms())
+        if crowd.has_turns():
+            self._wake.set()
 
     def is_crowded(self) -> bool:
         """Whether free workers wait for their turn to get ready runs."""
@@ -212,6 +219,7 @@ class Dispatcher(LeaderLoop):
         self._placement, self._inherited = Placement(self._replica), None
         self.sessions.reset(self._placement.ready)
         self.holders.clear()
+        self._replica.gathering.is_crowded = False
         self._later.clear()
         self._refusals.clear()
 
@@ -272,6 +280,7 @@ class Dispatcher(LeaderLoop):
                 backlogs.note(placement.ready.candidates)
             if batches := placement.pick(self.sessions, self.upcoming()):
                 self._tasks.spawn(self._grant(placement, batches), "a batch of grants")
+            self._replica.gathering.is_crowded = placement.ready.crowd.is_active
             if backlogs.is_used:
                 backlogs.report(placement.ready, placement.prompts.postponed)
             if placement.has_work():

@@ -10,16 +10,17 @@ them. A trigger can come at any time, so one that serves a short start deadline 
 
 from __future__ import annotations
 
-import asyncio
 import enum
 import random
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from tocsin_node.leader.dispatch.due_times import DueTimes
 from tocsin_node.leader.dispatch.placement import Placement
+from tocsin_node.leader.dispatch.ready import DELAYED
 from tocsin_node.leader.dispatch.returns import CONNECT_MS
 from tocsin_node.leader.dispatch.sessions import Session, Sessions
-from tocsin_node.leader.loop import LeaderLoop
+from tocsin_node.leader.loop import LeaderLoop, Wake
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
@@ -59,6 +60,7 @@ class Pace(NamedTuple):
     interval_ms: int
     return_after_ms: int
     fleet_return_ms: int
+    ready_in_ms: int | None = None
 
 
 class Paces(LeaderLoop):
@@ -71,6 +73,9 @@ class Paces(LeaderLoop):
         self._replica, self._sessions, self._placement = replica, sessions, placement
         self._ranks: list[set[Session]] = [set() for _ in Rank]
         self._imminent: set[str] = set()  # queues
+        self.due_times = DueTimes(0)
+        self.on_scan: Callable[[], None] = lambda: None
+        self._rest = Wake()
 
     def choose(self, session: Session, *, has_leases: bool, awaited: int = 0) -> Pace | None:
         """Ranks a session again, and returns its next pace. None means that the fleet is small.
@@ -94,11 +99,29 @@ class Paces(LeaderLoop):
         extra = (UNUSED_TURNS * shards - 1) * len(self._ranks[Rank.SPARE]) if shards > 1 else 0
         extra = min(extra, RETURNS_PER_S * INTERVAL_MS_MAX // 1_000)  # A job can arrive meanwhile.
         own_extra = extra if is_unused else 0
-        return Pace(
+        pace = Pace(
             min(interval_ms, LEASED_INTERVAL_MS_MAX) if has_leases else interval_ms,
             _return_ms(_uniform(ahead, last + own_extra), count + own_extra),
             slowest_ms + _return_ms(count + extra, count + extra) + CONNECT_MS,
         )
+        return self._prepared(session, pace) if session.reads_ready_in else pace
+
+    def _prepared(self, session: Session, pace: Pace) -> Pace:
+        """Adjusts a pace so that the worker is ready when its next run is due."""
+        self._wake.set()
+        plan = self.due_times.preparations.get(session.instance_id)
+        if plan is None:
+            return pace
+        now_ms = self._replica.clock.now_ms()
+        if (left_ms := plan.heartbeat_ms - now_ms) > INTERVAL_MS_MIN:
+            return pace._replace(interval_ms=min(pace.interval_ms, left_ms))
+        if now_ms >= plan.due_ms:
+            return pace
+        return pace._replace(ready_in_ms=max(0, plan.credit_ms - now_ms))
+
+    def scan_now(self) -> None:
+        self._wake.set()
+        self._rest.set()
 
     def is_fleet_large(self) -> bool:
         shards = len(self._replica.state.sharding.active()) or 1
@@ -148,16 +171,28 @@ class Paces(LeaderLoop):
         await self._wake.wait(None)
         clock, found = self._replica.clock, set[str]()
         began_ms = clock.elapsed_ms()
-        await TimeSlice(clock).run(self._scan(clock.now_ms() + NEAR_MS, found))
+        due_times = DueTimes(clock.now_ms())
+        await TimeSlice(clock).run(self._scan(clock.now_ms() + NEAR_MS, found, due_times))
         self._imminent = found
+        self.due_times = due_times
+        self.on_scan()
         rest_ms = max(SCAN_MS, REST_FACTOR * (clock.elapsed_ms() - began_ms))
-        await asyncio.sleep(min(rest_ms, SCAN_MS_MAX) / 1_000)
+        await self._rest.wait(min(rest_ms, SCAN_MS_MAX))
 
-    def _scan(self, until_ms: int, queues: set[str]) -> Iterator[None]:
-        for jobs in self._replica.state.due.walk(until_ms, SCAN_STEP):
-            queues.update([job.template.queue for job in jobs])
+    def _scan(self, until_ms: int, queues: set[str], due_times: DueTimes) -> Iterator[None]:
+        state, placement = self._replica.state, self._placement()
+        for jobs in state.due.walk(until_ms, SCAN_STEP):
+            if jobs:
+                queues.update([job.template.queue for job in jobs])
+                due_times.add(jobs[0].due_time_ms or 0, (job.template for job in jobs))
             yield
-        yield from map(queues.add, self._placement().queues_due(until_ms))
+        yield from map(queues.add, placement.ready.queues())
+        for due_ms, ticket in placement.delayed(until_ms):
+            if ticket.place is DELAYED:
+                queues.add(ticket.spec.queue)
+                due_times.add(due_ms, [ticket.spec])
+            yield
+        yield from due_times.plan(self._sessions, len(state.sharding.active()) or 1)
 
 
 def _interval_ms(sessions: int) -> int:

@@ -154,11 +154,9 @@ class Placement:
         times = delayed_ms, self.capacity.next_refill_ms()
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
-    def queues_due(self, until_ms: int) -> Iterator[str]:
-        """Yields the queues of runs that are ready or will be by then, and "" after other steps."""
-        yield from self.ready.queues()
-        for _, ticket in self._delayed.up_to(until_ms):
-            yield ticket.spec.queue if ticket.place is DELAYED else ""
+    def delayed(self, until_ms: int) -> Iterator[tuple[int, Ticket]]:
+        """Yields the delays that end by then. Tickets that are not DELAYED are outdated."""
+        return self._delayed.up_to(until_ms)
 
     # -- following the state -----------------------------------------------------------------------
 
@@ -421,13 +419,15 @@ class Placement:
         ready, batches = self.ready, dict[Session, Batch]()
         last, self._interrupted = self._interrupted, set()
         turns, served, now_ms = [], dict[Offer, None](), self._replica.clock.now_ms()
-        for offer in ready.crowd.next_offers():
+        ready_runs = len(ready)
+        counts_turns = ready.crowd.is_near()
+        for offer in ready.crowd.next_offers(ready_runs):
             if (found := sessions.least_loaded(offer)) is None:
                 del ready.candidates[offer]
             else:
                 turns.append((offer in last, found, offer))
         heapify(turns)
-        backlog = len(ready) + upcoming >= BACKLOG_MIN
+        backlog = ready_runs + upcoming >= BACKLOG_MIN
         share = BACKLOG_SESSION_SHARE if backlog else SESSION_SHARE
         turn_runs = BACKLOG_TURN_RUNS if backlog else 1
         slice_ms = min(max(SLICE_MS, len(sessions) // SESSIONS_PER_MS), SHARED_SLICE_MS)
@@ -449,8 +449,8 @@ class Placement:
                 sessions.end_turn(session)
             if taken or session.prompted:
                 served[offer] = None
-            if session.prompted and not session.is_away:  # Calls on standbys have their own limit.
-                ready.crowd.prompted(offer, self._replica.clock.elapsed_ms())
+                if counts_turns and not session.is_away:  # Calls have their own window.
+                    ready.crowd.begin_turn(offer, self._replica.clock.elapsed_ms())
             if (taken or session.prompted) and (found := sessions.least_loaded(offer)) is not None:
                 heapreplace(turns, (False, found, offer))
             elif taken or ready.skips_left > 0:

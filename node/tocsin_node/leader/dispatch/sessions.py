@@ -97,6 +97,7 @@ class Session:
     drain_deadline_ms: int | None = None  # as reported by the worker; None means no deadline
     quiet: bool = False  # the worker's heartbeats are overdue, so it may be frozen
     reads_pace: bool = False
+    reads_ready_in: bool = False
     resting: bool = False  # it is paced and was not heard lately, so it is prompted before a grant
     prompted: bool = False  # it has not answered a prompt yet
     is_away: bool = False  # it has no stream, but is expected; see `Returns` and `Standbys`
@@ -199,6 +200,7 @@ class Sessions:
         by_host: the sessions that have a host name, by queue and host.
         on_hosts: called when `by_host` or the roster has changed.
         on_old_worker: called with each new session whose worker does not support shards.
+        on_acknowledged: called when a worker in a crowd has acknowledged an assignment.
     """
 
     def __init__(
@@ -219,6 +221,7 @@ class Sessions:
         self.by_host: dict[tuple[str, str], dict[Session, None]] = {}
         self.on_hosts: Callable[[], None] = lambda: None
         self.on_old_worker: Callable[[Session], None] = lambda session: None
+        self.on_acknowledged: Callable[[Offer], None] = lambda offer: None
         self.backlogs = Backlogs(wake)
         self._sessions: dict[str, Session] = {}  # by instance id
         self._offers: dict[tuple[frozenset[str], frozenset[str], frozenset[str]], Offer] = {}
@@ -324,6 +327,8 @@ class Sessions:
             is_last_frame = not unseen or unseen[0][2] != token
             if is_last_frame and self._leases.received(token, session.instance_id):
                 confirmed.append(token)
+            if self._ready.crowd.has_open_turns and session.offer is not None:
+                self.on_acknowledged(session.offer)
         self.reconsider(session)
         return confirmed
 
@@ -447,9 +452,12 @@ class Sessions:
 
     def serving(self, queue: str, handler: str) -> list[Session]:
         """The workers that offer a handler on a queue, including those that will reconnect."""
-        fleets = filter(None, map(self._fleets.get, self._ready.offers_for(queue, handler)))
-        connected = [session for fleet in fleets for session in fleet.ranks]
-        return connected + self.returns.serving(queue, handler)
+        return [*self.attached(queue, handler), *self.returns.serving(queue, handler)]
+
+    def attached(self, queue: str, handler: str) -> Iterator[Session]:
+        """As `serving`, but only the workers that have a session or a standby."""
+        for fleet in filter(None, map(self._fleets.get, self._ready.offers_for(queue, handler))):
+            yield from fleet.ranks
 
     def workers(self) -> list[WorkerInfo]:
         """All connected workers, sorted. This is too slow for the event loop of a large fleet."""

@@ -9,21 +9,22 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from heapq import heappop, heappush
 
 from tocsin_node.leader.dispatch.features import host_feature
 from tocsin_node.leader.dispatch.holders import Holders
+from tocsin_node.leader.dispatch.paces import Paces
 from tocsin_node.leader.dispatch.returns import CONNECT_MS
 from tocsin_node.leader.dispatch.sessions import Assigned, Session, Sessions
+from tocsin_node.leader.dispatch.window import Window
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
-CALLS_MAX = 64  # unanswered at once, so that the workers who are needed most get through first
-CALL_MS = 1_000  # for which an unanswered call counts
+CALLS_MAX = 160  # unanswered at once; fewer than the sessions that admission lets open together
 STEP_MS = 100
 SPARE_CALLS = 8  # in each step, to workers that are not needed yet
 SPARE_BUSY_MAX = 0.5  # a busier event loop has no time for those
@@ -73,7 +74,9 @@ class Standbys(LeaderLoop):
         resting: the sessions that stand for workers which have yet to reach this leader.
     """
 
-    def __init__(self, replica: Replica, sessions: Sessions, holders: Holders) -> None:
+    def __init__(
+        self, replica: Replica, sessions: Sessions, holders: Holders, paces: Paces
+    ) -> None:
         super().__init__("standbys")
         self.busy: Callable[[], float] = lambda: 0.0
         self.resting: dict[Standby, Session] = {}
@@ -85,6 +88,10 @@ class Standbys(LeaderLoop):
         self._needed_by_queues = Counter[tuple[str, ...]]()
         self._order = itertools.count()
         self._spare_ms = 0
+        self._window: Window[Standby] = Window(CALLS_MAX)
+        self._due_soon: deque[str] = deque()  # instance ids, to call after the needed workers
+        self._paces = paces
+        paces.on_scan = self._take_due_times
 
     def __len__(self) -> int:
         return len(self._all)
@@ -111,6 +118,13 @@ class Standbys(LeaderLoop):
     def attach_all(self) -> Iterator[None]:
         """Runs once in a term, when the leases are known. Their holders are called first."""
         yield from map(self.attach, [*self._holders, *self._all])
+        if self.resting:
+            self._paces.scan_now()
+
+    def _take_due_times(self) -> None:
+        if self._uncalled:
+            self._due_soon = deque(self._paces.due_times.workers)
+            self._wake.set()
 
     def attach(self, instance_id: str) -> None:
         """Gives a worker a resting session, if it has a standby here and no session."""
@@ -138,8 +152,10 @@ class Standbys(LeaderLoop):
         if (session := self.resting.pop(standby, None)) is not None:
             self._sessions.detach(session)
             self._uncalled.pop(standby, None)
-            if self._called.pop(standby, None) is not None and self._needed:
-                self._wake.set()
+            if self._called.pop(standby, None) is not None:
+                self._window.end(standby, self._replica.clock.elapsed_ms())
+                if self._needed or self._due_soon:
+                    self._wake.set()
 
     def need(self, standby: Standby) -> None:
         """Queues a call. Lease holders go first, and then the workers of all queues in turn."""
@@ -156,24 +172,20 @@ class Standbys(LeaderLoop):
 
     def _on_stop(self) -> None:
         self._needed.clear()
+        self._due_soon.clear()
         for standby in list(self.resting):
             self.detach(standby)
 
     async def _pass(self) -> None:
         await TimeSlice(self._replica.clock).run(self._give_up())
         now_ms = self._replica.clock.elapsed_ms()
-        recent = itertools.takewhile(
-            lambda ms: now_ms - ms < CALL_MS, reversed(self._called.values())
-        )
-        room = CALLS_MAX - len(list(recent))
-        while self._needed and room > 0:
-            if (standby := heappop(self._needed)[2]) in self._uncalled:
-                self._call(standby, now_ms)
-                room -= 1
+        self._window.expire(now_ms)
+        for standby in itertools.islice(self._take_wanted(), self._window.room()):
+            self._call(standby, now_ms)
         if not self._needed:
             self._needed_by_queues.clear()
         if (
-            room > CALLS_MAX - 2 * SPARE_CALLS
+            len(self._window.turns) < min(2 * SPARE_CALLS, self._window.room())
             and now_ms >= self._spare_ms
             and self.busy() < SPARE_BUSY_MAX
         ):
@@ -182,8 +194,19 @@ class Standbys(LeaderLoop):
                 self._call(standby, now_ms)
         await self._wake.wait(STEP_MS if self.resting else None)
 
+    def _take_wanted(self) -> Iterator[Standby]:
+        """Yields the uncalled workers that are needed now, and then those that soon will be."""
+        while self._needed or self._due_soon:
+            if self._needed:
+                standby: Standby | None = heappop(self._needed)[2]
+            else:
+                standby = self.get(self._due_soon.popleft())
+            if standby is not None and standby in self._uncalled:
+                yield standby
+
     def _call(self, standby: Standby, now_ms: int) -> None:
         del self._uncalled[standby]
+        self._window.begin(standby, now_ms)
         self._called[standby], standby.call_term = now_ms, self._replica.engine.term
         standby.changed.set()
 

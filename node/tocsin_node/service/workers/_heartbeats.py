@@ -90,7 +90,8 @@ class Heartbeats:
 
     def hurry(self) -> None:
         """Skips the pause before the next batch, because a run waits for one of its replies."""
-        self._hurried.set()
+        if not self._dispatcher.is_crowded():  # A crowd gains more by sharing the rounds.
+            self._hurried.set()
 
     async def clear(self) -> None:
         """Drops the unanswered heartbeats, once the last session has ended."""

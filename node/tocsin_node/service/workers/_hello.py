@@ -83,6 +83,7 @@ def session_of(
         host=hello.host,
         reads_shards=hello.reads_shards,
         reads_pace=hello.reads_pace,
+        reads_ready_in=hello.reads_ready_in,
         last_heartbeat_time_ms=now_ms,
     )
 

@@ -283,6 +283,8 @@ class SessionStream:
             wire.interval.FromMilliseconds(self._pace.interval_ms)
             wire.return_after.FromMilliseconds(self._pace.return_after_ms)
             wire.fleet_return.FromMilliseconds(self._pace.fleet_return_ms)
+            if self._pace.ready_in_ms is not None:
+                wire.ready_in.FromMilliseconds(self._pace.ready_in_ms)
             wire.membership_index = self._service.replica.engine.members.configuration.index
 
     def _end(self, refusal: RequestError | None = None) -> None:
