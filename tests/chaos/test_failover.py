@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import subprocess
 import time
 
 import pytest
@@ -16,6 +17,7 @@ from bench.fleet.company import PACED_RELEASE, running, source_of, until
 from bench.fleet.haproxy import start_haproxy
 from bench.fleet.trial import Trial
 from tests.support.released import V0_6
+from tocsin_node.runtime.ports import free_ports
 
 TEAMS = int(os.environ.get("TOCSIN_TEAMS", "600"))
 SAMPLE = TEAMS // 30
@@ -23,6 +25,7 @@ FAULTS_MAX = 6  # in one test
 COVERED_WAIT_S_MAX = 5  # with the election; 600 workers that return in turns need over 10 s
 LEASE_S = 30
 PROXY_TIMEOUT_S = 60
+PROXY_STANDBYS = "workers: {proxy_standbys: true}\n"
 
 
 @contextlib.asynccontextmanager
@@ -145,17 +148,47 @@ async def test_haproxy_with_the_limits_and_timeouts_of_the_0_6_manual():
     assert TEAMS <= files / 2 < 2 * TEAMS + 25, "each worker holds one or two connections"
 
 
-async def test_haproxy_with_a_connection_for_each_node():
+def start_plain_haproxy(company, *lines):
+    """With HAProxy's own defaults: no health checks, no timeouts and no redispatch."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    servers = [f"server {node} {api}" for node, api in company.admin.endpoints.items()]
+    path = company.scratch.folder / "haproxy.cfg"
+    path.write_text("\n".join(["listen api", f"bind {address}", *lines, *servers, ""]))
+    company.scratch.processes["haproxy"] = subprocess.Popen(["haproxy", "-q", "-db", "-f", path])
+    return address
+
+
+@pytest.mark.parametrize("setup", ["manual", "defaults", "shards"])
+async def test_haproxy_in_front_of_a_new_cluster(setup):
     waits_s = []
-    async with running(TEAMS) as company:
-        address = start_haproxy(company, maxconn=5 * TEAMS)
-        group = {"endpoints": [address], "variables": {"TOCSIN_PROXY_CONNECTIONS": "3"}}
-        async with no_attempt_lost(company, group) as trial:
+    async with running(TEAMS, settings=PROXY_STANDBYS) as company:
+        shards = 2 if setup == "shards" else 1
+        if shards > 1:
+            await _shards.grow_to(company.cluster, company.client, shards)
+        if setup == "defaults":
+            address = start_plain_haproxy(company)
+        else:
+            address = start_haproxy(company, maxconn=5 * TEAMS * shards)
+        async with no_attempt_lost(company, {"endpoints": [address]}) as trial:
             for fault in "kill", "freeze":
                 await trial.until_covered()
                 waits_s.append(await worst_wait_s(trial, fault))
                 await trial.recover()
     assert max(waits_s) < COVERED_WAIT_S_MAX
+
+
+async def test_status_and_doctor_report_a_sticky_haproxy():
+    async with running(TEAMS, settings=PROXY_STANDBYS) as company:
+        address = start_plain_haproxy(company, "balance source")
+        async with no_attempt_lost(company, {"endpoints": [address]}) as trial:
+            await trial.settle(stands_by=False)
+            status = await company.command("cluster", "status")
+            doctor = await company.command("doctor")
+    for result in status, doctor:
+        text = " ".join(result.stdout.split())
+        assert f"100% of the workers ({TEAMS} of {TEAMS}) have no standby" in text
+        assert "no affinity by client address" in text
+        assert result.returncode == 0, result.stdout
 
 
 async def test_a_rolling_upgrade_from_0_6_and_back_with_workers_of_both_releases():

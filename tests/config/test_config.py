@@ -442,12 +442,12 @@ def test_overrides_that_name_no_setting_are_faults() -> None:
         },
     ) == [
         "TOCSIN_NODES__0__API: got an unknown setting, expected TOCSIN_RAFT__..., "
-        "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_WORKERS__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
-        "TOCSIN_ARCHIVE__..., TOCSIN_RUN_LOGS__..., "
+        "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_WORKERS__..., "
+        "TOCSIN_RETRY__..., TOCSIN_LIMITS__..., TOCSIN_ARCHIVE__..., TOCSIN_RUN_LOGS__..., "
         "TOCSIN_LOG__..., TOCSIN_METRICS__..., TOCSIN_WEB__...",
         "TOCSIN_RAFTT__PROFILE: got an unknown setting, expected TOCSIN_RAFT__..., "
-        "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_WORKERS__..., TOCSIN_RETRY__..., TOCSIN_LIMITS__..., "
-        "TOCSIN_ARCHIVE__..., TOCSIN_RUN_LOGS__..., "
+        "TOCSIN_SCHEDULER__..., TOCSIN_LEASES__..., TOCSIN_WORKERS__..., "
+        "TOCSIN_RETRY__..., TOCSIN_LIMITS__..., TOCSIN_ARCHIVE__..., TOCSIN_RUN_LOGS__..., "
         "TOCSIN_LOG__..., TOCSIN_METRICS__..., TOCSIN_WEB__...",
         "TOCSIN_RAFT__PROFIL: got an unknown key, expected one of profile, election_timeout, "
         "heartbeat_interval, max_clock_skew, certs, segment, snapshot_every, disk_reserve, "

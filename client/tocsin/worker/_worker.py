@@ -133,7 +133,7 @@ class Worker(Application):
             the worker dies, each uses an attempt. Default: `TOCSIN_PREFETCH`, or else False.
         proxy_connections: The most lasting connections through a load balancer for each shard, 1
             to 9. One per node gives a large fleet the fastest failover. Default:
-            `TOCSIN_PROXY_CONNECTIONS`, or else 2, or 1 with shards.
+            `TOCSIN_PROXY_CONNECTIONS`, or else as the cluster's `workers.proxy_standbys` decides.
 
     Raises:
         ValueError: A limit is out of range, or a name cannot be encoded as UTF-8.
