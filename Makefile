@@ -16,6 +16,8 @@ CLIENT_SUITE := $(addprefix tests/,apps cli client crontab features imports inpu
 # It follows five minutes of a real schedule, so `make chaos` runs it.
 LONG_HANDOVER := tests/kubernetes/test_handover.py::test_100_cron_jobs_are_handed_over_and_back
 NEWEST_PYTHON := 3.15.0
+# The counts of `make cost` include the standard library, so they depend on the exact version.
+COST_PYTHON := 3.11.17
 PIP_RESOLVE := -m pip install --quiet --disable-pip-version-check
 PIP_INSTALL := $(PIP_RESOLVE) --no-deps
 # A node needs only part of .venv. If all of it is installed, all of it is kept up to date.
@@ -24,7 +26,7 @@ DIST := dist
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo up dist test test-slow test-newest test-system test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
-        docs docs-site check-docs proto bench bench-peers chaos chaos-quick clean
+        docs docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -133,6 +135,11 @@ check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.inst
 
 proto: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## regenerate the gRPC stubs
 	scripts/generate_stubs.sh client
+
+# It borrows the packages of .venv, which saves installing and compiling them again.
+cost: .venv/.installed .tools/python-$(COST_PYTHON)/.installed ## check the calls and bytecodes per run against their budgets; ARGS=--update stores them; needs micromamba
+	@test -d .venv/lib/python3.11 || { echo 'make cost needs a .venv of Python 3.11: set PYTHON when you create it' >&2; exit 1; }
+	PYTHONPATH=client:node:.venv/lib/python3.11/site-packages .tools/python-$(COST_PYTHON)/bin/python -m bench.cost $(ARGS)
 
 bench: .venv/.installed ## measure a cluster and print the table: ten minutes; FULL=1: full sizes
 	$(BIN)/python -m bench $(if $(FULL),--full)
@@ -247,6 +254,11 @@ $(BIN)/pip:
 	$(@D)/bin/python $(PIP_INSTALL) -r requirements.lock
 	$(@D)/bin/python $(PIP_INSTALL) --no-build-isolation --editable .
 	$(@D)/bin/python -m compileall -q client node
+	@touch $@
+
+.tools/python-$(COST_PYTHON)/.installed:
+	rm -rf $(@D)
+	micromamba create --yes --quiet --no-pyc --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge python=$(COST_PYTHON)
 	@touch $@
 
 # Other queues for the benchmarks. One that cannot be installed is reported as missing.
