@@ -1,9 +1,10 @@
 """Lets a few workers be paced as a large fleet is."""
 
+import contextlib
 from unittest import mock
 
 from tocsin.worker._session import Session
-from tocsin_node.leader.dispatch import paces
+from tocsin_node.leader.dispatch import crowd, due_times, paces, window
 
 
 def without_standbys():
@@ -26,3 +27,25 @@ def paced(*, interval_s, return_s):
         RETURNS_AT_ONCE=1,
         RETURNS_PER_S=1 / return_s,
     )
+
+
+@contextlib.contextmanager
+def crowded(teams):
+    """Lets so many teams make a crowd, whose times are announced and whose turns are limited."""
+    with (
+        mock.patch.multiple(crowd, OFFERS_PER_PASS=teams),
+        mock.patch.multiple(window, SIZE_MIN=2 * teams),
+        # A dozen workers are spread as widely as a thousand usually are.
+        mock.patch.multiple(due_times, CROWD_MIN=teams, HEARTBEATS_PER_S=4, CREDITS_PER_S=12),
+    ):
+        yield
+
+
+@contextlib.contextmanager
+def never_crowded():
+    """Turns off the windows, the announcements, and a new leader's calls before a due time."""
+    with (
+        mock.patch.object(window, "SIZE_MIN", 10**6),
+        mock.patch.object(due_times, "AHEAD_MS", -(10**12)),
+    ):
+        yield
