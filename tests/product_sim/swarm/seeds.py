@@ -18,6 +18,7 @@ from tests.product_sim.swarm import (
     handlers,
     long,
     oracles,
+    run_logs,
     sign_on,
     twins,
     watched,
@@ -56,7 +57,8 @@ LINKS = {"after", "needs", "across_teams"}
 # Each job and slot can add a run beyond the limit on pending runs. Below this limit, those few
 # would use up the quarter that is reserved for small teams.
 SHARED_LIMIT = 40
-VARIATIONS = (LowBounds, connections.WithStandbys, Regrants)  # of twin seeds
+# Twin seeds take these in turn.
+VARIATIONS = (LowBounds, connections.WithStandbys, Regrants, run_logs.LogsInReports)
 
 
 def play(seed, *, verbose=False):
@@ -79,6 +81,7 @@ def play(seed, *, verbose=False):
         kind = busy_workers.in_some_seeds(kind, seed)
     if seed % 16 == 2:  # A full restart may cost the leases that stalled connections must keep.
         kind = busy_workers.in_some_seeds(Restarted, seed)
+    kind = run_logs.in_some_seeds(kind, seed)
     with ExitStack() as stack:
         if is_paced:
             # The checks allow no time for a slower pace.

@@ -41,6 +41,9 @@ class Variation:
     async def between(self, sim, team):
         """Runs after each request of a team. The next request waits for it, but runs do not."""
 
+    def finish(self, sim):
+        """Runs once all work has ended, for checks of its own."""
+
     def may_refuse(self, reason):
         """Whether the variation explains a refusal. The episode may then do less, but not more."""
         return False
@@ -154,6 +157,7 @@ class Play(simulation.Simulation):
 
     def recover(self):
         """Each episode has waited for its work."""
+        self.variation.finish(self)
 
     def _do(self, work):
         if not self.run_until(self.endpoint.loop.spawn(work).done, EPISODE_WITHIN):
