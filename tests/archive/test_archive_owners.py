@@ -9,7 +9,7 @@ import pytest
 from tests.support import access, api
 from tests.support.async_waiting import until
 from tests.support.web_cluster import web_cluster
-from tests.web.test_stalls import tocsin
+from tests.support.web_steps import tocsin
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin_node.archive import archive, upkeep
 from tocsin_node.archive.records import Unavailable

@@ -23,7 +23,7 @@ from tests.support.machine import Machine
 from tests.support.shards import sharded
 from tests.support.spanning import move, names, user
 from tests.support.web_cluster import web_cluster
-from tests.web.test_stalls import tocsin
+from tests.support.web_steps import tocsin
 from tocsin import AlreadyExists, NotFound
 from tocsin_node.archive.records import Unavailable
 from tocsin_node.config import parse

@@ -1,6 +1,6 @@
 """The error message that an event carries."""
 
-from tests.core.test_notifications import JOB, SUB, subscribe
+from tests.support.subscriptions import JOB, SUB, subscribe
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome
 from tocsin_node.core.rules.events.notifications import ERROR_CHARS_MAX

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from tests.core.test_notifications import JOB, end, told
 from tests.core.test_subscription_options import events_of, subscribe
+from tests.support.subscriptions import JOB, end, told
 from tests.support.timeline import FOREVER, HOUR, Timeline
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DEFAULT_EVENTS, Event, EventKind, Notify, Overlap

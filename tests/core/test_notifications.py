@@ -2,54 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from tests.support.machine import Machine
+from tests.support.subscriptions import ALL, JOB, OTHER, SUB, end, subscribe, told
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
-    RELEASED_EVENTS,
     After,
     AttemptOutcome,
     Cause,
     EventKind,
-    Job,
     JobSpec,
     Notify,
     Overlap,
-    Run,
     RunState,
 )
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
-
-JOB, OTHER, SUB = "team/job", "team/other", "team/pager"
-ALL = tuple(sorted(RELEASED_EVENTS))
-
-
-def subscribe(
-    m: Machine, name: str = SUB, events: tuple[EventKind, ...] = ALL, *jobs: str, **changes: Any
-) -> Job:
-    changes.setdefault("overlap", Overlap.ALLOW)
-    return m.create(name, every_s=0, notify=Notify(events, jobs), **changes)
-
-
-def told(m: Machine, name: str = SUB) -> list[EventKind]:
-    return [run.event.kind for run in m.runs(name) if run.event is not None]
-
-
-def end(m: Machine, job: str = JOB, *, well: bool) -> Run:
-    """A run of the job that ends at its first attempt."""
-    run = m.trigger(job).name
-    token = m.grant(run)
-    if well:
-        m.succeed(run, token)
-    else:
-        m.fail(run, token, retryable=False)
-    return m.state.runs[run]
 
 
 def test_the_entry_that_ends_a_run_makes_the_run_that_tells_of_it(m: Machine) -> None:

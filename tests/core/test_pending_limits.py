@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.core.test_notifications import JOB, SUB, end
 from tests.core.test_success_events import BAD, GOOD, subscribed
 from tests.support.machine import Machine
+from tests.support.subscriptions import JOB, SUB, end
 from tocsin_node.core import command as c
 from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.model import AttemptOutcome, Overlap, RunState

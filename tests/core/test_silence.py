@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.core.test_notifications import JOB, SUB, subscribe
 from tests.support import transfers
+from tests.support.subscriptions import JOB, SUB, subscribe
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
     ALARM_EVENTS,

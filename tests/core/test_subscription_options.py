@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.core.test_notifications import JOB, OTHER, SUB, end, told
+from tests.support.subscriptions import JOB, OTHER, SUB, end, told
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DEFAULT_EVENTS, EventKind, JobSpec, Notify, Overlap, RunState
 from tocsin_node.core.rules.events import summaries

@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from tests.core.test_dependant_names import edit
-from tests.core.test_notifications import JOB, SUB, end, told
 from tests.support.bounds import lowered
 from tests.support.machine import Machine
+from tests.support.subscriptions import JOB, SUB, end, told
 from tests.support.successes import result_of
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (

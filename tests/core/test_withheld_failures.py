@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.core.test_notifications import JOB, SUB
 from tests.core.test_silence import finish, heard, moved, pause, restored, resume, wait
+from tests.support.subscriptions import JOB, SUB
 from tocsin_node.core import command as c
 from tocsin_node.core.model import After, EventKind, Notify, Overlap
 

@@ -14,8 +14,8 @@ from tests.core import test_groups as cases
 from tests.mutation.mutant import CHECK_FAILED, Mutation, assert_caught, seeds
 from tests.properties.lease_life import play_leases
 from tests.properties.test_groups import play as play_twins
-from tests.properties.test_histories import play
 from tests.properties.test_notifications import play as play_told
+from tests.support.histories import play
 from tests.support.machine import Machine
 from tocsin_node.core import machine
 from tocsin_node.core.rules import checks, covering, fence, lease, occurrences, run_ends, runs

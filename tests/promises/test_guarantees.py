@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.core.test_machine import FIRST, SECOND
-from tests.properties.test_histories import play
 from tests.support.cluster import ProcessCluster
+from tests.support.histories import play
 from tests.support.leader import Node, virtual
 from tests.support.machine import NAME, T0, Machine
 from tocsin import Every, Job, RetryPolicy, RunState

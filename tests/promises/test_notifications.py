@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from tests.core.test_notifications import ALL, JOB, SUB, end, subscribe, told
 from tests.support.machine import Machine
+from tests.support.subscriptions import ALL, JOB, SUB, end, subscribe, told
 from tocsin import Context, Job, Notify, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin_node.core.model import EventKind

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import pytest
 from msgspec.structs import replace
 
-from tests.properties.test_histories import indexes
+from tests.support.histories import indexes
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
 from tocsin_node.core.batch import pack

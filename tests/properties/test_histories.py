@@ -10,105 +10,22 @@ import os
 import random
 import subprocess
 import sys
-from collections import Counter
 
 import msgspec
 import pytest
 
 from tests.properties.lease_life import play_leases
-from tests.properties.world import World, held_in
+from tests.support.histories import indexes, play, replay
 from tests.support.log import single_commands
-from tocsin_node.core import shares
-from tocsin_node.core.model import FINAL_STATES, RunState, namespace_of
 from tocsin_node.core.rules.lease import not_ready
-from tocsin_node.core.rules.resources import capacity, limits
+from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.rules.runs import LAPSED
 from tocsin_node.core.snapshot import Captured, capture, restore, restore_chunks, snapshot, writing
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.state import State
-from tocsin_node.replica import apply_payloads
 
-STEPS = 400
 HISTORIES = 520 * int(os.environ.get("TOCSIN_HISTORIES", "1"))
 SEEDS = [int(os.environ["TOCSIN_SEED"])] if "TOCSIN_SEED" in os.environ else list(range(HISTORIES))
-
-
-def play(seed: int) -> World:
-    world = World(seed)
-    for _ in range(STEPS):
-        world.step()
-    return world
-
-
-def replay(log: list[tuple[int, int, list[bytes]]], state: State) -> State:
-    for index, stamp_ms, payloads in log:
-        apply_payloads(state, index, stamp_ms, payloads)
-    return state
-
-
-def usage(state):
-    """What each namespace holds of every shared limit. The parts must add up to the total."""
-    found = {}
-    for resource in (each for each in shares.RESOURCES if each.replicated):
-        share = capacity.share(state, resource, "")
-        found[resource.name] = +Counter(dict(capacity.holdings(state, resource)))
-        assert found[resource.name].total() == share.total, resource.name
-    return found
-
-
-def indexes(state: State) -> dict[str, object]:
-    """What is derived from the records, ignoring the order of ordered sets."""
-    sets = ("runs", "pending", "scheduled", "active", "done", "failed")
-    read = ("runs_by_job", "pending", "active")
-    numbers = ("max_held", "watched", "leased", "outdated")
-    jobs = sorted(job.name for job in state.due.jobs(2**60, len(state.jobs)))
-    walked = {job.name for part in state.due.walk(2**60, 3) for job in part}
-    assert sorted(walked) == jobs, "both ways to read what is due find the same"
-    going = [run for run in state.runs.values() if run.state not in FINAL_STATES]
-    waiting = sorted(run.name for run in going if run.state is not RunState.LEASED)
-    assert sorted(state.waiting) == waiting
-    unfinished = state.unfinished()
-    assert len(unfinished) == len(set(unfinished)), "each is named once"
-    assert {run.name for run in going} <= set(unfinished)
-    dead = [run.name for run in state.runs.values() if run.state is RunState.FAILED]
-    for field, names in ("waiting", waiting), ("leased", state.leases), ("failed", dead):
-        counts = {name: getattr(each, field) for name, each in state.namespace_leases.items()}
-        assert Counter(counts) == Counter(map(namespace_of, names)), field
-    assert state.alerts.raised_by_namespace == Counter(map(namespace_of, state.alerts.raised))
-    found = {
-        name: [set(getattr(state, each).get(name, ())) for each in read] for name in state.jobs
-    }
-    return {
-        "read": found,
-        "run_indexes": {
-            name: [set(getattr(own, field)) for field in sets]
-            + [getattr(own, field) for field in numbers]
-            for name, own in state.run_indexes.items()
-            if own.runs
-        },
-        "due": jobs,
-        "failed": {job: list(names) for job, names in state.failed.items()},
-        "usage": usage(state),
-        "alerts": state.alerts.raised,
-        "waiting": waiting,
-        "held": held_in(state),
-        "uses": {key: past.uses for key, past in state.versions.items()},
-        **{
-            name: getattr(state, name)
-            for name in (
-                "jobs_by_namespace",
-                "leases",
-                "key_limits",
-                "dependants",
-                "subscriptions",
-                "calendar_jobs",
-                "wide_active",
-                "failed_count",
-                "strays",
-                "calendar_uses",
-            )
-        },
-    }
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -211,7 +128,7 @@ def test_the_histories_come_to_as_many_commands_as_they_should() -> None:
 def test_processes_with_other_hash_seeds_agree_byte_for_byte() -> None:
     script = (
         "import hashlib\n"
-        "from tests.properties.test_histories import play\n"
+        "from tests.support.histories import play\n"
         "from tocsin_node.core.snapshot import snapshot\n"
         "for seed in range(5):\n"
         "    world = play(seed)\n"

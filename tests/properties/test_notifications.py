@@ -9,8 +9,8 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from tests.properties.test_histories import indexes, replay
 from tests.properties.world import World
+from tests.support.histories import indexes, replay
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
     FINAL_STATES,

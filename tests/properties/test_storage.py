@@ -5,7 +5,8 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from tests.properties import test_groups, test_histories
+from tests.properties import test_groups
+from tests.support import histories
 from tests.support.log import single_commands
 from tocsin_node.core import command as c
 from tocsin_node.core.machine import apply_entry
@@ -21,7 +22,7 @@ def with_output(command, chance):
     return replace(command, result=bytes(size), error_message="e" * size)
 
 
-@pytest.mark.parametrize("play", [test_histories.play, test_groups.play], ids=["world", "groups"])
+@pytest.mark.parametrize("play", [histories.play, test_groups.play], ids=["world", "groups"])
 @pytest.mark.parametrize("seed", range(4))
 def test_outputs_stay_within_the_limit_on_every_node(play, seed):
     chance, steady, restarted = random.Random(seed), State(), State()

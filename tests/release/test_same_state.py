@@ -10,8 +10,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.properties import test_groups, test_histories
+from tests.properties import test_groups
 from tests.release import replay
+from tests.support import histories
 from tests.support.log import single_commands
 from tests.support.released import V0_3, V0_4, V0_5, V0_6, V0_7, each_release, python
 from tocsin_node.core import command
@@ -42,7 +43,7 @@ def assert_same(released, path):
 def test_every_entry_applies_as_in_the_release(seed, release, released, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(command, "SCHEMA", release.schema)
-        logs = [test_histories.play(seed).log, test_groups.play(seed).log]
+        logs = [histories.play(seed).log, test_groups.play(seed).log]
     path = tmp_path / "logs"
     path.write_bytes(msgspec.msgpack.encode(logs))
     assert_same(released, path)

@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from tests.properties import test_calendars, test_needs
-from tests.properties.test_histories import indexes, replay
 from tests.properties.world import World
 from tests.support import transfers
+from tests.support.histories import indexes, replay
 from tocsin_node.core import command as c
 from tocsin_node.core import transfer
 from tocsin_node.core.model import (

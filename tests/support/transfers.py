@@ -6,7 +6,7 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from tests.properties.test_histories import usage
+from tests.support.histories import usage
 from tocsin_node.core import machine, transfer
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.rules.sharding.fence_ties import fence_namespace

@@ -13,7 +13,7 @@ from tests.support.api import DEADLINE_S, until
 from tests.support.searches import allow_queries
 from tests.support.spanning import names, pages
 from tests.support.web_cluster import web_cluster, working
-from tests.web.test_stalls import ended, page, tocsin
+from tests.support.web_steps import ended, page, tocsin
 from tocsin import Permanent, Worker
 from tocsin_node.archive import processes
 from tocsin_node.service._pages import decode_token

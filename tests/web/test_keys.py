@@ -2,7 +2,7 @@
 
 import json
 
-from tests.web.test_stalls import page, web  # noqa: F401
+from tests.support.web_steps import page, web  # noqa: F401
 
 # ruff: noqa: F811
 

@@ -1,7 +1,7 @@
 """The dashboard's confirmations count what goes, and its subscriptions outlive a prune."""
 
+from tests.support.web_steps import page, tocsin
 from tests.web.test_history import web  # noqa: F401
-from tests.web.test_stalls import page, tocsin
 from tocsin import Job, Notify
 
 # ruff: noqa: F811

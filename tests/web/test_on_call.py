@@ -5,8 +5,8 @@ import pytest
 from tests.support.access import teams  # noqa: F401
 from tests.support.spanning import pages
 from tests.support.team import team  # noqa: F401
+from tests.support.web_steps import tocsin
 from tests.web.test_history import web  # noqa: F401
-from tests.web.test_stalls import tocsin
 from tocsin import Job, Notify
 from tocsin._specs.line_diff import LINES_MAX, changed_lines
 from tocsin_node.service.history import definitions

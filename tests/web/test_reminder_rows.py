@@ -1,6 +1,6 @@
 """Lists tell triggered runs apart."""
 
-from tests.web.test_stalls import page, web  # noqa: F401
+from tests.support.web_steps import page, web  # noqa: F401
 from tocsin import Job
 
 # ruff: noqa: F811

@@ -3,7 +3,7 @@
 import json
 from datetime import UTC, datetime
 
-from tests.web.test_stalls import ended, page, tocsin, web  # noqa: F401
+from tests.support.web_steps import ended, page, tocsin, web  # noqa: F401
 from tocsin import After, Cron, Job
 
 # ruff: noqa: F811
