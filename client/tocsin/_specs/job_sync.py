@@ -7,20 +7,21 @@ a job that someone else creates or changes meanwhile is refused instead of overw
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from tocsin._losses import Losses
 from tocsin._owner_labels import APP_LABEL
 from tocsin._specs import job_merging as merging
 from tocsin._specs import losses
 from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import Declaration, check_arguments
-from tocsin._specs.job_diff import change_of, stored_job
+from tocsin._specs.job_diff import Change, change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
 from tocsin._specs.job_others import OtherJobs
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin._specs.job_renames import rename_hints
-from tocsin._specs.job_stranded import review_edits
+from tocsin._specs.job_stranded import Review, review_edits
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_waiting import WaitingRuns
 from tocsin._transport import partial
@@ -44,6 +45,40 @@ _DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
 _REFUSED = (AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotAllowed, NotFound)
 
 
+@dataclass(frozen=True)
+class _Plan:
+    """What a sync would change. `documents` and `answers` are in the order of `declarations`."""
+
+    app: str
+    declarations: Sequence[Declaration]
+    documents: Sequence[Document]
+    answers: Sequence[Applied]  # from the cluster's validation
+    declared: set[str]
+    owned: Mapping[str, Job]  # the application's stored jobs
+    obsolete: Sequence[Job]
+    changed: Mapping[str, Applied]  # includes the new jobs
+    changes: Sequence[Change]
+    lost: Mapping[str, Losses]
+    ambiguous: Sequence[str]  # warnings about the names in `after`
+
+    def busy(self) -> list[str]:
+        """The declared jobs that have unfinished runs."""
+        return [job.name for job in self._staying() if job.active_run_count]
+
+    def returning(self) -> list[str]:
+        """The declared jobs that an earlier deploy has paused."""
+        return [job.name for job in self._staying() if is_retired(job, *_DEPLOYS)]
+
+    def _staying(self) -> list[Job]:
+        return [job for job in self.owned.values() if job.name in self.declared]
+
+
+@dataclass(frozen=True)
+class _Outcome:
+    resumed: Sequence[str]
+    paused: dict[str, int]  # the unfinished runs of each obsolete job that cannot be deleted yet
+
+
 def sync(
     client: Client,
     app: str,
@@ -58,6 +93,34 @@ def sync(
     keep_paused_times: bool = False,
 ) -> SyncReport:
     """See `Worker.sync`."""
+    plan = _plan(
+        client,
+        app,
+        declarations,
+        prune=prune,
+        allow_empty=allow_empty,
+        keep_paused_times=keep_paused_times,
+    )
+    if dry_run:
+        outcome = _predict(plan)
+    else:
+        outcome = _apply(client, plan, keep_paused_times=keep_paused_times)
+    review = _review_runs(client, plan, move=move_runs, dry_run=dry_run)
+    handled = plan.declared if move_runs and dry_run else review.stranded
+    unfit = _unfit_warnings(client, plan, outcome, handled, handlers=handlers, queues=queues)
+    return _report(plan, outcome, review, unfit, dry_run=dry_run)
+
+
+def _plan(
+    client: Client,
+    app: str,
+    declarations: Sequence[Declaration],
+    *,
+    prune: bool,
+    allow_empty: bool,
+    keep_paused_times: bool,
+) -> _Plan:
+    """Changes nothing. Raises SyncError with every reason for which the sync must not begin."""
     ambiguous: list[str] = []
     documents = [_owned(each.document, app) for each in declarations]
     documents = resolved(client, documents, ambiguous.append)
@@ -73,98 +136,141 @@ def sync(
             f"the worker declares no jobs, so every job of {app} would be removed; import the "
             "modules that declare them, or pass --allow-empty (in Python, allow_empty=True)"
         )
-    answers = list(
-        validate_all(
-            client,
-            documents,
-            lambda count: None,
-            refused=_REFUSED,
-            keep_paused_times=keep_paused_times,
-        )
-    )
-    valid = [
-        (document, answer)
-        for document, answer in zip(documents, answers, strict=True)
-        if isinstance(answer, Applied)
-    ]
-    errors += map(str, refusals(documents, answers))
-    errors += [
-        _taken(client, document, app)
-        for document, answer in valid
-        if not answer.created and document.name not in owned
-    ]
+    answers, refused = _validate(client, app, documents, owned, keep=keep_paused_times)
+    errors += refused
     errors += _needed(client, documents, obsolete)
     if errors:
         raise SyncError(errors)
 
-    changed = {document.name: answer for document, answer in valid if _differs(answer)}
-    changes = [
-        change_of(client, document.job, answer) for document, answer in valid if _differs(answer)
-    ]
-    resumed = [
-        name for name, job in owned.items() if name in declared and is_retired(job, *_DEPLOYS)
-    ]
-    paused = {job.name: job.active_run_count for job in obsolete if job.active_run_count}
-    kept = {job.name: job for job in obsolete if is_paused_by_a_person(job)}
-    lost = losses.of_jobs(client, obsolete, keep=True)
-    if not dry_run:
-        for layer in layers(documents):
-            _store(
-                client,
-                [document for document in layer if document.name in changed],
-                owned,
-                keep_paused_times=keep_paused_times,
-            )
-        resumed = [name for name in resumed if reinstate(client, name, *_DEPLOYS)]
-        paused = _remove_all(client, obsolete)
-    reviewed = (
-        _with_code_warnings(each, answer)
-        for each, (_, answer) in zip(declarations, valid, strict=True)
-    )
-    review = review_edits(client, reviewed, move=move_runs, dry_run=dry_run)
-    busy = [name for name, job in owned.items() if job.active_run_count and name in declared]
-    # An unchanged job's runs are not stranded while an old worker still has their handler.
-    for name in busy if move_runs and not dry_run else ():
-        if name not in changed and (count := client.move_runs(name)):
-            review.moved[name] = review.moved.get(name, 0) + count
-    handled = declared if move_runs and dry_run else review.stranded
-    waiting = WaitingRuns(client, declarations, handlers)
-    unfit = [
-        warning
-        for name in (*busy, *paused)
-        for warning in waiting.warnings(name, check_handlers=name not in handled)
-    ]
-    others = OtherJobs(app, declarations, owned.values(), handlers=handlers, queues=queues)
-    with partial.collecting(None):
-        unfit += others.warnings(client, waiting)
-    remaining = {*paused, *kept}
-    emptied = {job.name.partition("/")[0] for job in obsolete if job.name not in kept}
-    emptied -= {name.partition("/")[0] for name in declared}
-    # The advice for a rename would store one environment's code under the other's names.
-    renamed = [job for job in obsolete if job.name.partition("/")[0] not in emptied]
-    return SyncReport(
+    pairs = zip(documents, answers, strict=True)
+    differing = [(document, answer) for document, answer in pairs if _differs(answer)]
+    return _Plan(
         app=app,
+        declarations=declarations,
+        documents=documents,
+        answers=answers,
+        declared=declared,
+        owned=owned,
+        obsolete=obsolete,
+        changed={document.name: answer for document, answer in differing},
+        changes=[change_of(client, document.job, answer) for document, answer in differing],
+        lost=losses.of_jobs(client, obsolete, keep=True),
+        ambiguous=ambiguous,
+    )
+
+
+def _validate(
+    client: Client, app: str, documents: Sequence[Document], owned: Collection[str], *, keep: bool
+) -> tuple[list[Applied], list[str]]:
+    """The answers for the valid jobs, and an error for each job that is invalid or another's."""
+    answers = list(
+        validate_all(
+            client, documents, lambda count: None, refused=_REFUSED, keep_paused_times=keep
+        )
+    )
+    errors = [str(fault) for fault in refusals(documents, answers)]
+    valid = []
+    for document, answer in zip(documents, answers, strict=True):
+        if not isinstance(answer, Applied):
+            continue
+        valid.append(answer)
+        if not answer.created and document.name not in owned:
+            errors.append(_taken(client, document, app))
+    return valid, errors
+
+
+def _predict(plan: _Plan) -> _Outcome:
+    paused = {job.name: job.active_run_count for job in plan.obsolete if job.active_run_count}
+    return _Outcome(plan.returning(), paused)
+
+
+def _apply(client: Client, plan: _Plan, *, keep_paused_times: bool) -> _Outcome:
+    """Removes the obsolete jobs last, so that nothing is deleted if storing fails."""
+    for layer in layers(plan.documents):
+        changed = [document for document in layer if document.name in plan.changed]
+        _store(client, changed, plan.owned, keep_paused_times=keep_paused_times)
+    resumed = [name for name in plan.returning() if reinstate(client, name, *_DEPLOYS)]
+    paused = _remove_all(client, plan.obsolete)
+    return _Outcome(resumed, paused)
+
+
+def _review_runs(client: Client, plan: _Plan, *, move: bool, dry_run: bool) -> Review:
+    """Finds the runs that the edits leave behind, or moves them to their job's new definition."""
+    answers = map(_with_code_warnings, plan.declarations, plan.answers)
+    review = review_edits(client, answers, move=move, dry_run=dry_run)
+    if dry_run or not move:
+        return review
+    # An unchanged job's runs are not stranded while an old worker still has their handler.
+    for name in plan.busy():
+        if name in plan.changed:
+            continue
+        if count := client.move_runs(name):
+            review.moved[name] = review.moved.get(name, 0) + count
+    return review
+
+
+def _unfit_warnings(
+    client: Client,
+    plan: _Plan,
+    outcome: _Outcome,
+    handled: Collection[str],
+    *,
+    handlers: Mapping[str, Any],
+    queues: Collection[str],
+) -> list[str]:
+    """Warns of the waiting runs and undeclared jobs that the new code cannot run.
+
+    Args:
+        handled: jobs whose runs need no warning about their handler.
+    """
+    waiting = WaitingRuns(client, plan.declarations, handlers)
+    warnings: list[str] = []
+    for name in (*plan.busy(), *outcome.paused):
+        warnings += waiting.warnings(name, check_handlers=name not in handled)
+    owned = plan.owned.values()
+    others = OtherJobs(plan.app, plan.declarations, owned, handlers=handlers, queues=queues)
+    with partial.collecting(None):
+        warnings += others.warnings(client, waiting)
+    return warnings
+
+
+def _report(
+    plan: _Plan, outcome: _Outcome, review: Review, unfit: Sequence[str], *, dry_run: bool
+) -> SyncReport:
+    created = {name: answer.job for name, answer in plan.changed.items() if answer.created}
+    kept = {job.name: job for job in plan.obsolete if is_paused_by_a_person(job)}
+    removed = [job.name for job in plan.obsolete if job.name not in kept]
+    at_stake = {*removed, *outcome.paused}
+    emptied = set(map(_namespace, removed)) - set(map(_namespace, plan.declared))
+    # The advice for a rename would store one environment's code under the other's names.
+    renamed = [job for job in plan.obsolete if _namespace(job.name) not in emptied]
+    return SyncReport(
+        app=plan.app,
         dry_run=dry_run,
-        created=tuple(name for name, answer in changed.items() if answer.created),
-        updated=tuple(name for name, answer in changed.items() if not answer.created),
-        unchanged=tuple(sorted(declared - changed.keys() - set(resumed))),
-        resumed=tuple(resumed),
-        deleted=tuple(job.name for job in obsolete if job.name not in remaining),
+        created=tuple(created),
+        updated=tuple(name for name in plan.changed if name not in created),
+        unchanged=tuple(sorted(plan.declared - plan.changed.keys() - set(outcome.resumed))),
+        resumed=tuple(outcome.resumed),
+        deleted=tuple(name for name in removed if name not in outcome.paused),
         kept=tuple(kept),
-        paused=paused,
-        losses={name: each for name, each in lost.items() if name in paused or name not in kept},
-        diff=tuple(line for change in changes for line in change.lines()),
+        paused=outcome.paused,
+        losses={name: each for name, each in plan.lost.items() if name in at_stake},
+        diff=tuple(line for change in plan.changes for line in change.lines()),
         moved=review.moved,
-        renames=tuple(rename_hints(renamed, [one.job for one in changed.values() if one.created])),
+        renames=tuple(rename_hints(renamed, list(created.values()))),
         warnings=(
-            *(text for each in declarations for text in each.warnings),
-            *ambiguous,
+            *(text for each in plan.declarations for text in each.warnings),
+            *plan.ambiguous,
             *map(kept_line, kept.values()),
             *review.warnings,
             *unfit,
-            *(_emptied_warning(app, each, dry_run=dry_run) for each in sorted(emptied)),
+            *(_emptied_warning(plan.app, each, dry_run=dry_run) for each in sorted(emptied)),
         ),
     )
+
+
+def _namespace(name: str) -> str:
+    return name.partition("/")[0]
 
 
 def _emptied_warning(app: str, namespace: str, *, dry_run: bool) -> str:

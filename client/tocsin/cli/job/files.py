@@ -7,7 +7,7 @@ import json
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -72,6 +72,27 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 CHANGES_FOUND = 9  # exit code of `job diff`
 PAST_SHOWN = 5  # job names listed in one note
 SUGGESTIONS_MAX = 20  # errors that get a suggested name, which is slow among many jobs
+
+
+@dataclass
+class _Plan:
+    """What `job apply` finds before it changes anything."""
+
+    documents: Sequence[Document]
+    results: list[JobResult] = field(default_factory=list)  # of validating each document
+    edits: list[Applied] = field(default_factory=list)  # the answers that need a review
+    obsolete: Sequence[Job] = ()
+
+
+@dataclass
+class _Outcome:
+    """What `job apply` has done, or in a dry run would do."""
+
+    results: list[JobResult]  # for each document
+    pruned: list[JobResult] = field(default_factory=list)
+    verbs: dict[str, str] = field(default_factory=dict)  # for deleted, paused and resumed jobs
+    lost: dict[str, Losses] = field(default_factory=dict)
+    is_abandoned: bool = False  # nothing was stored, because a document is invalid
 
 
 def files_option(function: Function) -> Function:
@@ -168,54 +189,95 @@ def apply(
         _prune.require_namespace(documents, namespace)
     _note_folders(documents)
     began = datetime.now(UTC)
-    pruned: list[JobResult] = []
-    verbs: dict[str, str] = {}  # for the jobs that are deleted, paused or resumed
-    lost: dict[str, Losses] = {}
     with settings.client() as client:
-        results, edits = [], []
-        answers = _validated(client, documents, keep=keep_paused_times)
-        for document, answer in zip(documents, answers, strict=True):
-            results.append(result_of(document, answer))
-            if isinstance(answer, Applied) and (
-                is_edit(answer) or answer.job.warnings or _prune.is_pruned(answer.job)
-            ):
-                edits.append(answer)
-        valid = all(result.ok for result in results)
-        obsolete = []
-        if prune and valid:
-            obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
-        replaced = _replaced_by_imports(client, edits) + _owned_by_code(client, edits)
-        replaced += _cron_job_conflicts(client, documents, obsolete)
-        tried_only = dry_run or not valid
-        emptied = list(_prune.scope_warnings(documents, obsolete))
-        replaced += [f"warning: {text}" for text in emptied if dry_run]
-        if not tried_only:
-            if obsolete:
-                _prune.confirm(client, obsolete, results, edits, emptied, yes=yes)
-            advance = Progress("stored", len(documents)).advance
-            results = store_all(client, documents, advance, keep_paused_times=keep_paused_times)
-        if all(result.ok for result in results):
-            lost = _prune.count(client, obsolete)
-            pruned, verbs = _prune.remove_all(client, obsolete, lost, dry_run=dry_run)
-        if dry_run or not tried_only:
-            pairs = zip(documents, results, strict=True)
-            changed = [document.job for document, result in pairs if result.changed]
-            note_schedules(client, changed)
-            accepted = {result.name for result in results if result.ok}
-            edits = [each for each in edits if each.job.name in accepted]
-            resumed = _prune.resume(client, _prune.returning(client, edits), dry_run=dry_run)
-            verbs |= dict.fromkeys(resumed, "resume")
-            _stranded.note_stranded(client, edits, move=move_runs, dry_run=dry_run)
-            for warning in replaced + missing_workers(client, changed):
-                _output.note(warning)
-    refused = [
-        (document, result)
-        for document, result in zip(documents, results, strict=True)
-        if not result.ok
-    ]
+        plan = _plan_edits(client, documents, keep=keep_paused_times)
+        if prune and _all_ok(plan.results):
+            plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
+        warnings = _plan_warnings(client, plan, dry_run=dry_run)
+        if dry_run or _all_ok(plan.results):
+            outcome = _apply_plan(client, plan, dry_run=dry_run, yes=yes, keep=keep_paused_times)
+            _follow_up(client, plan, outcome, warnings, dry_run=dry_run, move=move_runs)
+        else:
+            outcome = _Outcome(plan.results, is_abandoned=True)
+    _show_outcome(settings, outcome, dry_run=dry_run, prune=prune)
+    _note_outcome(documents, outcome, began)
+    if not _all_ok(outcome.results + outcome.pruned):
+        ctx.exit(1)
+
+
+def _all_ok(results: Iterable[JobResult]) -> bool:
+    return all(result.ok for result in results)
+
+
+def _plan_edits(client: Client, documents: Sequence[Document], *, keep: bool) -> _Plan:
+    plan = _Plan(documents)
+    answers = _validated(client, documents, keep=keep)
+    for document, answer in zip(documents, answers, strict=True):
+        plan.results.append(result_of(document, answer))
+        if not isinstance(answer, Applied):
+            continue
+        if is_edit(answer) or answer.job.warnings or _prune.is_pruned(answer.job):
+            plan.edits.append(answer)
+    return plan
+
+
+def _plan_warnings(client: Client, plan: _Plan, *, dry_run: bool) -> list[str]:
+    """Call it before storing, because it reads the jobs that the files replace."""
+    warnings = _replaced_by_imports(client, plan.edits)
+    warnings += _owned_by_code(client, plan.edits)
+    warnings += _cron_job_conflicts(client, plan.documents, plan.obsolete)
+    if dry_run:  # Otherwise the confirmation shows these.
+        emptied = _prune.scope_warnings(plan.documents, plan.obsolete)
+        warnings += [f"warning: {text}" for text in emptied]
+    return warnings
+
+
+def _apply_plan(client: Client, plan: _Plan, *, dry_run: bool, yes: bool, keep: bool) -> _Outcome:
+    """Stores the jobs, and prunes only if all of them were accepted."""
+    results = plan.results
+    if not dry_run:
+        if plan.obsolete:
+            emptied = list(_prune.scope_warnings(plan.documents, plan.obsolete))
+            _prune.confirm(client, plan.obsolete, plan.results, plan.edits, emptied, yes=yes)
+        advance = Progress("stored", len(plan.documents)).advance
+        results = store_all(client, plan.documents, advance, keep_paused_times=keep)
+    if not _all_ok(results):
+        return _Outcome(results)
+    lost = _prune.count(client, plan.obsolete)
+    pruned, verbs = _prune.remove_all(client, plan.obsolete, lost, dry_run=dry_run)
+    return _Outcome(results, pruned, verbs, lost)
+
+
+def _follow_up(
+    client: Client,
+    plan: _Plan,
+    outcome: _Outcome,
+    warnings: list[str],
+    *,
+    dry_run: bool,
+    move: bool,
+) -> None:
+    """Resumes the jobs that return after a prune, reviews stranded runs, and prints warnings."""
+    pairs = zip(plan.documents, outcome.results, strict=True)
+    changed = [document.job for document, result in pairs if result.changed]
+    note_schedules(client, changed)
+    accepted = {result.name for result in outcome.results if result.ok}
+    edits = [each for each in plan.edits if each.job.name in accepted]
+    for name in _prune.resume(client, _prune.returning(client, edits), dry_run=dry_run):
+        outcome.verbs[name] = "resume"
+    _stranded.note_stranded(client, edits, move=move, dry_run=dry_run)
+    for warning in warnings + missing_workers(client, changed):
+        _output.note(warning)
+
+
+def _show_outcome(settings: Settings, outcome: _Outcome, *, dry_run: bool, prune: bool) -> None:
+    verbs, lost = outcome.verbs, outcome.lost
+    rows = outcome.results + outcome.pruned
+    if outcome.is_abandoned:
+        rows = [result for result in rows if not result.ok]
     _output.show_list(
         settings,
-        results + pruned if dry_run or not tried_only else [result for _, result in refused],
+        rows,
         [
             _output.Column("JOB", lambda result: result.name),
             _output.Column("RESULT", lambda result: _shown_result(result, dry_run, verbs, lost)),
@@ -231,15 +293,17 @@ def apply(
         name=lambda result: result.name,
         empty="no jobs",
     )
+
+
+def _note_outcome(documents: Sequence[Document], outcome: _Outcome, began: datetime) -> None:
+    pairs = list(zip(documents, outcome.results, strict=True))
+    refused = [(document, result) for document, result in pairs if not result.ok]
     for document, result in refused:
         _output.note(f"error: {document.where}: {document.explain(result.message)}")
-    if dry_run or not tried_only:
-        pairs = zip(documents, results, strict=True)
-        note_past((document for document, result in pairs if result.created), began)
-    if refused and tried_only and not dry_run:
+    if outcome.is_abandoned:
         _output.note(f"nothing was stored: {len(refused)} of {len(documents)} jobs are refused")
-    if refused or not all(result.ok for result in pruned):
-        ctx.exit(1)
+    else:
+        note_past((document for document, result in pairs if result.created), began)
 
 
 @click.command()
