@@ -387,7 +387,10 @@ class Transport(_transport.Transport):  # type: ignore[misc]
 
     def welcome(self, link: PeerLink, hello: Message) -> None:
         """Checks the hello with which a peer identifies itself, and accepts or closes the link."""
-        fault = self._fault_of(link, hello)
+        fault = self._fault_of_identity(link, hello)
+        if fault is None:
+            self._adopt_cluster_if_joining(hello)
+            fault = self._fault_of_history(hello)
         if fault is not None:
             if fault[0] is Refusal.OTHER_FOLDER:
                 # Send this node's hello before refusing, because it includes what the peer is known
@@ -523,7 +526,7 @@ class Transport(_transport.Transport):  # type: ignore[misc]
             "new": self._identity.new,
         } | ({"shard": self._identity.shard_id} if self._identity.shard_id else {})
 
-    def _fault_of(self, link: PeerLink, hello: Message) -> tuple[Refusal, str] | None:
+    def _fault_of_identity(self, link: PeerLink, hello: Message) -> tuple[Refusal, str] | None:
         own, node_id = self._identity.name, hello["node_id"]
         if hello["protocol"] != _frames.PROTOCOL_VERSION:
             ours = _frames.PROTOCOL_VERSION
@@ -547,14 +550,24 @@ class Transport(_transport.Transport):  # type: ignore[misc]
                 Refusal.CERTIFICATE_WRONG_NODE,
                 f"{link.certified}, but it claims to be {node_id!r}",
             )
+        return None
+
+    def _adopt_cluster_if_joining(self, hello: Message) -> None:
+        """Stores the peer's cluster incarnation, if this node joins on an empty data folder."""
+        if self._identity.cluster or not self._identity.rejoining:
+            return
+        theirs: str = hello.get("incarnation", "")
+        backup: str = hello.get("backup", "")
+        if theirs and not hello.get("rejoining", False):
+            self._memory.adopt_cluster(theirs, backup)
+            self._identity = dataclasses.replace(self._identity, cluster=theirs, backup=backup)
+
+    def _fault_of_history(self, hello: Message) -> tuple[Refusal, str] | None:
+        """Checks that the peer's data has the same origin, and that it is still a member."""
+        node_id = hello["node_id"]
         theirs: str = hello.get("incarnation", "")
         backup: str = hello.get("backup", "")
         rejoins = bool(hello.get("rejoining", False))
-        if theirs and self._identity.rejoining and not self._identity.cluster and not rejoins:
-            # This node is joining or rejoining on an empty data folder, so it adopts the cluster
-            # incarnation of the peer.
-            self._memory.adopt_cluster(theirs, backup)
-            self._identity = dataclasses.replace(self._identity, cluster=theirs, backup=backup)
         if theirs != self._identity.cluster and not (rejoins and not theirs):
             detail = f"{_shown(theirs)}, ours is {_shown(self._identity.cluster)}"
             return Refusal.OTHER_INCARNATION, detail

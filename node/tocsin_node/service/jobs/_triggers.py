@@ -322,6 +322,22 @@ class Triggers(ServiceBase):
         context: CallContext,
         jobs: dict[str, Job | None],
     ) -> commands.TriggerJob:
+        command, has_input = self._admitted(trigger, request_id, field, context)
+        if has_input and trigger.key:
+            command = self._with_key(command, trigger, context)
+        if _is_restored(trigger):
+            command = self._as_restored(command, trigger, field)
+        if command.name not in jobs:
+            jobs[command.name] = self._replica.state.job(command.name)
+        return self._for_job(command, jobs[command.name], trigger, field, has_input=has_input)
+
+    def _admitted(
+        self, trigger: Trigger, request_id: str, field: str, context: CallContext
+    ) -> tuple[commands.TriggerJob, bool]:
+        """Checks the fields, the caller's roles and the schema, none of which depends on the job.
+
+        Returns the command without the trigger's input, and whether there is any.
+        """
         faults = Violations()
         name = admission.job_name(trigger.name, f"{field}name", faults)
         payload = None
@@ -355,45 +371,60 @@ class Triggers(ServiceBase):
             # The trace is not part of the request key, because a retry may come from another span.
             trace = propagation.validated(trigger.traceparent, trigger.tracestate)
         if when or has_input:
-            is_timer = trigger.key or (is_batched and (when or trigger.only))
-            schema = schemas.PARTIAL_RUNS if trigger.only else schemas.TRIGGER_INPUT
-            self._require_schema(schemas.TIMERS if is_timer else schema)
+            self._require_schema(_schema_of(trigger, is_delayed=bool(when)))
         delay_ms, at_time_ms = when or (0, 0)
         at_time_ms = at_time_ms or self._replica.clock.delay_end_ms(delay_ms)
-        command = commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms)
-        if has_input and trigger.key:
-            command = replace(command, key=trigger.key, keep_existing=trigger.keep_existing)
-            old = keyed.replaceable(self._replica.state, command)
-            if old is not None and self._is_hidden(old.name, context):
-                self._require_schema(schemas.EARLIER_RUNS)  # Older rules would replace that run.
-        if _is_restored(trigger):
-            self._require_schema(schemas.MARKS_KEYS)
-            command = replace(command, is_restored=True, if_unknown=_restored(trigger).if_unknown)
-            backup_ms = admission.time_ms(
-                _restored(trigger).backup_time, f"{field}restored.backup_time", faults
-            )
-            faults.refuse_if_any()
-            state = self._replica.state
-            is_checked = state.access.enabled and not command.if_unknown
-            if is_checked and precedes_handover(state, name, backup_ms):
-                message = f"namespace {namespace} was offboarded after the backup"
-                raise status.of_rejected(Rejected(Reason.KEY_UNKNOWN, message))
-        job = jobs[name] if name in jobs else jobs.setdefault(name, self._replica.state.job(name))
-        if (
-            job
-            and (trigger.args or trigger.default_args)
-            and self._replica.state.schema >= schemas.CURRENT_DEFAULT_ARGS
-        ):
-            names = params.default_args(job.payload, payload, trigger.default_args, trigger.args)
-            command = replace(command, default_args=names)
-        if job is not None and (has_input or job.template.params):
-            return self._with_input(command, job, trigger, field)
-        if has_input:
+        return commands.TriggerJob(key, name, payload, trace, delay_ms, at_time_ms), has_input
+
+    def _with_key(
+        self, command: commands.TriggerJob, trigger: Trigger, context: CallContext
+    ) -> commands.TriggerJob:
+        command = replace(command, key=trigger.key, keep_existing=trigger.keep_existing)
+        old = keyed.replaceable(self._replica.state, command)
+        if old is not None and self._is_hidden(old.name, context):
+            self._require_schema(schemas.EARLIER_RUNS)  # Older rules would replace that run.
+        return command
+
+    def _as_restored(
+        self, command: commands.TriggerJob, trigger: Trigger, field: str
+    ) -> commands.TriggerJob:
+        self._require_schema(schemas.MARKS_KEYS)
+        restored = _restored(trigger)
+        faults = Violations()
+        backup_ms = admission.time_ms(restored.backup_time, f"{field}restored.backup_time", faults)
+        faults.refuse_if_any()
+        state = self._replica.state
+        is_checked = state.access.enabled and not restored.if_unknown
+        if is_checked and precedes_handover(state, command.name, backup_ms):
+            message = f"namespace {namespace_of(command.name)} was offboarded after the backup"
+            raise status.of_rejected(Rejected(Reason.KEY_UNKNOWN, message))
+        return replace(command, is_restored=True, if_unknown=restored.if_unknown)
+
+    def _for_job(
+        self,
+        command: commands.TriggerJob,
+        job: Job | None,
+        trigger: Trigger,
+        field: str,
+        *,
+        has_input: bool,
+    ) -> commands.TriggerJob:
+        """Adds the parts of a command that depend on the job's definition."""
+        schema = self._replica.state.schema
+        if job is not None:
+            if (trigger.args or trigger.default_args) and schema >= schemas.CURRENT_DEFAULT_ARGS:
+                names = params.default_args(
+                    job.payload, command.payload, trigger.default_args, trigger.args
+                )
+                command = replace(command, default_args=names)
+            if has_input or job.template.params:
+                return self._with_input(command, job, trigger, field)
+        elif has_input:
             # The job does not exist, so the input cannot be validated. Version -1 matches no job.
             # So if the job is created before this command is applied, the command is rejected as
             # STALE_PLAN, and the retry validates the input.
             return replace(command, version=-1)
-        return command if trace is None else for_schema(command, self._replica.state.schema)
+        return command if command.trace is None else for_schema(command, schema)
 
     def _with_input(
         self, command: commands.TriggerJob, job: Job, trigger: Trigger, field: str
@@ -521,6 +552,14 @@ def _input_of(trigger: Trigger, field: str, faults: Violations) -> tuple[object,
     elif trigger.keep_existing:
         faults.add(f"{field}keep_existing", "needs a key")
     return body
+
+
+def _schema_of(trigger: Trigger, *, is_delayed: bool) -> int:
+    """The schema that a trigger with a delay or input needs."""
+    is_batched = isinstance(trigger, job_pb2.TriggerJobsRequest.Trigger)
+    if trigger.key or (is_batched and (is_delayed or trigger.only)):
+        return schemas.TIMERS
+    return schemas.PARTIAL_RUNS if trigger.only else schemas.TRIGGER_INPUT
 
 
 def _is_restored(trigger: Trigger) -> bool:
