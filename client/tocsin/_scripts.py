@@ -10,14 +10,18 @@ from __future__ import annotations
 import json
 import re
 from itertools import takewhile
-from typing import Any
+from typing import Any, TypeGuard
 
 HANDLER = "shell"
 DEFAULT_SHELL = "/bin/sh"
+# The values of `shebang`, as payloads store them.
+LINE_IGNORED = False
+LINE_PLAIN = True
+LINE_EXTENDED = 2  # the line may have a comment, or a path that starts with a dot
 # By the value of `shebang`: the schema from which every leader keeps such runs from older workers,
 # and its release.
-SCHEMAS = {True: 9, 2: 10}
-RELEASES = {True: "0.6.0", 2: "0.7.0"}
+SCHEMAS = {LINE_PLAIN: 9, LINE_EXTENDED: 10}
+RELEASES = {LINE_PLAIN: "0.6.0", LINE_EXTENDED: "0.7.0"}
 LINE_CHARS_MAX = 4096  # of a `#!` line, and of `shell`
 
 BLANKS = "\ufeff \t\r\n"  # ignored before a `#!` line
@@ -36,28 +40,37 @@ def names_program(command: str) -> bool:
     return bool(_LINE.match(command.lstrip(BLANKS)))
 
 
-def interpreter(command: str, shebang: int = 2) -> list[str]:
+def interpreter(command: str, shebang: int = LINE_EXTENDED) -> list[str]:
     """The program and options on a command's `#!` line; empty if it names none but /bin/sh."""
     if (line := _LINE.match(command.lstrip(BLANKS))) is None:
         return []
     words = line[1].split()
-    if shebang != 2 and words[0][0] == ".":
+    if shebang != LINE_EXTENDED and words[0][0] == ".":
         return []
     if _name(words[0]) == "env" and words[1:] and words[1].startswith("-S"):
         return line[1].strip().split(maxsplit=1)  # `env -S` has its own rules for quotes
     if words == [DEFAULT_SHELL]:  # Workers of every release can run this, with `-c`.
         return []
-    return list(takewhile(lambda word: word[0] != "#", words)) if shebang == 2 else words
+    if shebang == LINE_EXTENDED:
+        return list(takewhile(lambda word: word[0] != "#", words))
+    return words
 
 
 def shebang_for(command: str) -> int:
-    """The lowest value of `shebang` with which a command's `#!` line counts, or False."""
+    """The lowest value of `shebang` with which a command's `#!` line counts, or `LINE_IGNORED`."""
     words = interpreter(command)
-    return bool(words) if words == interpreter(command, True) else 2
+    if words != interpreter(command, LINE_PLAIN):
+        return LINE_EXTENDED
+    return LINE_PLAIN if words else LINE_IGNORED
+
+
+def is_shebang(value: object) -> TypeGuard[int]:
+    """Whether this is one of the three values. The numbers 0, 1 and 2.0 only equal them."""
+    return isinstance(value, bool) or (isinstance(value, int) and value == LINE_EXTENDED)
 
 
 def schema_for(command: str) -> int:
-    return SCHEMAS[shebang_for(command) or True]
+    return SCHEMAS[shebang_for(command) or LINE_PLAIN]
 
 
 def has_options(shell: str) -> bool:
@@ -86,15 +99,16 @@ def read(payload: bytes) -> dict[str, Any] | None:
 
 
 def wanted_shebang(members: dict[str, Any], *, is_edit: bool) -> int:
-    """The value of `shebang` that a payload asks for. False if its `#!` line does not count.
+    """The value of `shebang` that a payload asks for, if its `#!` line counts with that value.
 
     Args:
         is_edit: the job was read from the cluster, so a payload without `shell` may be an old one.
     """
     if not is_edit and not members.keys() & {"shell", "shebang"}:
         return shebang_for(members["command"])
-    given = 2 if members.get("shebang") == 2 else members.get("shebang") is True
-    return given if interpreter(members["command"], given) else False
+    value = members.get("shebang")
+    given = LINE_EXTENDED if value == LINE_EXTENDED else value is LINE_PLAIN
+    return given if interpreter(members["command"], given) else LINE_IGNORED
 
 
 def newer_key(payload: bytes) -> tuple[int, str] | None:
@@ -111,7 +125,7 @@ def features(members: dict[str, Any]) -> tuple[str, ...]:
 def _newer(members: dict[str, Any]) -> dict[str, tuple[int, str]]:
     """For each worker feature, newest first: its schema, and what requires it."""
     found = {}
-    if members.get("shebang") == 2:
+    if members.get("shebang") == LINE_EXTENDED:
         found["scripts-2"] = 10, "shebang"
     elif "shebang" in members:
         found["scripts"] = 9, "shebang"
@@ -137,7 +151,7 @@ def ignores_line(members: dict[str, Any]) -> bool:
 
 def passes_comment(members: dict[str, Any]) -> bool:
     """Whether the interpreter gets a comment on the `#!` line as its arguments."""
-    return members.get("shebang") is True and shebang_for(members["command"]) == 2
+    return members.get("shebang") is LINE_PLAIN and shebang_for(members["command"]) == LINE_EXTENDED
 
 
 def runner(members: dict[str, Any]) -> str:

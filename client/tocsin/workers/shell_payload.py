@@ -131,7 +131,7 @@ class ShellPayload:
         if self.shebang is None:
             object.__setattr__(self, "shebang", isinstance(self.shell, _NotGiven) and needed)
         object.__setattr__(self, "shell", str(self.shell))
-        if not isinstance(self.shebang, int) or repr(self.shebang) not in ("True", "False", "2"):
+        if not _scripts.is_shebang(self.shebang):
             raise ShellPayloadError(
                 f"shebang: got {_kind(self.shebang)}, expected true, false or 2"
             )

@@ -20,12 +20,13 @@ def warnings(spec: JobSpec, before: JobSpec | None, *, schema: int) -> Iterator[
     """
     if spec.handler != _scripts.HANDLER or (members := _scripts.read(spec.payload)) is None:
         return
-    release = _scripts.RELEASES[_scripts.shebang_for(members["command"]) or True]
+    release = _scripts.RELEASES[_scripts.shebang_for(members["command"]) or _scripts.LINE_PLAIN]
     can_count = schema >= _scripts.schema_for(members["command"])
     is_new = before is None or before.payload != spec.payload
     if is_new and before is not None and members.get("shebang"):
         old = _scripts.read(before.payload)
-        if old is not None and old.get("shebang") not in (members["shebang"], 2):
+        counted = members["shebang"], _scripts.LINE_EXTENDED
+        if old is not None and old.get("shebang") not in counted:
             yield (
                 f"its #! line now chooses the interpreter, so its runs need a worker of {release} "
                 "or later that has that program; to keep the earlier behaviour, set shell"
