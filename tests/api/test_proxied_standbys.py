@@ -76,6 +76,18 @@ async def test_the_clusters_setting_adds_and_removes_a_running_workers_connectio
     await until(lambda: net.sockets[address] == 2)
 
 
+async def test_a_relayed_session_moves_to_the_leader_and_keeps_its_standbys(
+    net, start, connections
+):
+    set_proxy_standbys(net, "true")
+    address = await net.proxy(*await net.cluster.followers(), await net.cluster.leader())
+    held = await start([address], 3, is_set=False)
+    links = set(held.nodes)
+    await until(lambda: not (net.relays() or connections[0]._relayed_to))
+    assert set(held.nodes) == links
+    await until(lambda: net.sockets[address] == 3)
+
+
 async def test_a_workers_own_limit_outranks_the_clusters(net, start, connections):
     set_proxy_standbys(net, "true")
     leader = await net.cluster.leader()

@@ -91,6 +91,7 @@ class Connection:
         self.standbys = Standbys(pool, identity, self._called)
         self._is_idle, self._on_call = is_idle, on_call
         self._call: Link | None = None  # of a leader whose call is yet to be answered
+        self._shortcut: tuple[Link, int] | None = None  # the last that was tried, and in which term
         self._term = 0  # of the latest Welcome or call
         self._leader_id = ""
         self._link: Link | None = None  # of the latest stream
@@ -258,7 +259,7 @@ class Connection:
                 self._pool.reconnect()
         elif self._welcomed:
             old.doubt(each for each in self._pool.links() if each is not self._call)
-            if self._call not in (None, link):
+            if self._call not in (None, link) and self._shortcut != (self._call, self._term):
                 old.given_up.add(link)  # Its node has been replaced, and may be frozen.
         elif failure.reason:
             old.answered(link)
@@ -497,7 +498,23 @@ class Connection:
             return reason
         if self._relayed_to and self._has_direct_way(stream):
             return stream.failure("UNAVAILABLE", "trying the shard's own port")
+        if self._relayed_to and self._take_shortcut(stream):
+            return stream.failure("UNAVAILABLE", "another connection leads to the leader")
         return None
+
+    def _take_shortcut(self, stream: SessionStream) -> bool:
+        """Chooses the standby on the leader for the next session, at a moment without work.
+
+        If the node that relays a session falls silent, there is no new leader to call the worker.
+        """
+        if self.pace is None or self.pace.ready_in is not None or not self._is_idle():
+            return False
+        link = self.standbys.shortcut(stream.link, self._leader_id)
+        if link is None or self._shortcut == (link, self._term):
+            return False
+        self._shortcut = link, self._term
+        self._call = link
+        return True
 
     def _has_direct_way(self, stream: SessionStream) -> bool:
         """Whether a relayed stream of a sharded cluster may be replaced with a direct one."""

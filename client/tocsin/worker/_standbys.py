@@ -55,6 +55,12 @@ class Standbys:
     def are_complete(self) -> bool:
         return bool(self._voters) and not self._missing()
 
+    def shortcut(self, session: Link, leader: str) -> Link | None:
+        """The connection to the leader's node, if a load balancer led the session to another."""
+        if not self._planned_max or self.nodes.get(session, leader) == leader:
+            return None
+        return next((link for link, node in self.nodes.items() if node == leader), None)
+
     def follow(self, plan: worker_pb2.StandbyPlan, session: Link, leader: str) -> None:
         """Opens the standbys that are missing, after the plan's delay. An empty plan closes all."""
         if (voters := dict(sorted(plan.voters.items()))) != self._voters:
