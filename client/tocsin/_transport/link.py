@@ -11,6 +11,7 @@ import contextlib
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
+from types import TracebackType
 from typing import Any
 
 import grpc
@@ -25,6 +26,8 @@ RECONNECT_AFTER = 2.0  # seconds of failures before the connection is replaced
 # may be waiting unread. Searching and reconnecting would add load, so a wait is extended instead.
 OWN_LAG = 0.25
 EXTENSIONS_MAX = 5  # per wait, each by SUSPECT_AFTER
+
+_INTERRUPTIONS = TimeoutError, asyncio.CancelledError, grpc.aio.AioRpcError
 
 
 class Superseded(Exception):
@@ -107,10 +110,7 @@ class Link:
         if self.on_silence is None:
             yield
             return
-        if self._superseded:
-            raise Superseded
         loop = asyncio.get_running_loop()
-        wait = asyncio.timeout(None)
         timer: asyncio.TimerHandle
         extensions = 0
 
@@ -137,26 +137,12 @@ class Link:
                 self._waits.remove(wait)
                 wait.reschedule(0)
 
-        timer = loop.call_later(expected_in + SUSPECT_AFTER, suspect)
-        try:
-            async with wait:
-                self._waits.add(wait)
+        async with Wait(self) as wait:
+            timer = loop.call_later(expected_in + SUSPECT_AFTER, suspect)
+            try:
                 yield
-        except (TimeoutError, asyncio.CancelledError, grpc.aio.AioRpcError) as error:
-            # Interrupting one direction of a stream makes gRPC cancel the other as well.
-            task = asyncio.current_task()
-            if task is not None and task.cancelling():
-                raise asyncio.CancelledError from error
-            if self._superseded:
-                raise Superseded from None
-            raise
-        finally:
-            timer.cancel()
-            self._waits.discard(wait)
-            self._overdue.discard(wait)
-            if self._search is not None and not self._overdue:
-                self._search.cancel()
-                self._search = None
+            finally:
+                timer.cancel()
 
     def suspect(self) -> None:
         """Treats every present wait as overdue."""
@@ -180,3 +166,50 @@ class Link:
 
     def _state(self) -> grpc.ChannelConnectivity:
         return self.stubs.channel.get_state(try_to_connect=True)
+
+
+class Wait:
+    """Wraps a wait for a node, and raises Superseded if the link is abandoned meanwhile.
+
+    Unlike `Link.waiting`, it sets no timer, so only `Link.suspect` makes it overdue.
+    """
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._timeout = asyncio.Timeout(None)
+
+    async def __aenter__(self) -> asyncio.Timeout:
+        link = self._link
+        if link.on_silence is not None:
+            if link._superseded:
+                raise Superseded
+            link._waits.add(self._timeout)
+        return await self._timeout.__aenter__()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        link = self._link
+        link._waits.discard(self._timeout)
+        link._overdue.discard(self._timeout)
+        if link._search is not None and not link._overdue:
+            link._search.cancel()
+            link._search = None
+        try:
+            await self._timeout.__aexit__(kind, error, traceback)
+        except TimeoutError as timeout:
+            self._raise_cause(timeout)
+            raise
+        if isinstance(error, _INTERRUPTIONS) and link.on_silence is not None:
+            self._raise_cause(error)
+
+    def _raise_cause(self, error: BaseException) -> None:
+        """Interrupting one direction of a stream makes gRPC cancel the other as well."""
+        task = asyncio.current_task()
+        if task is not None and task.cancelling():
+            raise asyncio.CancelledError from error
+        if self._link._superseded:
+            raise Superseded from None

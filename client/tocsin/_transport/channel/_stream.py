@@ -14,7 +14,7 @@ from tocsin._transport import retry
 from tocsin._transport.channel._pool import Pool
 from tocsin._transport.channel._status import StreamBroken
 from tocsin._transport.directory import SHARD
-from tocsin._transport.link import Link, Superseded
+from tocsin._transport.link import Link, Superseded, Wait
 from tocsin._transport.retry import Failure
 from tocsin._transport.search import Metadata
 from tocsin._transport.stubs import Stubs
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 _RELAY = "tocsin-relay"
-_UNEXPECTED = 3_600.0  # seconds; longer than any stream stays silent
 
 _Req = TypeVar("_Req")
 _Resp = TypeVar("_Resp")
@@ -82,7 +81,7 @@ class Stream(Generic[_Req, _Resp]):
         if self._call is None:
             raise StreamBroken(self.failure("UNAVAILABLE", "the stream is closed"))
         try:
-            async with self.link.waiting(0.0 if self.suspects_silence else _UNEXPECTED):
+            async with self.link.waiting() if self.suspects_silence else Wait(self.link):
                 try:
                     return await getattr(self._call, method)(*arguments)
                 except (asyncio.CancelledError, asyncio.InvalidStateError, grpc.RpcError) as error:

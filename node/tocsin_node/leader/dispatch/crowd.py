@@ -59,20 +59,20 @@ class Crowd:
 
     def heard(self, offer: Offer, elapsed_ms: int) -> None:
         """Records the answer to a prompt."""
-        self._window_of(offer).extend(offer, elapsed_ms)
+        if self.has_open_turns:
+            self._window.extend(offer, elapsed_ms)
+            self._urgent_window.extend(offer, elapsed_ms)
         self.answered[offer] = None
 
     def end_turn(self, offer: Offer, elapsed_ms: int) -> None:
-        self._window_of(offer).end(offer, elapsed_ms)
-
-    def _window_of(self, offer: Offer) -> Window[Offer]:
-        return self._urgent_window if offer in self._urgent_window.turns else self._window
+        self._window.end(offer, elapsed_ms)
+        self._urgent_window.end(offer, elapsed_ms)
 
     def expire(self, elapsed_ms: int) -> None:
         if self.has_open_turns or self.is_near():
             self._window.expire(elapsed_ms)
             self._urgent_window.expire(elapsed_ms)
-            self.has_open_turns = bool(self._window.turns or self._urgent_window.turns)
+            self.has_open_turns = not (self._window.is_empty() and self._urgent_window.is_empty())
 
     def is_paused(self) -> bool:
         """Whether only the `answered` and `urgent` offers get a turn."""

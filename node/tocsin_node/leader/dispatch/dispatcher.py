@@ -136,7 +136,7 @@ class Dispatcher(LeaderLoop):
 
     def is_crowded(self) -> bool:
         """Whether free workers wait for their turn to get ready runs."""
-        return self._placement.ready.crowd.is_active
+        return self._placement.ready.crowd.is_active or self.standbys.has_backlog()
 
     def oldest_due_time_ms(self) -> int | None:
         """The earliest due time among ready, unassigned runs."""
@@ -280,7 +280,7 @@ class Dispatcher(LeaderLoop):
                 backlogs.note(placement.ready.candidates)
             if batches := placement.pick(self.sessions, self.upcoming()):
                 self._tasks.spawn(self._grant(placement, batches), "a batch of grants")
-            self._replica.gathering.is_crowded = placement.ready.crowd.is_active
+            self._replica.gathering.is_crowded = self.is_crowded()
             if backlogs.is_used:
                 backlogs.report(placement.ready, placement.prompts.postponed)
             if placement.has_work():

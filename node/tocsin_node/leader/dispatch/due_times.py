@@ -16,7 +16,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from tocsin_node.core.model import JobSpec
-from tocsin_node.leader.dispatch.sessions import Sessions
+from tocsin_node.leader.dispatch.sessions import Session, Sessions
 
 AHEAD_MS = 45_000  # longer than a heartbeat interval, a scan and the earliest heartbeat's lead
 WORKERS_PER_HANDLER = 4  # of one queue, so that a large team leaves places for the others
@@ -63,7 +63,8 @@ class DueTimes:
             needed: dict[str, None] = {}
             for key, count in self._runs.pop(second).items():
                 if key not in serving:
-                    first = islice(sessions.attached(*key), WORKERS_PER_HANDLER)
+                    usable = filter(_takes_runs, sessions.attached(*key))
+                    first = islice(usable, WORKERS_PER_HANDLER)
                     serving[key] = [session.instance_id for session in first]
                 needed.update(dict.fromkeys(serving[key][:count]))
                 yield
@@ -80,3 +81,7 @@ class DueTimes:
             credit_ms = due_ms - FIRST_CREDIT_MS + int(place * credit_gap_ms)
             self.preparations.setdefault(instance_id, Preparation(heartbeat_ms, credit_ms, due_ms))
             yield
+
+
+def _takes_runs(session: Session) -> bool:
+    return not (session.draining or session.quiet)

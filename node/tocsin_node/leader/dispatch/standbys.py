@@ -25,6 +25,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 CALLS_MAX = 160  # unanswered at once; fewer than the sessions that admission lets open together
+CALLS_TOGETHER = 16  # so that their sessions share leadership checks and log entries
 STEP_MS = 100
 SPARE_CALLS = 8  # in each step, to workers that are not needed yet
 SPARE_BUSY_MAX = 0.5  # a busier event loop has no time for those
@@ -98,6 +99,10 @@ class Standbys(LeaderLoop):
 
     def get(self, instance_id: str) -> Standby | None:
         return self._all.get(instance_id)
+
+    def has_backlog(self) -> bool:
+        """Whether workers that have leases or ready runs wait to be called."""
+        return len(self._needed) >= CALLS_TOGETHER
 
     def add(self, standby: Standby) -> None:
         if (older := self.get(standby.worker.instance_id)) is not None:
@@ -180,8 +185,9 @@ class Standbys(LeaderLoop):
         await TimeSlice(self._replica.clock).run(self._give_up())
         now_ms = self._replica.clock.elapsed_ms()
         self._window.expire(now_ms)
-        for standby in itertools.islice(self._take_wanted(), self._window.room()):
-            self._call(standby, now_ms)
+        if (room := self._window.room()) >= CALLS_TOGETHER or not self._window.turns:
+            for standby in itertools.islice(self._take_wanted(), room):
+                self._call(standby, now_ms)
         if not self._needed:
             self._needed_by_queues.clear()
         if (

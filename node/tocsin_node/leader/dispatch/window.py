@@ -4,20 +4,24 @@ Answers that queue for seconds cause heartbeats, releases and reconnects, which 
 So only as many turns may be open as have ended in the last `MEASURED_MS`. An answer then takes
 about that long at most, however much CPU the leader has.
 
-A dead worker never answers, and a timeout could not tell it from an overloaded leader. But a queue
-keeps moving, and roughly in order. A turn therefore stops counting once a much later one has been
-answered, or none at all for a while. This module reads no clock.
+A dead worker never answers, and a fixed timeout could not tell it from an overloaded leader. As in
+TCP, a turn stops counting once it has taken several times as long as others do, and sooner if a
+later one has been answered. This module reads no clock.
 """
 
 from __future__ import annotations
 
-import math
 from collections import OrderedDict, deque
 from typing import Generic, TypeVar
 
-SIZE_MIN = 64
+SIZE_MIN = 32
 MEASURED_MS = 400
-LOST_AFTER_MS = 300  # of silence, or between a turn and a later one that was answered
+OVERDUE_FACTOR = 3  # times the usual wait for an answer
+OVERDUE_MS_MIN = 500
+OVERTAKEN_MS_MIN = 50  # replaces that once a turn that began no earlier has been answered
+OVERDUE_MS_MAX = 3_000
+FORGOTTEN_MS = 5_000  # by then, the leader has closed a silent worker's session
+SMOOTHING = 1 / 8  # the weight of each answer in the usual wait
 
 _Key = TypeVar("_Key")
 
@@ -27,21 +31,25 @@ class Window(Generic[_Key]):
 
     Attributes:
         turns: when each began or was last answered, oldest first.
+        overdue: the same for those that no longer count. Their answers still show the delay.
     """
 
     def __init__(self, size_max: int) -> None:
         self.turns: OrderedDict[_Key, int] = OrderedDict()
-        self._size_max = size_max
+        self.overdue: OrderedDict[_Key, int] = OrderedDict()
         self._ended_ms: deque[int] = deque(maxlen=size_max)
-        self._heard_ms = -math.inf
-        self._newest_answered_ms = -math.inf  # when that turn began
+        self._usual_ms = OVERDUE_MS_MIN / OVERDUE_FACTOR
+        self._newest_answered_ms = -1  # when that turn began
 
     def room(self) -> int:
         """How many more turns may begin, as of the last `expire`."""
-        size = min(max(SIZE_MIN, len(self._ended_ms)), self._size_max)
-        return max(0, size - len(self.turns))
+        return max(0, max(SIZE_MIN, len(self._ended_ms)) - len(self.turns))
+
+    def is_empty(self) -> bool:
+        return not (self.turns or self.overdue)
 
     def begin(self, key: _Key, now_ms: int) -> None:
+        self.overdue.pop(key, None)
         self.turns.setdefault(key, now_ms)
 
     def extend(self, key: _Key, now_ms: int) -> None:
@@ -56,15 +64,23 @@ class Window(Generic[_Key]):
     def expire(self, now_ms: int) -> None:
         while self._ended_ms and self._ended_ms[0] <= now_ms - MEASURED_MS:
             self._ended_ms.popleft()
-        is_silent = now_ms - self._heard_ms >= LOST_AFTER_MS
-        lost_ms = (now_ms if is_silent else self._newest_answered_ms) - LOST_AFTER_MS
-        while self.turns and next(iter(self.turns.values())) <= lost_ms:
-            self.turns.popitem(last=False)
+        while self.turns:
+            key, began_ms = next(iter(self.turns.items()))
+            if now_ms - began_ms < self._patience_ms(began_ms):
+                break
+            self.overdue[key] = self.turns.pop(key)
+        while self.overdue and next(iter(self.overdue.values())) <= now_ms - FORGOTTEN_MS:
+            self.overdue.popitem(last=False)
+
+    def _patience_ms(self, began_ms: int) -> float:
+        is_overtaken = began_ms <= self._newest_answered_ms
+        least_ms = OVERTAKEN_MS_MIN if is_overtaken else OVERDUE_MS_MIN
+        return min(max(least_ms, OVERDUE_FACTOR * self._usual_ms), OVERDUE_MS_MAX)
 
     def _take_answer(self, key: _Key, now_ms: int) -> bool:
-        began_ms = self.turns.pop(key, None)
-        if began_ms is None:
+        began_ms = (self.turns if key in self.turns else self.overdue).pop(key, None)
+        if began_ms is None or now_ms - began_ms >= FORGOTTEN_MS:
             return False
-        self._heard_ms = now_ms
+        self._usual_ms += SMOOTHING * (now_ms - began_ms - self._usual_ms)
         self._newest_answered_ms = max(self._newest_answered_ms, began_ms)
         return True
