@@ -80,6 +80,11 @@ def handled_after_restore(m):
     return [run for each in commands for run in each.runs], sum(e.added_count for e in commands)
 
 
+def test_an_ordinary_grant_tests_no_stop():
+    m, _ = with_due_run()
+    assert stops.possible(m.state) == []
+
+
 def test_work_that_nothing_stops_is_skipped():
     m, run = with_due_run()
     assert handled_after_restore(m) == ([run.name], 3)

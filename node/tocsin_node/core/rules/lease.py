@@ -6,7 +6,7 @@ lease expires. The leader detects that, and proposes an `Expire` command with th
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -63,12 +63,20 @@ _RELEASED, _SNOOZED = AttemptOutcome.RELEASED, AttemptOutcome.SNOOZED
 _PENDING, _LEASED, _RETRY_WAIT = RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT
 
 
-def not_ready(state: State, own: RunIndex, run: Run, now_ms: int) -> Rejected | None:
-    """Why a run cannot be granted now, apart from concurrency and rate limits."""
+def not_ready(
+    state: State, own: RunIndex, run: Run, now_ms: int, possible: Sequence[stops.Stop] | None = None
+) -> Rejected | None:
+    """Why a run cannot be granted now, apart from concurrency and rate limits.
+
+    Args:
+        possible: the result of `stops.possible`, from a caller that tests many runs.
+    """
     stage = run.stage
     if stage.state is not _PENDING and stage.state is not _RETRY_WAIT:
         return Rejected(Reason.NOT_READY, f"run {run.name} is {run.state}")
-    stop = stops.first(state, run)
+    if possible is None:
+        possible = stops.STOPS
+    stop = stops.first(state, run, possible) if possible else None
     # Replicas of every release must return the same refusal, so these two keep their precedence.
     if stop is not None and (stop is stops.DELETED or stop is stops.HELD):
         return stop.refusal(state, run)
@@ -136,17 +144,24 @@ def deadline_ms(state: State, run: Run) -> int | None:
         return None
     if run.awaits_needs:
         return None
+    return halts.after(state, run.job, _deadline_from_ms(run), after_ms)
+
+
+def _deadline_from_ms(run: Run) -> int:
     if run.stage.released_to_ms:
         releases = run.stage.releases
-        met_ms = run.ready_time_ms if releases is None else releases.first_ready_time_ms
-        return halts.after(state, run.job, met_ms, after_ms)
+        return run.ready_time_ms if releases is None else releases.first_ready_time_ms
     due_ms = run.due_time_ms
-    if run.nominal_time_ms is not None and run.covers_to_ms is not None:
-        due_ms += run.covers_to_ms - run.nominal_time_ms
-    return halts.after(state, run.job, due_ms, after_ms)
+    nominal_ms, newest_ms = run.nominal_time_ms, run.covers_to_ms
+    if nominal_ms is not None and newest_ms is not None:
+        due_ms += newest_ms - nominal_ms
+    return due_ms
 
 
 def past_deadline(state: State, run: Run, *, now_ms: int) -> bool:
+    after_ms = run.template.start_deadline_ms
+    if after_ms is None or now_ms <= _deadline_from_ms(run) + after_ms:
+        return False  # Most runs are on time, and so need no exemption or extension.
     last_ms = deadline_ms(state, run)
     return last_ms is not None and now_ms > last_ms
 

@@ -32,7 +32,7 @@ from tocsin_node.core.model import (
     changed,
 )
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
-from tocsin_node.core.rules import checks
+from tocsin_node.core.rules import checks, stops
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.by_request import turns
 from tocsin_node.core.rules.events import notifications, outcomes, overdue
@@ -63,13 +63,14 @@ def grant_all(state: State, group: Grants) -> list[Result]:
     results: list[Result] = []
     first_attempts: dict[tuple[int, int], RunProgress] = {}
     before, duration_ms = None, 0
+    possible_stops = stops.possible(state)
     for name in group.runs:
         run = runs.get(name)
         if run is None:
             results.append(checks.no_run(name))
             continue
         own, spec = state.waiting.get(run.name) or state.run_indexes[run.job], run.template
-        refusal = leases.not_ready(state, own, run, now_ms)
+        refusal = leases.not_ready(state, own, run, now_ms, possible_stops)
         scopes = limits.applicable(state, own, run) if refusal is None else ()
         if scopes:
             refusal = limits.refused_by(run, scopes, now_ms)
@@ -310,11 +311,11 @@ def close_ranges(state: State, run: Run) -> None:
     when the run can no longer miss its start deadline. A grant does not prove that, because the
     run may be released.
     """
-    if run.template.start_deadline_ms is None or run.nominal_time_ms is None:
+    if run.template.start_deadline_ms is None or (nominal_ms := run.nominal_time_ms) is None:
         return
     if state.schema >= schemas.UNCOUNTED_RELEASES:
         ledger = state.run_indexes[run.job].ledger
-        found = ledger.range_at(run.nominal_time_ms) if ledger else None
+        found = ledger.range_at(nominal_ms) if ledger else None
         is_named = found is not None and found.run == run.name
     else:
         is_named = run.awaits_needs or leases.deadline_ms(state, run) is not None
@@ -323,8 +324,8 @@ def close_ranges(state: State, run: Run) -> None:
             state,
             run.job,
             run.name,
-            run.nominal_time_ms,
-            run.nominal_time_ms,
+            nominal_ms,
+            nominal_ms,
             change=lambda kept: replace(kept, run="") if kept.outcome is Outcome.RUN else kept,
         )
 

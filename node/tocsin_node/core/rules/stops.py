@@ -6,7 +6,7 @@ The grant rule, the dispatcher, `run get`, the stalls and `cluster resume --skip
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from tocsin_node.core.model import Cause, Job, Origin, Run, Scope, ScopeKind, namespace_of, new_run
@@ -24,18 +24,21 @@ class Stop:
     """One condition.
 
     Attributes:
-        applies: whether it stops a waiting run. Every grant calls this, so it must be cheap.
+        applies: whether it stops a waiting run. A grant calls this, so it must be cheap.
             `of_next_run` calls it with a run that is not stored.
         message: the reason that users see.
         scope: the key under which the dispatcher files the run until `Placement.limits_changed`
             rechecks that key. By default, the leader instead tests the run again every 2 seconds.
         needs_person: whether it lasts until someone acts. The job then counts as blocked at once.
+        is_possible: False only if it applies to no run at all, so that a batch of grants can skip
+            it. A grant must not make this true.
     """
 
     applies: Callable[[State, Run], bool]
     message: Callable[[State, Run], str]
     scope: Callable[[Run], Scope] = lambda _: POLLED
     needs_person: bool = field(kw_only=True)
+    is_possible: Callable[[State], bool] = field(default=lambda _: True, kw_only=True)
 
     def refusal(self, state: State, run: Run) -> Rejected:
         if self is DELETED:
@@ -48,26 +51,28 @@ DELETED = Stop(
     lambda *_: "its job was deleted, and it is about to be cancelled",
     lambda run: (ScopeKind.JOB, run.job),
     needs_person=False,
+    is_possible=lambda state: bool(state.tombstones),
 )
 HELD = Stop(
     holds.is_held,
     lambda state, run: holds.reason(state, run.job),
     lambda run: hold_scope(run.job),
     needs_person=True,
+    is_possible=lambda state: bool(state.pauses),
 )
 UNGRANTED = Stop(
-    lambda state, run: (
-        state.access.enabled and state.access.lacks_grant(run.template.queue, run.job)
-    ),
+    lambda state, run: state.access.lacks_grant(run.template.queue, run.job),
     lambda _, run: missing_grant(run.template.queue, run.job),
     grant_scope,
     needs_person=True,
+    is_possible=lambda state: state.access.enabled,
 )
 WITHHELD = Stop(
     offboarding.is_withheld,
     lambda _, run: offboarding.reason(run.job),
     withheld_scope,
     needs_person=True,
+    is_possible=lambda state: bool(state.access.offboarded),
 )
 CROWDED = Stop(
     capacity.waits_for_snoozes,
@@ -76,12 +81,18 @@ CROWDED = Stop(
         "this job are snoozing or being released; it covers later times until there is room"
     ),
     needs_person=False,
+    is_possible=lambda state: bool(state.snoozed_count),
 )
 STOPS = DELETED, HELD, UNGRANTED, WITHHELD, CROWDED
 
 
-def first(state: State, run: Run) -> Stop | None:
-    for stop in STOPS:
+def possible(state: State) -> list[Stop]:
+    """The rows that may apply to some run. Usually there are few or none."""
+    return [stop for stop in STOPS if stop.is_possible(state)]
+
+
+def first(state: State, run: Run, among: Sequence[Stop] | None = None) -> Stop | None:
+    for stop in STOPS if among is None else among:
         if stop.applies(state, run):
             return stop
     return None

@@ -67,8 +67,10 @@ class LeaseCounters(dict[str, LeaseCounter]):
 
     def peek(self, name: str) -> LeaseCounter:
         """Returns a counter without storing a new one. A missing counter is returned empty."""
+        if (counter := self.get(name)) is not None:
+            return counter
         scope = self._kind, name
-        return self.get(name) or LeaseCounter(scope, self._gates.get(scope))
+        return LeaseCounter(scope, self._gates.get(scope))
 
     def remove_unused(self) -> None:
         """Removes some unused counters, without scanning all of them.

@@ -65,9 +65,9 @@ class FeatureState:
         "gates", "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed",
         "last_edits", "last_runs", "limits", "links", "moves", "namespace_leases", "needed_by",
         "outages", "owed", "pause_times", "pauses", "queue_leases", "relay", "removed", "reported",
-        "reruns", "restored", "retention", "roster", "run_drops_left", "sharding", "strays",
-        "streaks", "subscriptions", "successes", "transfers", "tzdata", "usage", "used_keys",
-        "wide", "wide_active", "withheld", "witnesses", "zone_rules", "zones",
+        "reruns", "restored", "retention", "roster", "run_drops_left", "sharding", "snoozed_count",
+        "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "usage",
+        "used_keys", "wide", "wide_active", "withheld", "witnesses", "zone_rules", "zones",
     )  # fmt: skip
 
     def __init__(self, jobs: dict[str, Job], versions: PastVersions) -> None:
@@ -175,6 +175,7 @@ class FeatureState:
         # `RunIndex.failed` of each job that has a failed run: there, in `extras` or in `last_runs`.
         self.failed: dict[str, Names] = {}
         self.failed_count = 0
+        self.snoozed_count = 0  # the sum of every `RunIndex.snoozed`
 
         # -- access control, recovery and shards
         self.access = Access()

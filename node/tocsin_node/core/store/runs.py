@@ -420,7 +420,9 @@ def _enter_retry_wait(state: State, own: RunIndex, run: Run) -> None:
     _enter_active(own, run)
     state.waiting[run.name] = own
     own.namespace.waiting += 1
-    own.snoozed += run.may_wait_forever
+    if run.may_wait_forever:
+        own.snoozed += 1
+        state.snoozed_count += 1
     if run.origin.event:
         state.usage.deliveries.add(own.namespace.scope[1], 1)
 
@@ -429,7 +431,9 @@ def _leave_retry_wait(state: State, own: RunIndex, run: Run) -> None:
     _leave_active(own, run)
     del state.waiting[run.name]
     own.namespace.waiting -= 1
-    own.snoozed -= run.may_wait_forever
+    if run.may_wait_forever:
+        own.snoozed -= 1
+        state.snoozed_count -= 1
     if run.origin.event:
         state.usage.deliveries.add(own.namespace.scope[1], -1)
 

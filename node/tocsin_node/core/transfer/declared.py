@@ -216,6 +216,7 @@ FIELDS = {
     "sharding.put_count": LOCAL,
     "sharding.shard_id": LOCAL,
     "sharding.shards": COPIED,
+    "snoozed_count": DERIVED,
     "strays": DERIVED,
     "subscriptions": DERIVED,
     "successes": DERIVED,

@@ -51,6 +51,8 @@ class Capacity:
         # Heap of (time, scope): when a queue or namespace at its rate limit may start a run again.
         self._refills: list[tuple[int, Scope]] = []
         self._refill_times: dict[Scope, int] = {}
+        self._stops: list[stops.Stop] = []  # those that are possible at `_stops_index`
+        self._stops_index = -1
 
     def has_limits(self, scope: Scope) -> bool:
         return scope in self._replica.state.gates
@@ -100,7 +102,10 @@ class Capacity:
             # may start again.
             return move_scope(ticket.namespace)
         run = state.runs[ticket.run]
-        if (stop := stops.first(state, run)) is not None:
+        if self._stops_index != state.index:
+            self._stops = stops.possible(state)
+            self._stops_index = state.index
+        if self._stops and (stop := stops.first(state, run, self._stops)) is not None:
             return stop.scope(run)
         if ticket.priority == SUCCESS_PRIORITY and (own.leased or job in self._granting):
             return JOB, job  # One at a time, so that successes do not fill the senders' slots.
