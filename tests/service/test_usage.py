@@ -217,7 +217,7 @@ def test_percentiles_are_rounded_up_by_at_most_a_third():
     random, measured = Random(1), lateness.Lateness()
     values = [round(10 ** random.uniform(1, 7)) for _ in range(1000)]
     for number, value in enumerate(values):
-        measured.add("a", number * 3000, value, 1)
+        measured.add(["a"], number * 3000, value)
     found, ordered = measured.percentiles("a", 3_000_000), sorted(values)
     assert (found.run_count, found.max_ms) == (1000, ordered[-1])
     for estimate, exact in zip(found[1:4], (ordered[499], ordered[899], ordered[989]), strict=True):
@@ -228,7 +228,7 @@ def test_the_memory_for_lateness_is_bounded(monkeypatch):
     monkeypatch.setattr(lateness, "NAMESPACES_MAX", 3)
     measured = lateness.Lateness()
     for minute in range(600):
-        measured.add(f"team{minute}", minute * 60_000, 2**40, 1)
+        measured.add([f"team{minute}"], minute * 60_000, 2**40)
     assert sum(map(len, measured._periods.values())) == 3 * lateness.PERIODS
 
 

@@ -24,9 +24,19 @@ _Function = Callable[..., Any]
 
 
 def call_arguments(
-    name: str, function: _Function, context: Context, payload: bytes, *, raw: bool
+    name: str,
+    function: _Function,
+    context: Context,
+    payload: bytes,
+    *,
+    raw: bool,
+    has_params: bool = True,
 ) -> Callable[[], Any]:
-    """Binds a handler to its arguments. Raises AttemptFailed if they do not match."""
+    """Binds a handler to its arguments. Raises AttemptFailed if they do not match.
+
+    Args:
+        has_params: False if `context.params` is known to be empty, which saves building it.
+    """
     if raw:
         return functools.partial(function, context, payload)
     try:
@@ -41,7 +51,8 @@ def call_arguments(
             kind=PAYLOAD_INVALID,
             retryable=False,
         )
-    arguments.update(context.params)
+    if has_params:
+        arguments.update(context.params)
     try:
         _check_fit(function, tuple(arguments))
     except TypeError as error:

@@ -570,8 +570,15 @@ class Attempt(Control):
         return self._handler
 
     def _call(self, handler: Handler, context: Context) -> Callable[[], Any]:
+        # A hook may have added to `context.params`.
+        has_params = self._assignment.has_params or self._services.hooks is not None
         return call_arguments(
-            handler.name, handler.function, context, self._payload, raw=handler.raw
+            handler.name,
+            handler.function,
+            context,
+            self._payload,
+            raw=handler.raw,
+            has_params=has_params,
         )
 
     # Reports

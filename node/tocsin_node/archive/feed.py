@@ -139,7 +139,7 @@ async def batches(
                 if not batch.runs or batch.runs[-1].source != entry.source:
                     batch.runs.append(RunGroup(entry.source, []))
                 batch.runs[-1].records.extend(records := list(map(_encode, part)))
-                batch.runs[-1].owners_ms.extend([_run_owner_ms(entry, run) for run in part])
+                batch.runs[-1].owners_ms.extend(_run_owners_ms(entry, part))
                 size += sum(map(len, records))
             if time_slice.expired():
                 await time_slice.pause()
@@ -159,6 +159,12 @@ def _parts(entry: Entry) -> Iterator[Definition | Sequence[Run]]:
 
 def _definition(entry: Entry, source: Source, job: Job, *author: str) -> Definition:
     return Definition(source, _encode(job), job.update_time_ms, _owner_ms(entry, job.name), *author)
+
+
+def _run_owners_ms(entry: Entry, runs: Sequence[Run]) -> list[int]:
+    if not entry.marks:
+        return [0] * len(runs)
+    return [_run_owner_ms(entry, run) for run in runs]
 
 
 def _run_owner_ms(entry: Entry, run: Run) -> int:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterable
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -41,42 +43,40 @@ class Lateness:
         self._periods: dict[int, dict[str, array[int]]] = {}
 
     def on_changes(self, changes: Changes) -> None:
-        """Records first grants. Neighbours mostly share their namespace and origin."""
+        """Records first grants."""
         if not changes.runs or changes.is_resync or changes.restored:
             return
-        runs, index, now_ms = changes.state.changed_runs, changes.index, changes.state.time_ms
-        for stage, names in changes.leased:
-            if stage.last_token != index or stage.attempts or stage.hand_retry_count:
+        index, now_ms = changes.index, changes.state.time_ms
+        granted: defaultdict[int, list[str]] = defaultdict(list)  # namespaces, by due time
+        for run in filter(None, changes.runs_after):
+            stage = run.stage
+            if stage.last_token != index or stage.lease is None:
                 continue
-            if stage.released_to_ms:  # the wait for other jobs is not lateness
-                for run in filter(None, map(runs.get, names)):
-                    if run.cause is not _BACKFILL:
-                        self.add(run.job.partition("/")[0], now_ms, now_ms - stage.ready_time_ms, 1)
+            if stage.attempts or stage.hand_retry_count or run.origin.cause is _BACKFILL:
                 continue
-            origin, prefix, count = None, "", 0
-            for run in filter(None, map(runs.get, names)):
-                if run.origin is origin and run.name.startswith(prefix):
-                    count += 1
-                    continue
-                if origin is not None and origin.cause is not _BACKFILL:
-                    self.add(prefix[:-1], now_ms, now_ms - origin.due_time_ms, count)
-                origin, prefix, count = run.origin, run.name[: run.name.index("/") + 1], 1
-            if origin is not None and origin.cause is not _BACKFILL:
-                self.add(prefix[:-1], now_ms, now_ms - origin.due_time_ms, count)
+            # The wait for other jobs is not lateness.
+            due_ms = stage.ready_time_ms if stage.released_to_ms else run.origin.due_time_ms
+            granted[due_ms].append(run.job.partition("/")[0])
+        for due_ms, namespaces in granted.items():
+            self.add(namespaces, now_ms, now_ms - due_ms)
 
-    def add(self, namespace: str, now_ms: int, late_ms: int, count: int) -> None:
+    def add(self, namespaces: Iterable[str], now_ms: int, late_ms: int) -> None:
+        """Records runs that were equally late, given the namespace of each."""
         period = self._periods.get(number := now_ms // PERIOD_MS)
         if period is None:
             self._periods = {n: each for n, each in self._periods.items() if n > number - PERIODS}
             period = self._periods[number] = {}
-        histogram = period.get(namespace)
-        if histogram is None:
-            if len(period) >= NAMESPACES_MAX:
-                return
-            histogram = period[namespace] = _EMPTY[:]
-        if late_ms > histogram[-1]:
-            histogram[-1] = late_ms = min(late_ms, LATENESS_MS_MAX)
-        histogram[bisect_left(BOUNDS_MS, late_ms)] += count
+        late_ms = min(late_ms, LATENESS_MS_MAX)
+        bucket = bisect_left(BOUNDS_MS, late_ms)
+        for namespace in namespaces:
+            histogram = period.get(namespace)
+            if histogram is None:
+                if len(period) >= NAMESPACES_MAX:
+                    continue
+                histogram = period[namespace] = _EMPTY[:]
+            histogram[bucket] += 1
+            if late_ms > histogram[-1]:  # noqa: PLR1730  # max() is slower
+                histogram[-1] = late_ms
 
     def percentiles(self, namespace: str, now_ms: int) -> Percentiles | None:
         """None if no run started recently."""

@@ -23,6 +23,7 @@ from tocsin_node.service.overview._runs import failure_since_success
 
 RECENT_MS = 60_000
 RECENT_RUNS_MAX = 10  # a job with more unfinished runs is always diagnosed
+RECENT_PER_STEP = 20  # skipping such a job costs less than a step
 
 # These count only once a run waits. Until then, a worker may just have scaled to zero.
 _EARLY_KINDS = kinds.NO_WORKER, kinds.QUEUE_PAUSED, kinds.NAMESPACE_PAUSED, kinds.NOT_GRANTED
@@ -52,12 +53,8 @@ class ProblemScan:
             batches: As for `suspects`.
         """
         state = self._state
-        waiting = (
-            None if name is None or self._has_only_recent_work(name) else name
-            for name in suspects(state, self._now_ms, batches)
-        )
         yield from self._examine(
-            chain(waiting, self._running_with_deadline()),
+            chain(self._suspects(batches), self._running_with_deadline()),
             blocked=self._blocked,
             overdue=self._overdue,
         )
@@ -68,6 +65,13 @@ class ProblemScan:
     def failing_or_late(self, names: Iterable[str | None]) -> Iterator[Problem | None]:
         """Like `steps`, for the named jobs and every kind but `blocked`."""
         return self._examine(names, failing=self._failing, overdue=self._overdue, alert=self._alert)
+
+    def _suspects(self, batches: Iterable[list[str]]) -> Iterator[str | None]:
+        for number, name in enumerate(suspects(self._state, self._now_ms, batches)):
+            if name is None or not self._has_only_recent_work(name):
+                yield name
+            elif number % RECENT_PER_STEP == 0:
+                yield None
 
     def _has_only_recent_work(self, name: str) -> bool:
         """Whether the diagnosis can wait. It would slow a herd of jobs that have just come due."""
