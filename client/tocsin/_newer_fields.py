@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import DecodeError, Message
 
-from tocsin import _http_features, _scripts
+from tocsin import _http_features, _parts, _scripts
 from tocsin.v1 import job_pb2, run_pb2
 
 _INPUT = ("params", "args", "env")
@@ -110,6 +110,8 @@ def _set_fields(message: Message) -> Iterator[NewerField]:
             yield NewerField(*key)
     if getattr(message, "overlap_policy", None) == job_pb2.OVERLAP_POLICY_PER_KEY:
         yield NewerField(9, "overlap per_key")
+    if isinstance(message, job_pb2.Job) and _parts.LISTING in message.parts.names:
+        yield NewerField(_parts.SCHEMA, "listed parts")
     if isinstance(message, job_pb2.Notify) and run_pb2.EVENT_KIND_SUCCEEDED in message.events:
         yield NewerField(9, "the event succeeded")
     for field, value in message.ListFields():

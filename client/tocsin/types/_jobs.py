@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from tocsin import _values
+from tocsin import _parts, _values
 from tocsin._items import items
 from tocsin._needs import Need
 from tocsin.calendar import OnExcluded
@@ -319,6 +319,7 @@ class Job:
         start_paused: Creates the job paused and held. It has no effect on a job that exists.
         params: The values that an operator may set when triggering the job, at most 32.
         parts: Splits each run into children: a number up to 10,000, or up to 1,000 names.
+            With `["_list"]`, each run lists its own parts.
         each_host: Runs a child on every host of the queue, or on those that have these labels.
         max_parallel: The most children of the job that run at once. 0 for no limit.
         tolerate: How many children of a run may fail while the run succeeds.
@@ -467,6 +468,11 @@ class Job:
             if not all(isinstance(each, Param) for each in self.params):
                 raise TypeError(f"params: got {self.params!r}, expected a list of Param")
             object.__setattr__(self, "params", tuple(self.params))
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether each run lists its own parts."""
+        return self.parts == _parts.LISTED
 
     @staticmethod
     def json(**arguments: Any) -> bytes:

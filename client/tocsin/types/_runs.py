@@ -117,13 +117,16 @@ class Children:
     """How a parent's children have ended so far.
 
     Attributes:
-        count: The number of children. 0 for an `each_host` run that has yet to select its hosts.
+        count: The number of children. 0 for an `each_host` run that has yet to select its hosts,
+            and after an empty list of parts.
         succeeded_count: Those that have succeeded, also before a retry.
         failed_count: Those that have failed.
         cancelled_count: Those that were cancelled, or skipped by the overlap policy.
         failed: The first 10 parts or hosts that failed.
         error: The error of the first of those whose run is still kept. A viewer gets only its kind.
         start_time: When the parent started, or started again after a retry.
+        listing: The run lists its own parts, and has no list yet. The other attributes then
+            describe its only child, `_list`.
     """
 
     count: int
@@ -133,6 +136,7 @@ class Children:
     failed: tuple[str, ...] = field(default=(), compare=False)
     error: AttemptError | None = field(default=None, compare=False)
     start_time: datetime | None = field(default=None, compare=False)
+    listing: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1001,7 +1001,10 @@ class Parts(_message.Message):
     """The number of parts, 1 to 10,000. They are named 0, 1 and so on."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 1,000 distinct names, each 1 to 63 characters from `[A-Za-z0-9._-]`."""
+        """Up to 1,000 distinct names, each 1 to 63 characters from `[A-Za-z0-9._-]`. The single name
+        `_list` means that each run lists its own parts: see `Completions.Item.parts`. That needs
+        command schema 11.
+        """
 
     def __init__(
         self,

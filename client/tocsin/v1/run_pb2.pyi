@@ -869,14 +869,21 @@ class Children(_message.Message):
     FAILED_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     START_TIME_FIELD_NUMBER: _builtins.int
+    LISTING_FIELD_NUMBER: _builtins.int
     count: _builtins.int
-    """The number of children. 0 for an `each_host` run that has yet to select its hosts."""
+    """The number of children. 0 for an `each_host` run that has yet to select its hosts, and after
+    an empty list of parts.
+    """
     succeeded_count: _builtins.int
     """Those that have succeeded, also before a retry."""
     failed_count: _builtins.int
     """Those that have failed."""
     cancelled_count: _builtins.int
     """Those that were cancelled, or skipped by the overlap policy."""
+    listing: _builtins.bool
+    """The run lists its own parts, and has no list yet. The other fields then describe its only
+    child, `_list`. Once the list is accepted, they describe only the listed parts.
+    """
     @_builtins.property
     def failed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The first 10 parts or hosts that failed."""
@@ -901,10 +908,11 @@ class Children(_message.Message):
         failed: _abc.Iterable[_builtins.str] | None = ...,
         error: Global___AttemptError | None = ...,
         start_time: _timestamp_pb2.Timestamp | None = ...,
+        listing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "count", b"count", "error", b"error", "failed", b"failed", "failed_count", b"failed_count", "start_time", b"start_time", "succeeded_count", b"succeeded_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "count", b"count", "error", b"error", "failed", b"failed", "failed_count", b"failed_count", "listing", b"listing", "start_time", b"start_time", "succeeded_count", b"succeeded_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

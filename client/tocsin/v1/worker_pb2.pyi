@@ -1317,6 +1317,7 @@ class Completions(_message.Message):
         ERROR_FIELD_NUMBER: _builtins.int
         CANCELLED_FIELD_NUMBER: _builtins.int
         RELEASED_FIELD_NUMBER: _builtins.int
+        PARTS_FIELD_NUMBER: _builtins.int
         RETRYABLE_FIELD_NUMBER: _builtins.int
         RETRY_AFTER_FIELD_NUMBER: _builtins.int
         DETAILS_FIELD_NUMBER: _builtins.int
@@ -1348,6 +1349,13 @@ class Completions(_message.Message):
             """The attempt failed with this error."""
 
         @_builtins.property
+        def parts(self) -> Global___Completions.PartList:
+            """The attempt of the part `_list` succeeded with this list. Any other run fails with this
+            outcome, and `_list` fails with `result`. Only workers with the feature `listed-parts` get
+            such a run.
+            """
+
+        @_builtins.property
         def retry_after(self) -> _duration_pb2.Duration:
             """For `error`: the minimum delay before a retry, up to 31 days. Default: as in the retry
             policy.
@@ -1372,6 +1380,7 @@ class Completions(_message.Message):
             error: _run_pb2.AttemptError | None = ...,
             cancelled: _builtins.bool = ...,
             released: _builtins.bool = ...,
+            parts: Global___Completions.PartList | None = ...,
             retryable: _builtins.bool = ...,
             retry_after: _duration_pb2.Duration | None = ...,
             details: _run_pb2.AttemptDetails | None = ...,
@@ -1379,13 +1388,37 @@ class Completions(_message.Message):
             snooze: _duration_pb2.Duration | None = ...,
             snooze_message: _builtins.str = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "snooze", b"snooze"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "snooze", b"snooze"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "snooze", b"snooze", "snooze_message", b"snooze_message", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "snooze", b"snooze", "snooze_message", b"snooze_message", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["result", "error", "cancelled", "released"]  # noqa: Y015
+        _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["result", "error", "cancelled", "released", "parts"]  # noqa: Y015
         _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015
         def WhichOneof(self, oneof_group: _WhichOneofArgType_outcome) -> _WhichOneofReturnType_outcome | None: ...
+
+    @_typing.final
+    class PartList(_message.Message):
+        """The parts of one run. An invalid list fails the run as `parts-invalid`, without a retry."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NAMES_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """At most 10,000 names and 512 KiB. Each is 1 to 128 characters from `[A-Za-z0-9._-]`, and
+            begins with a letter or digit. Repeated names count once. The list may be empty.
+            """
+
+        def __init__(
+            self,
+            *,
+            names: _abc.Iterable[_builtins.str] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
     class Successes(_message.Message):
