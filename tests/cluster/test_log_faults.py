@@ -83,6 +83,27 @@ async def talking(cluster, job="talk"):
             yield Talk(cluster, client, job)
 
 
+async def test_a_leader_that_freezes_with_unstored_logs_costs_none(tmp_path):
+    scratch = Scratch(tmp_path, ["n1", "n2", "n3"], SETTINGS.replace("3s", "30s"))
+    scratch.config.write_text(with_web(scratch.config.read_text()))
+    folders = {node: tmp_path / "data" / node / "logs" for node in scratch.node_ids}
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(scratch.stop)
+        (cluster := ProcessCluster(scratch)).start()
+        async with talking(cluster) as talk:
+            await talk.until_all_have_rows(folders.values())
+            talk.lines.clear()
+            leader = await cluster.leader(talk.client)
+            web = int(web_pid(scratch.processes[leader].pid))
+            cleanup.callback(scratch.kill, leader)
+            cleanup.callback(os.kill, web, signal.SIGKILL)
+            os.kill(web, signal.SIGSTOP)
+            await talk.run(20)
+            scratch.signal(leader, signal.SIGSTOP)
+            del folders[leader]
+            await talk.until_copied(folders.values())
+
+
 async def test_a_kill_during_uploads_and_damaged_files_cost_no_log(tmp_path):
     scratch = Scratch(tmp_path, ["n1", "n2", "n3"], SETTINGS.replace("3s", "30s"))
     scratch.config.write_text(with_web(scratch.config.read_text()))

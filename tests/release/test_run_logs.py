@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.cluster import PATIENCE_S, SETTINGS
-from tests.support.released import V0_6, MixedCluster, until_shards_use
+from tests.support.released import V0_6, V0_7, MixedCluster, until_shards_use
 from tests.support.shard_processes import ShardedCluster
 from tests.support.upgrades import until_ready
 from tests.support.web_cluster import with_web
@@ -47,7 +47,7 @@ worker.run()
 """
 
 
-@pytest.mark.parametrize("release", [V0_6], ids=str)
+@pytest.mark.parametrize("release", [V0_6, V0_7], ids=str)
 async def test_short_logs_arrive_during_an_upgrade_and_from_shards(mixed, released):
     scratch, config = mixed.scratch, mixed.scratch.config
     config.write_text(with_web(config.read_text()))
