@@ -12,7 +12,7 @@ import pytest
 
 from tests.scheduler_sim import network
 from tests.scheduler_sim.checks import CHECKS, NothingIsLeftOver
-from tests.scheduler_sim.pacing import paced, without_standbys
+from tests.scheduler_sim.pacing import crowded, paced, without_standbys
 from tests.scheduler_sim.simulation import play
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin.errors import ApiError
@@ -20,7 +20,7 @@ from tocsin.schedule import Cron
 from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
 from tocsin.worker._session import Session
 from tocsin_node.leader import incidents
-from tocsin_node.leader.dispatch import crowd, dispatcher, paces, window
+from tocsin_node.leader.dispatch import crowd, dispatcher, paces, standbys, window
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.service.workers.stream import SessionStream
 
@@ -186,7 +186,7 @@ def test_a_crowd_waits_for_unanswered_prompts_but_only_briefly(monkeypatch):
             worker.kill(silent=True)
         with counting(SessionStream, "prompt") as prompts, counting(Placement, "pick") as passes:
             call(sim, sim.client.trigger_many([f"default/{team}" for team in teams[:-1]]))
-            sim.run_for(0.25)
+            sim.run_for(0.3)
             assert prompts.call_count == 4
             assert passes.call_count < 20
             call(sim, sim.client.trigger(f"default/{teams[-1]}"))
@@ -199,6 +199,53 @@ def test_a_crowd_waits_for_unanswered_prompts_but_only_briefly(monkeypatch):
     monkeypatch.setattr(dispatcher, "AHEAD_MAX", 0)
     monkeypatch.setattr(WorkerProcess, "_replace", lambda _: None)
     run(script)
+
+
+def teams_due_together(sim):
+    """Returns the teams' workers, 15 s before their runs are due."""
+    sim.behaviours = lasting(0)
+    teams = [f"t{number}" for number in range(4)]
+    workers = [WorkerProcess(sim, (team,), slots=1) for team in teams]
+    sim.run_for(1)
+    for team in teams:
+        create(sim, team, team, schedules=[Cron("* * * * *")])
+    assert sim.run_until(lambda: len(sim.history.starts) == len(teams), 70)
+    sim.run_for(45)
+    return workers
+
+
+def test_only_the_workers_that_are_due_get_ready_and_only_a_dead_one_is_prompted(monkeypatch):
+    def script(sim):
+        workers = teams_due_together(sim)
+        spare = WorkerProcess(sim, ("t0",), slots=1)
+        sim.run_for(13.9)
+        ready = [each for each in sim.workers if each.session.home.pace().ready_in is not None]
+        assert ready == workers
+        workers[0].kill(silent=True)
+        with counting(SessionStream, "prompt") as prompts:
+            assert not sim.run_until(lambda: len(sim.history.grants) > 4, 0.9)
+            sim.run_for(1)
+        assert {each.args[0]._session.queues for each in prompts.call_args_list} == {("t0",)}
+        assert {each.worker for each in sim.history.starts[4:]} == {spare, *workers[1:]}
+        assert len(sim.history.grants) == 8
+
+    monkeypatch.setattr(WorkerProcess, "_replace", lambda _: None)
+    with crowded(4):
+        run(script, interval_s=3)
+
+
+def test_a_new_leader_calls_the_workers_that_are_due_soon_without_spare_time(monkeypatch):
+    def script(sim):
+        workers = teams_due_together(sim)
+        sim.run_for(12)
+        fail_over(sim, silent=True)
+        sim.run_for(0.5)
+        assert [each for each in sim.workers if each.session.welcomes > 1] == workers
+        assert len(sim.history.starts) == len(workers)
+
+    monkeypatch.setattr(standbys, "SPARE_BUSY_MAX", 0)
+    with paced(interval_s=3, return_s=5):
+        play(1, script=script, checks=[each for each in CHECKS if each is not NothingIsLeftOver])
 
 
 def test_runs_go_to_the_least_loaded_worker_even_if_it_rests():
