@@ -5,18 +5,21 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
+import msgspec
 from msgspec.structs import replace
 
+from tocsin._parts import LISTED, LISTING, PAYLOAD_KEYS
 from tocsin.v1 import job_pb2
 from tocsin_node.admission.errors import Violations
 from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED, duration_ms
-from tocsin_node.core.model import CHILDREN_MAX, DAY_MS, SECOND_MS, FanOut, Host
+from tocsin_node.core.model import CHILDREN_MAX, DAY_MS, SECOND_MS, FanOut, Host, JobSpec
 
 NAMES_MAX = 1_000
 PART_CHARS_MAX = 63
 SELECTOR_MAX = 32
 CHOSEN_MAX = 100  # parts or hosts that a trigger names
 HOST_WAIT_MS = 600_000
+_CANNOT_LIST = ("celery", "kubernetes", "notify")  # built-in handlers
 _LABEL = re.compile(r"[A-Za-z0-9._/:-]{1,63}")
 _PART_INDEX = re.compile(r"0|[1-9][0-9]{0,4}")
 
@@ -42,7 +45,7 @@ def fan_out(job: job_pb2.Job, field: str, faults: Violations, *, jitter_ms: int)
     )
     if has_parts:
         count, names = _parts(job.parts, f"{field}.parts", faults)
-        if job.tolerate >= count > 0:
+        if job.tolerate >= count > 0 and names != LISTED:
             faults.expected(f"{field}.tolerate", job.tolerate, f"less than the {count} parts")
         return replace(limits, count=count, names=names)
     wait_ms = HOST_WAIT_MS
@@ -65,7 +68,10 @@ def chosen(
         faults.add(field, "the job has neither parts nor each_host")
         return ()
     for at, name in enumerate(names):
-        if fan_out.names:
+        if fan_out.is_listed:
+            is_known = bool(CHILD_NAME.fullmatch(name))
+            allowed = CHILD_NAME_ALLOWED
+        elif fan_out.names:
             is_known = name in fan_out.names
             allowed = f"one of the parts {', '.join(fan_out.names[:10])}"
             allowed += ", ..." if len(fan_out.names) > 10 else ""
@@ -78,6 +84,35 @@ def chosen(
         if not is_known:
             faults.expected(f"{field}[{at}]", name, allowed)
     return tuple(sorted(set(names)))
+
+
+def check_listing(spec: JobSpec, payload: bytes, field: str, faults: Violations) -> None:
+    if problem := listing_problem(spec, payload):
+        faults.add(field, problem)
+
+
+def listing_problem(spec: JobSpec, payload: bytes) -> str:
+    """Why a built-in handler's payload does not fit the job's `parts`; "" if it does."""
+    key = PAYLOAD_KEYS.get(spec.handler)
+    if key is None:
+        if spec.handler in _CANNOT_LIST and spec.is_listed:
+            return f"the {spec.handler} handler cannot list parts; use a fixed number of parts"
+        return ""
+    if _has_key(payload, key) == spec.is_listed:
+        return ""
+    if spec.is_listed:
+        return f"listed parts need {key} in the payload"
+    return f"the payload has {key}, which applies only with listed parts"
+
+
+def _has_key(payload: bytes, key: str) -> bool:
+    if key.encode() not in payload and b"\\u00" not in payload:  # Saves decoding most payloads.
+        return False
+    try:
+        members = msgspec.json.decode(payload)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return False
+    return isinstance(members, dict) and bool(members.get(key))
 
 
 def _check_conflicts(job: job_pb2.Job, field: str, faults: Violations) -> None:
@@ -107,6 +142,10 @@ def _parts(parts: job_pb2.Parts, field: str, faults: Violations) -> tuple[int, t
     if len(parts.names) > NAMES_MAX:
         faults.expected(f"{field}.names", f"{len(parts.names)} names", f"at most {NAMES_MAX}")
         return 0, ()
+    if LISTING in parts.names:
+        if len(parts.names) > 1:
+            faults.add(f"{field}.names", f"{LISTING} means listed parts, and must be the only name")
+        return 1, LISTED
     seen = set()
     for at, name in enumerate(parts.names):
         if not CHILD_NAME.fullmatch(name) or len(name) > PART_CHARS_MAX:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from tocsin import _parts
 from tocsin._convert.params import KEY_CHARS_MAX
 from tocsin_node.admission.errors import (
     Violations,
@@ -32,13 +33,13 @@ TIMESTAMP_S_MAX = 253_402_300_799  # year 9999
 
 NAME_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 FULL_NAME = re.compile(f"{NAME_PART.pattern}/{NAME_PART.pattern}")
-CHILD_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")  # of a part or a host
-CHILD_NAME_ALLOWED = "1 to 128 of A-Z a-z 0-9 . _ -, beginning with a letter or digit"
+CHILD_NAME = _parts.NAME  # of a part or a host
+CHILD_NAME_ALLOWED = _parts.NAME_ALLOWED
 RUN_PART = re.compile(
     r"(?:[0-9]{8}T[0-9]{6}Z(?:~[A-Za-z0-9_-]{1,64})?"  # a repeated backfill adds its request ID
     r"|manual-[A-Za-z0-9_-]{1,64}|after-[A-Za-z0-9._~-]{1,120}|event-[0-9]{1,19}-[0-9]{1,9}"
     r"|delay-[0-9]{8}T[0-9]{6}Z[0-9.-]{2,30})"
-    f"(?:@{CHILD_NAME.pattern})?"
+    f"(?:@{CHILD_NAME.pattern}|@{_parts.LISTING})?"
 )
 REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 HANDLER = re.compile(r"[A-Za-z0-9._:-]{1,128}")

@@ -19,7 +19,7 @@ from tocsin_node.admission.errors import (
     Violations,
     printable,
 )
-from tocsin_node.admission.fan_out import fan_out
+from tocsin_node.admission.fan_out import check_listing, fan_out
 from tocsin_node.admission.fields import (
     DURATION_S_MAX,
     HANDLER,
@@ -205,6 +205,7 @@ def job_spec(
         notify=_notify(job, field, faults),
         description=_description(job.description, f"{field}.description", faults),
     )
+    check_listing(spec, job.payload, f"{field}.parts", faults)
     return with_needs(spec, job, field, faults)
 
 
@@ -245,6 +246,7 @@ class SpecReader:
                 schedules=known or schedules(job.schedules, f"{field}.schedules", faults),
                 labels=_labels(job.labels, f"{field}.labels", faults),
             )
+            check_listing(spec, job.payload, f"{field}.parts", faults)
         else:
             spec = replace(job_spec(job, faults, self._config, field=field), payload=b"")
         valid = not faults.found and len(key) + sum(map(len, when)) <= CACHED_BYTES_MAX

@@ -182,6 +182,8 @@ def _size_bytes(command: Command) -> int:
     """Returns a command's size in a pack: estimated for frequent commands, else measured."""
     if isinstance(command, Complete):
         output = len(command.result) + len(command.error_message) + len(command.details)
+        if command.parts:
+            output += len(command.parts)
         return 40 + len(command.run) + output
     if isinstance(command, Grant):
         return 10 + len(command.run)
@@ -245,6 +247,7 @@ def _is_plain(report: Complete) -> bool:
         and not report.details
         and report.retryable
         and not report.retry_after_ms
+        and report.parts is None
     )
 
 

@@ -258,3 +258,5 @@ FAILED_RUNS_IN_EVENTS = 11
 ROUTED_EVENTS = 11
 # If a move separated the namespaces of an incident, each shard sent its `unblocked` event.
 OWNED_INCIDENTS = 11
+# A run could not list its own parts.
+LISTED_PARTS = 11

@@ -30,7 +30,7 @@ from tocsin_node.core.model import (
     Span,
     utc_name,
 )
-from tocsin_node.core.rules.fan_out.children import summary
+from tocsin_node.core.rules.fan_out.children import progress
 from tocsin_node.core.rules.pipelines.backfill import REASON
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
@@ -376,7 +376,9 @@ def _run_steps(state: State, run: Run, waits_for: Callable[[Run], str]) -> Itera
         text = f"granted to worker {run.lease.worker_id} as attempt {run.lease.attempt}; running"
         yield Step("grant", text, run.lease.token, run.lease.grant_time_ms, run.lease.token)
     elif run.state is RunState.LEASED and run.stage.family is not None:
-        yield Step("wait", f"its children are running: {summary(run.stage.family)}", run.revision)
+        yield Step(
+            "wait", f"its children are running: {progress(run, run.stage.family)}", run.revision
+        )
     elif over:
         yield _end_step(run)
     else:

@@ -16,12 +16,12 @@ from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Condition, Job, Need, Run, RunState
+from tocsin_node.core.model import Condition, Extra, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.state import State
@@ -64,6 +64,7 @@ class Findings:
     earlier: list[int] = field(default_factory=list)  # that earlier repairs ran, in order
     lacking: set[int] = field(default_factory=set)  # times that have not succeeded
     unfinished: set[int] = field(default_factory=set)
+    rekeyed_count: int = 0  # times whose successful parts would run again in a new run
 
 
 @dataclass(slots=True)
@@ -373,15 +374,29 @@ class Survey:
                 found.problems.append(each)
         if kind in TO_RUN and not found.left_out:
             found.times.append(each.time_ms)
+            found.rekeyed_count += self._repeats_parts(job, each, run, is_stale=is_stale)
             if is_stale:
                 found.stale.append(each.time_ms)
             elif not is_scheduled:
                 self._run_after_again(found, each, run)
 
+    def _repeats_parts(self, job: Job, each: TimeState, run: Run | None, *, is_stale: bool) -> bool:
+        """Whether a time gets a new run, although some of its parts may have succeeded."""
+        spec = (run or job).template
+        if spec.fan_out is None or spec.is_each_host:
+            return False
+        if run is None or run.stage.is_handled:
+            return each.state in (*_ENDED, "unknown")
+        family = run.stage.family
+        if family is None or not (family.succeeded or run.state is RunState.LEASED):
+            return False
+        return is_stale or (run.end_index > 0 and not repairs.can_retry(self.state, run.name))
+
     def _run_after_again(self, found: Findings, each: TimeState, run: Run | None) -> None:
         """Plans the retry of an `after` job's run, or a new run if it cannot be retried."""
         if (
             run is not None
+            and run.stage.extra is not Extra.AGED_INPUT
             and not offboarding.is_apart(self.state, run)
             and params.cannot_change_definition(self.state, run) is None
         ):
@@ -420,6 +435,12 @@ class Survey:
     def _note_job(self, found: Findings, full: Span | None) -> None:
         name, counts = found.job.name, found.counts
         job = self.state.job(name) or found.job
+        if count := found.rekeyed_count:
+            warning = (
+                f"{name} needs a new run for {count} of its times, so a repair runs any parts that "
+                "succeeded there again, with new idempotency keys"
+            )
+            self.notes[warning] = None  # Work may be repeated, so `NOTES_MAX` must not hide this.
         if found.left_out and any(counts[kind] for kind in TO_RUN):
             self._note(f"{name} is left out, because you are not its operator")
         if holds.is_holding(self.state, name) and found.lacking:

@@ -49,7 +49,7 @@ from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.definitions.jobs import active_count
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.events.notifications import ERROR_CHARS_MAX
-from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.fan_out import children, listings
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.alerts import PlanFailure
@@ -376,9 +376,11 @@ def _family(proto: run_pb2.Run, state: State, stored: Run, fan_out: FanOut) -> N
         proto.part.count = child.count
     elif (family := stored.stage.family) is None:
         proto.children.SetInParent()
+        proto.children.listing = listings.lacks_list(stored)
         proto.children.count = len(stored.origin.only) or fan_out.count
     else:
         proto.children.SetInParent()
+        proto.children.listing = listings.lacks_list(stored)
         count = children.size(family)
         proto.children.count, proto.children.succeeded_count = count, family.succeeded
         proto.children.failed_count = family.failed
@@ -392,7 +394,7 @@ def _family(proto: run_pb2.Run, state: State, stored: Run, fan_out: FanOut) -> N
             proto.children.error.message = excerpt(message, ERROR_CHARS_MAX)
         if stored.state is RunState.LEASED:
             proto.progress = (family.succeeded + family.failed + family.cancelled) / count
-            proto.state_reason = proto.state_reason or children.summary(family)
+            proto.state_reason = proto.state_reason or children.progress(stored, family)
 
 
 def event(proto: run_pb2.Event, stored: Event) -> None:

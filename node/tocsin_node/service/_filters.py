@@ -32,6 +32,7 @@ from tocsin_node.admission.fields import CHILD_NAME
 from tocsin_node.admission.params import values_of
 from tocsin_node.core.model import (
     FINAL_STATES,
+    LISTING,
     SECOND_MS,
     Cause,
     Job,
@@ -364,7 +365,7 @@ def _child_test(term: Term, faults: Violations) -> RunTest | None:
             return lambda run, spec: value != ("true" if run.origin.child is None else "false")
         if key == "parent" and (name := run_name(value, "filter", Violations())):
             return lambda run, spec: (run.origin.child and run.origin.child.parent) == name
-        if key == "part" and CHILD_NAME.fullmatch(value):
+        if key == "part" and (CHILD_NAME.fullmatch(value) or value == LISTING):
             return lambda run, spec: run.part_name == value
         if key == "host" and CHILD_NAME.fullmatch(value):
             return lambda run, spec: (run.origin.child and run.origin.child.host) == value

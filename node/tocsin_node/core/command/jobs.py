@@ -267,6 +267,8 @@ def definition_schema(spec: JobSpec) -> int:
 
     Under a lower schema, a member with an older release would ignore the definition's newer fields.
     """
+    if spec.is_listed:
+        return max(required_schema(spec), schemas.LISTED_PARTS)
     if spec.overlap is Overlap.PER_KEY:
         return max(required_schema(spec), schemas.TURNS_BY_KEY)
     if spec.notify is None:

@@ -43,6 +43,8 @@ class Complete(Command, frozen=True, tag=11):
     # If set, the run snoozes. The other fields give the failure that an older schema records.
     snooze_ms: Annotated[int, Since(9)] = 0
     snooze_message: Annotated[str, Since(9)] = ""
+    # For the success of a listing: valid, distinct names, separated by spaces.
+    parts: Annotated[str | None, Since(11)] = None
 
 
 class Release(Command, frozen=True, tag=12):

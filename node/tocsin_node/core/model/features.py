@@ -199,9 +199,15 @@ class FanOut(Record, frozen=True):
     # If True, no further child attempt starts once more than `tolerate` children have failed.
     stop_on_failure: Annotated[bool, Since(7)] = False
 
+    @property
+    def is_listed(self) -> bool:
+        """Whether each run lists its own parts."""
+        return self.names == (LISTING,)
+
 
 CHILDREN_MAX = 10_000  # the most children that one parent run may have
 CHILD_MARK = "@"  # a child is named {parent}@{part or host}
+LISTING = "_list"  # the part that lists a run's other parts; see rules/fan_out/listings.py
 
 
 class Child(Record, frozen=True):
@@ -243,6 +249,7 @@ class Family(Record, frozen=True):
     start_time_ms: Annotated[int, Since(7)] = 0
     failed_names: Annotated[tuple[str, ...], Since(7)] = ()  # the first failed parts or hosts
     omitted: Annotated[int, Since(7)] = 0  # how many parts `Origin.only` leaves out
+    has_list: Annotated[bool, Since(11)] = False  # the parent has accepted a list of parts
 
 
 class Missed(Record, frozen=True):

@@ -136,6 +136,10 @@ class JobSpec(Record, frozen=True):
     def is_each_host(self) -> bool:
         return self.fan_out is not None and not self.fan_out.count
 
+    @property
+    def is_listed(self) -> bool:
+        return self.fan_out is not None and self.fan_out.is_listed
+
 
 class Job(Record, frozen=True):
     """A job's definition, and how far its schedule has been decided."""

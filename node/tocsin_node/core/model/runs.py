@@ -153,12 +153,19 @@ class Origin(Record, frozen=True):
     # If the due time was set while cluster time was provisional: that instant plus any delay. It
     # leaves out a time that the user named. See rules/recovery/provisional.py.
     provisional_due_ms: Annotated[int, Since(11)] = 0
+    # A parent's listed parts, separated by spaces, for as long as a retry could need them. Unlike a
+    # tuple, one string is measured in constant time, which each change of the parent does.
+    parts: Annotated[str, Since(11)] = ""
 
     @property
     def input_bytes(self) -> int:
         """The bytes counted against the payload limit. A child shares its parent's input."""
-        size = len(self.payload or b"") + len(self.params)
-        return 0 if self.child else size + sum(map(len, self.only)) if self.only else size
+        if self.child:
+            return 0
+        size = len(self.payload) if self.payload else 0
+        if self.params or self.only or self.parts:
+            size += len(self.params) + sum(map(len, self.only)) + len(self.parts)
+        return size
 
     @property
     def period(self) -> Period | None:

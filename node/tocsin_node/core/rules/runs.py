@@ -36,7 +36,7 @@ from tocsin_node.core.rules import checks, stops
 from tocsin_node.core.rules import lease as leases
 from tocsin_node.core.rules.by_request import turns
 from tocsin_node.core.rules.events import notifications, outcomes, overdue
-from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.fan_out import children, listings
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import capacity, limits
 from tocsin_node.core.rules.run_ends import after_end
@@ -138,7 +138,7 @@ def _leased(
 def complete(state: State, command: Complete) -> Result:
     if command.outcome is _SUCCEEDED:
         report = Successes([command.run], [command.token], [command.result])
-        return succeed_all(state, report, command.details)[0]
+        return succeed_all(state, report, command.details, command.parts)[0]
     run = state.runs.get(command.run)
     if run is None:
         return checks.no_run(command.run)
@@ -171,7 +171,9 @@ def complete(state: State, command: Complete) -> Result:
     return Applied(ended)
 
 
-def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Result]:
+def succeed_all(
+    state: State, group: Successes, details: bytes = b"", parts: str | None = None
+) -> list[Result]:
     """Records successful attempts in order, and returns a result for each."""
     results: list[Result] = []
     runs, changed_runs = state.runs, state.changed_runs
@@ -187,9 +189,15 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
         if not checks.has_token(before.lease, token) or name not in state.leases:
             results.append(_answer_without_lease(state, run, token, _SUCCEEDED))
             continue
+        if run.origin.child is None:
+            own = state.run_indexes[run.job]
+        elif failure := listings.failure(state, run, parts):
+            results.append(complete(state, failure))
+            continue
+        else:
+            own = state.index_for(run)
         after, _ = shared.get(id(before)) or _succeeded(state, before, details, shared)
         ended = runs[run.name] = changed_runs[run.name] = replace(run, stage=after, result=output)
-        own = state.run_indexes[run.job] if run.origin.child is None else state.index_for(run)
         if details or before.attempts or before.checkpoint:
             state.usage.change_run(own.namespace, run, ended)
         elif output:
@@ -202,7 +210,7 @@ def succeed_all(state: State, group: Successes, details: bytes = b"") -> list[Re
         if run.origin.child is None:
             after_end(state, ended, own)
         else:
-            _child_ended(state, ended)
+            _child_ended(state, ended, parts)
         results.append(Applied(ended))
     return results
 
@@ -222,7 +230,9 @@ def _answer_without_lease(state: State, run: Run, token: int, *outcomes: Attempt
     run's refused reports.
     """
     for attempt in reversed(run.attempts):
-        if attempt.token == token and attempt.outcome in outcomes:
+        if attempt.token != token:
+            continue
+        if attempt.outcome in outcomes or listings.was_refused(run, attempt):
             return Applied(run, repeated=True)
     put_run(state, leases.refuse(run, token=token, now_ms=state.time_ms, index=state.index))
     return checks.fenced(run)
@@ -398,6 +408,6 @@ def settle(state: State, run: Run) -> None:
         notifications.attempt_ended(state, run)
 
 
-def _child_ended(state: State, run: Run) -> None:
-    for parent in children.counted(state, run):
+def _child_ended(state: State, run: Run, parts: str | None = None) -> None:
+    for parent in children.counted(state, run, parts):
         settle(state, parent)

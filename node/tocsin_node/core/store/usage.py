@@ -105,8 +105,9 @@ class Usage:
         stage = run.stage
         if stage.attempts:
             self._remove_output(counter, run)
-        if run.origin.payload or run.origin.params or run.origin.only:
-            self.payloads.add(counter.scope[1], -run.origin.input_bytes)
+        origin = run.origin
+        if origin.payload or origin.params or origin.only or origin.parts:
+            self.payloads.add(counter.scope[1], -origin.input_bytes)
         if stage.checkpoint:
             self.checkpoints.add(counter.scope[1], -len(stage.checkpoint))
 

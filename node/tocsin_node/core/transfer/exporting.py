@@ -76,7 +76,9 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     **{table.name: table.size for table in JOB_TABLES if table.size},
     "ledger": lambda row: 100 * len(row[2]),
     "results": lambda results: results.size,
-    "runs": lambda run: len(run.payload or b"") + len(run.checkpoint) + output_size(run),
+    "runs": lambda run: (
+        len(run.payload or b"") + len(run.origin.parts) + len(run.checkpoint) + output_size(run)
+    ),
     "reruns": lambda rerun: sum(len(part.packed) + 8 * len(part.stale) for part in rerun.jobs),
 }
 # These sections are installed after all jobs. The state keeps them only while it has a

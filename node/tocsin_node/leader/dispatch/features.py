@@ -20,6 +20,7 @@ from tocsin_node.core.model import Run
 Features = tuple[str, ...]
 
 FAN_OUT = "fan-out"
+LISTED_PARTS = "listed-parts"
 # The feature "host:NAME" means that a worker runs on the host NAME. Only the leader adds this
 # feature to a session. It is ignored if a worker lists it in its Hello frame.
 HOST_PREFIX = "host:"
@@ -38,6 +39,8 @@ def host_feature(host: str) -> str:
 
 def of_child(run: Run) -> Features:
     """The worker features that a child run requires. A required host comes last."""
+    if run.template.is_listed:
+        return (LISTED_PARTS,)
     child = run.origin.child
     return (FAN_OUT, HOST_PREFIX + child.host) if child and child.host else (FAN_OUT,)
 

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, refuse_field
+from tocsin_node.admission.fan_out import listing_problem
 from tocsin_node.admission.jobs import CACHED_BYTES_MAX, SpecReader
 from tocsin_node.config import Config
 from tocsin_node.core import command as commands
@@ -98,6 +99,8 @@ class Reader:
             admission.payload(
                 payload, f"{field}.payload", faults, bytes_max=self._payload_bytes_max
             )
+        elif problem := listing_problem(shape, payload):
+            faults.add(f"{field}.parts", problem)
         if faults.found:
             faults.refuse_if_any()
         size_bytes = len(name) + len(written) + len(payload)
@@ -141,7 +144,12 @@ class Reader:
             full = admission.full_name(name)
             if only is not None and namespace_of(full) not in only:
                 continue
-            if shape is not None and full and len(payload) <= self._payload_bytes_max:
+            if (
+                shape is not None
+                and full
+                and len(payload) <= self._payload_bytes_max
+                and not listing_problem(shape, payload)
+            ):
                 size_bytes = len(full) + len(definition) + len(payload)
                 yield Wanted(full, shape, definition, payload, 0, size_bytes)
                 continue

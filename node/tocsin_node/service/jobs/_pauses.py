@@ -12,6 +12,7 @@ from tocsin_node.core.command import CancelRuns, EndChildren, RequestKey
 from tocsin_node.core.compat import for_schema
 from tocsin_node.core.model import CHILD_MARK, Job, Outcome, Overlap, PauseCause, Run
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.core.rules.occurrences import QUEUE_ALL_MAX, covered_count
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.recovery import restores
@@ -103,9 +104,11 @@ async def drop_held(replica: Replica, job: str, key: RequestKey, *, timeout: flo
 
 
 def _running_parents(state: State, job: str) -> set[str]:
+    """The parents with a running part. Keeping one for its listing would run all its parts."""
     own = state.run_indexes.get(job)
     active = own.children.active if own is not None and own.children is not None else ()
-    return {name.partition(CHILD_MARK)[0] for name in active if name in state.leases}
+    running = (name for name in active if name in state.leases and not listings.is_listing(name))
+    return {name.partition(CHILD_MARK)[0] for name in running}
 
 
 async def _cancel(replica: Replica, names: list[str], key: RequestKey, timeout: float) -> list[Run]:

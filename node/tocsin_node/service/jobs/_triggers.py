@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 from msgspec.structs import replace
 
 from tocsin._convert.params import DEFAULT_ARGS_MAX, repeats_key
+from tocsin._parts import PAYLOAD_KEYS
 from tocsin._tracing import propagation
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node import admission
@@ -417,6 +418,8 @@ class Triggers(ServiceBase):
                     job.payload, command.payload, trigger.default_args, trigger.args
                 )
                 command = replace(command, default_args=names)
+            if command.payload is not None and job.template.handler in PAYLOAD_KEYS:
+                self._check_listing(command, job, field)
             if has_input or job.template.params:
                 return self._with_input(command, job, trigger, field)
         elif has_input:
@@ -425,6 +428,13 @@ class Triggers(ServiceBase):
             # STALE_PLAN, and the retry validates the input.
             return replace(command, version=-1)
         return command if command.trace is None else for_schema(command, schema)
+
+    def _check_listing(self, command: commands.TriggerJob, job: Job, field: str) -> None:
+        problem = fan_out.listing_problem(job.template, command.payload or b"")
+        if problem and self._repeated(command.request) is None:
+            faults = Violations()
+            faults.add(f"{field}payload_override", problem)
+            faults.refuse_if_any()
 
     def _with_input(
         self, command: commands.TriggerJob, job: Job, trigger: Trigger, field: str

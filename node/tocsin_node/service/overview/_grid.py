@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from tocsin.v1 import overview_pb2 as pb
-from tocsin_node.core.model import CHILD_MARK, FINAL_STATES, Job, Run, RunState
-from tocsin_node.core.rules.fan_out.children import is_done
+from tocsin_node.core.model import CHILD_MARK, FINAL_STATES, LISTING, Job, Run, RunState
+from tocsin_node.core.rules.fan_out.children import is_done, names_of
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller
@@ -29,7 +29,7 @@ def fill(
     ]
     ranks: dict[str, int] = {}
     for parent in reversed(parents):
-        for index, name in enumerate(_names(parent)):
+        for index, name in _children(state, parent):
             rank = _rank(state, parent, name, index)
             ranks[name] = min(rank, ranks.get(name, rank))
             yield
@@ -44,7 +44,7 @@ def fill(
         column, period = response.columns.add(run=parent.name), parent.origin.period
         put_time(column.time, period.nominal_time_ms if period else parent.due_time_ms)
         indexes = {}
-        for index, name in enumerate(_names(parent)):
+        for index, name in _children(state, parent):
             indexes[name] = index
             yield
         for name, row in rows.items():
@@ -60,10 +60,16 @@ def _natural(name: str) -> tuple[str, int]:
     return stem, int(name[len(stem) :] or 0)
 
 
-def _names(parent: Run) -> Sequence[str] | Iterator[str]:
-    fan_out, family = parent.template.fan_out, parent.stage.family
+def _children(state: State, parent: Run) -> Iterable[tuple[int, str]]:
+    """The index and name of each child. Once a list is gone, only stored children are known."""
+    fan_out = parent.template.fan_out
     assert fan_out is not None, f"{parent.name} is no parent"
-    return (family.hosts if family else ()) or fan_out.names or map(str, range(fan_out.count))
+    if names := names_of(parent):
+        return enumerate(names)
+    if not fan_out.is_listed:
+        return enumerate(map(str, range(fan_out.count)))
+    stored = filter(None, map(state.runs.get, list(state.families.children.get(parent.name, ()))))
+    return ((run.part_index, run.part_name) for run in stored if run.part_name != LISTING)
 
 
 def _is_omitted(parent: Run, name: str) -> bool:

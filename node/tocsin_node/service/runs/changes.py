@@ -428,7 +428,7 @@ def _item_status(name: str, reason: Reason) -> Any:
         Reason.RUN_SUPERSEDED: f"run {name} was superseded, and with overlap per_key only a key's "
         "newest input runs; retry the newest run, or trigger the key again",
         Reason.RUN_ERASED: f"the input of run {name} was erased after limits.run_retention; "
-        "trigger the job instead",
+        "trigger the job instead, or use job repair for a scheduled time",
         Reason.RUN_LAPSED: f"run {name} missed its start deadline or was handled before a "
         "restore, so its occurrence is recorded as skipped; backfill that time instead, with "
         "--again if it was handled",

@@ -9,6 +9,9 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Any
 
+from msgspec.structs import replace
+
+from tocsin import _parts
 from tocsin._display import with_error_last
 from tocsin.v1 import worker_pb2
 from tocsin_node import admission
@@ -17,6 +20,7 @@ from tocsin_node.core.batch import Successes
 from tocsin_node.core.command import Complete, Release
 from tocsin_node.core.model import AttemptOutcome
 from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.core.rules.lease import RETRY_AFTER_MS_MAX
 from tocsin_node.service.workers._checkpoints import outcome_of
 
@@ -173,6 +177,8 @@ def _command_of(item: worker_pb2.Completions.Item, *, may_withdraw: bool) -> Com
         details = b""  # Drop oversized details, but keep the outcome.
     if kind == "result":
         return Complete(run, token, AttemptOutcome.SUCCEEDED, item.result, details=details)
+    if kind == "parts":
+        return replace(_listed(run, token, item.parts.names), details=details)
     if kind == "error":
         snooze_ms = max(SNOOZE_MS_MIN, _retry_after_ms(item.snooze.seconds, item.snooze.nanos))
         return Complete(
@@ -194,6 +200,21 @@ def _command_of(item: worker_pb2.Completions.Item, *, may_withdraw: bool) -> Com
     if kind == "released":
         return Release(run, token, "the worker released the run before starting it")
     raise refuse_field("completions.items.outcome", None, "result, error, cancelled or released")
+
+
+def _listed(run: str, token: int, names: Sequence[str]) -> Complete:
+    """Converts a list of parts to a success, or to a failure if it is invalid."""
+    if not listings.is_listing(run):
+        return listings.invalid(run, token, f"only the part {_parts.LISTING} may list parts")
+    try:
+        # Repeats count toward the limit here, which bounds the leader's work.
+        checked = _parts.checked(names[: _parts.NAMES_MAX + 1])
+    except _parts.InvalidPartsError as error:
+        return listings.invalid(run, token, str(error))
+    if len(names) > _parts.NAMES_MAX:
+        message = f"the worker sent over {_parts.NAMES_MAX:,} names; send each name once"
+        return listings.invalid(run, token, message)
+    return Complete(run, token, AttemptOutcome.SUCCEEDED, parts=listings.packed(checked.names))
 
 
 def _kind(text: str) -> str:

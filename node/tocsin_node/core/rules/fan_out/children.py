@@ -15,7 +15,7 @@ job.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -33,7 +33,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.by_request import turns
-from tocsin_node.core.rules.fan_out import hosts
+from tocsin_node.core.rules.fan_out import hosts, listings
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 
@@ -46,6 +46,7 @@ FAILED_NAMES_MAX = 10
 NAMES_CHARS_MAX = 200  # the longest list of failed children's names in a parent's `reason`
 STOPPED = "its parent stopped after a failure (stop_on_failure)"
 ABANDONED = "its parent has ended"
+NO_PARTS = "no parts"
 # An `each_host` parent whose child was coalesced into a later run's child waits for that child's
 # result. Once a job has more parents in progress than this, a parent stops waiting, and counts
 # those hosts as cancelled.
@@ -177,6 +178,15 @@ def _remaining_hosts(run: Run) -> Iterator[str]:
         yield from run.origin.only
 
 
+def names_of(parent: Run) -> Sequence[str]:
+    """The parts or hosts of a parent, by index. Numbered parts have no names."""
+    fan_out, family = parent.template.fan_out, parent.stage.family
+    assert fan_out is not None, f"{parent.name} is no parent"
+    if fan_out.is_listed:
+        return listings.names_of(parent)
+    return family.hosts if family and family.hosts else fan_out.names
+
+
 def size(family: Family) -> int:
     """How many children a parent has."""
     return family.count - family.omitted
@@ -212,11 +222,14 @@ def _without_covered(family: Family) -> Family:
     return replace(family, covered=b"", cancelled=family.cancelled + count, problem=problem)
 
 
-def counted(state: State, run: Run) -> Iterator[Run]:
+def counted(state: State, run: Run, parts: str | None) -> Iterator[Run]:
     """Yields the parents whose counts change because a child has ended, with their new counts.
 
     First come any earlier parents whose child on the same host was coalesced into this child. Last
     comes the child's own parent. The caller must store each parent before it asks for the next.
+
+    Args:
+        parts: the list, if the child is a listing that has succeeded.
     """
     child = run.origin.child
     assert child is not None, f"{run.name} is no child"
@@ -225,7 +238,12 @@ def counted(state: State, run: Run) -> Iterator[Run]:
     if (parent := awaiting(state, run)) is None or (family := parent.stage.family) is None:
         return
     family, index = replace(family, unfinished=family.unfinished - 1), run.part_index
-    if not _has_bit(family.covered, index):
+    if parts is not None and listings.is_listing(run.name):
+        if parent.cancel_requested or why_stopped(state, parent):
+            family = replace(family, cancelled=1)  # The list is discarded, so a retry lists again.
+        else:
+            parent, family = listings.accepted(parent, family, parts)
+    elif not _has_bit(family.covered, index):
         if child.on_schedule and run.covers_count > 1 and state.schema >= schemas.COVERING_CHILDREN:
             yield from _covered_parents(state, run, child.host)
         family = _with_result(family, index, run.state, f"{run.part_name}: {run.reason}")
@@ -285,6 +303,8 @@ def with_family(state: State, parent: Run, family: Family) -> Run:
     end, reason = _outcome(state, parent, family)
     if covered and end is not _SUCCEEDED and not stage.cancel_requested:
         return replace(parent, stage=stage)
+    if end is _SUCCEEDED and parent.origin.parts:
+        parent = replace(parent, origin=replace(parent.origin, parts=""))
     return changed(
         parent,
         state=end,
@@ -299,12 +319,19 @@ def with_family(state: State, parent: Run, family: Family) -> Run:
 def _outcome(state: State, parent: Run, family: Family) -> tuple[RunState, str]:
     assert parent.template.fan_out is not None, f"{parent.name} is no parent"
     count, partial = size(family), "partial run: " if parent.origin.only else ""
+    if family.has_list and not count:
+        return _SUCCEEDED, NO_PARTS
     if count and family.succeeded == count:
         return _SUCCEEDED, partial and partial + summary(family)
     if parent.cancel_requested:
         return RunState.CANCELLED, parent.reason
     if why_stopped(state, parent) == turns.SUPERSEDED:
         return RunState.CANCELLED, turns.SUPERSEDED
+    if listings.lacks_list(parent):
+        text = f"no parts were listed; {family.problem}"
+        if family.failed:
+            return RunState.FAILED, f"{CHILDREN_FAILED}: {text}"
+        return RunState.CANCELLED, text
     if not (ended := family.succeeded + family.failed + family.cancelled):
         return RunState.FAILED, f"{NO_HOSTS}: no host of queue {parent.template.queue} matches"
     text = partial + summary(family)
@@ -317,6 +344,11 @@ def _outcome(state: State, parent: Run, family: Family) -> tuple[RunState, str]:
         return RunState.FAILED, f"{CHILDREN_FAILED}: {text}; first: {family.problem}"
     end = RunState.CANCELLED if family.failed + family.cancelled > tolerated else _SUCCEEDED
     return end, text + (f"; first: {family.problem}" if family.problem else "")
+
+
+def progress(parent: Run, family: Family) -> str:
+    """Describes how far a started parent is."""
+    return "listing its parts" if listings.lacks_list(parent) else summary(family)
 
 
 def summary(family: Family) -> str:
@@ -349,7 +381,12 @@ def for_retry(family: Family | None) -> Family | None:
     if family is None or not family.count:
         return None
     return Family(
-        family.count, family.done, family.hosts, succeeded=family.succeeded, omitted=family.omitted
+        family.count,
+        family.done,
+        family.hosts,
+        succeeded=family.succeeded,
+        omitted=family.omitted,
+        has_list=family.has_list,
     )
 
 

@@ -6,6 +6,8 @@ rules work out from the state what the step does.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
@@ -178,6 +180,8 @@ def _is_on_schedule(parent: Run) -> bool:
 def _family(state: State, parent: Run) -> Family:
     fan_out, targets = _fan_out(parent), tuple[str, ...]()
     if only := parent.origin.only:
+        if fan_out.is_listed:
+            return Family(len(only), bytes((len(only) + 7) // 8))
         count = fan_out.count or len(only)
         named = () if fan_out.count else only
         return Family(count, bytes((count + 7) // 8), named, omitted=count - len(only))
@@ -188,13 +192,12 @@ def _family(state: State, parent: Run) -> Family:
     return Family(count, bytes((count + 7) // 8), targets)
 
 
-def _label(parent: Run, family: Family, index: int) -> str:
-    names = family.hosts or _fan_out(parent).names
+def _label(names: Sequence[str], index: int) -> str:
     return names[index] if names else str(index)
 
 
 def _is_omitted(parent: Run, family: Family, index: int) -> bool:
-    return family.omitted > 0 and _label(parent, family, index) not in parent.origin.only
+    return family.omitted > 0 and _label(_fan_out(parent).names, index) not in parent.origin.only
 
 
 def _create_step(state: State, parent: Run, size: int) -> None:
@@ -207,6 +210,7 @@ def _create_step(state: State, parent: Run, size: int) -> None:
         create_index=state.index,
         payload=None,  # children use their parent's payload, so that it is stored only once
         only=(),
+        parts="",
         key="",
         key_state=KeyState.NEWEST,
         child=Child(parent.name, family.count),
@@ -214,13 +218,14 @@ def _create_step(state: State, parent: Run, size: int) -> None:
     stage = RunProgress(
         state.index, ready_time_ms=state.time_ms, hand_retry_count=parent.hand_retry_count
     )
-    is_named, made = bool(_fan_out(parent).names), 0
+    names = children.names_of(parent)
+    made = 0
     for index in range(family.created, family.created + size):
         if family.succeeded and children.is_done(family, index):
             continue
         if _is_omitted(parent, family, index):
             continue
-        label, origin, first = _label(parent, family, index), shared, stage
+        label, origin, first = _label(names, index), shared, stage
         if family.hosts:
             host = state.roster.hosts.get((parent.template.queue, label))
             if host is None and (parent.hand_retry_count or state.schema < schemas.ROSTER_CHANGES):
@@ -234,7 +239,7 @@ def _create_step(state: State, parent: Run, size: int) -> None:
             origin = hosts.child_origin(state, parent, host, replace(shared, child=child))
             if origin.due_time_ms > state.time_ms:
                 first = replace(stage, ready_time_ms=origin.due_time_ms)
-        elif is_named:
+        elif names:
             origin = replace(shared, child=Child(parent.name, family.count, index))
         _put_child(state, parent, f"{parent.name}{CHILD_MARK}{label}", origin, first)
         made += 1
@@ -264,8 +269,9 @@ def _cancel_step(state: State, parent: Run, size: int) -> None:
     assert family is not None, f"{parent.name} has not started"
     swept = replace(family, swept=family.swept + size)
     put_run(state, changed(parent, family=swept, revision=state.index))
+    names = children.names_of(parent)
     for index in range(family.swept, family.swept + size):
-        run = state.runs.get(f"{parent.name}{CHILD_MARK}{_label(parent, family, index)}")
+        run = state.runs.get(f"{parent.name}{CHILD_MARK}{_label(names, index)}")
         if run is not None and not checks.ended(run):
             runs.cancel(state, run, parent.reason)
 
@@ -284,8 +290,9 @@ def _stop_step(state: State, parent: Run, size: int, why: str) -> None:
     parent = changed(parent, family=swept, revision=state.index)
     put_run(state, parent)
     _cancel_uncreated(state, parent, why)
+    names = children.names_of(parent)
     for index in range(family.swept, last):
-        run = state.runs.get(f"{parent.name}{CHILD_MARK}{_label(parent, family, index)}")
+        run = state.runs.get(f"{parent.name}{CHILD_MARK}{_label(names, index)}")
         if run is not None and not checks.ended(run) and run.lease is None:
             runs.cancel(state, run, why)
 

@@ -74,7 +74,7 @@ def begin_repair(state: State, command: BeginRepair) -> Result:
     for name in command.runs:
         if name in state.waiting and not params.cannot_change_definition(state, state.runs[name]):
             cancel_retry.restart(state, state.runs[name])
-        elif _can_retry(state, name):
+        elif can_retry(state, name):
             cancel_retry.requeue(state, state.runs[name], current_definition=True)
     for job, upstream, times in command.after_times:
         dependants.start_again(state, job, upstream, times)
@@ -199,7 +199,7 @@ def _run_again(state: State, rerun: Rerun, part: RerunJob, times: tuple[int, ...
         old = last.get(time_ms)
         if old is not None and not checks.ended(state.runs[old.name]):
             continue  # this loop has already retried the run, for an earlier time that it covers
-        if old is None or not _can_retry(state, old.name) or _has_stale_work(state, part, old):
+        if old is None or not can_retry(state, old.name) or _has_stale_work(state, part, old):
             _create(state, rerun, part.job, time_ms)
             continue
         # Make the retried run due now, like the repair's new runs. With its old due time, it would
@@ -214,7 +214,7 @@ def _end(run: Run) -> tuple[int, str]:
     return run.end_index, run.name
 
 
-def _can_retry(state: State, name: str) -> bool:
+def can_retry(state: State, name: str) -> bool:
     """Whether a run can be retried with its job's current definition.
 
     An exceeded quota or limit is ignored, because `room` checks the limit on pending runs.

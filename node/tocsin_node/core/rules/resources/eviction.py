@@ -137,13 +137,13 @@ def _outlives_age_limit(state: State, run: Run) -> bool:
 def _erase(state: State, run: Run) -> None:
     """Keeps a run without its data, because operators rely on the age limit to delete that."""
     origin = run.origin
-    has_input = origin.payload is not None or bool(origin.params or origin.key)
+    has_input = origin.payload is not None or bool(origin.params or origin.key or origin.parts)
     if origin.key:
         state.keyed.remove(run)
         used_keys.note_run(state, run)
         origin = replace(origin, key="", key_state=KeyState.NEWEST)
     if has_input:
-        origin = replace(origin, payload=None, params=b"", default_args=(), digest=b"")
+        origin = replace(origin, payload=None, params=b"", default_args=(), digest=b"", parts="")
         if is_undone(run):
             count_dropped(state, run.job)
     extra = Extra.AGED_INPUT if has_input else Extra.AGED

@@ -1,0 +1,83 @@
+"""Lets a run's first child, its "listing", name the run's other parts.
+
+The job is stored with the single part `_list`, so a parent starts with that child alone. The entry
+that records the child's success also stores the names in the parent, and gives it a new `Family` of
+their size. From then on the rules for fixed parts apply. A retry keeps both, so no run lists twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from tocsin_node.core import shares
+from tocsin_node.core.command import Complete
+from tocsin_node.core.model import CHILD_MARK, LISTING, Attempt, AttemptOutcome, Family, Run
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.store.state import State
+
+# Error kinds.
+INVALID = "parts-invalid"
+OVER_QUOTA = "parts-over-quota"
+
+_SUFFIX = CHILD_MARK + LISTING
+
+
+def is_listing(run: str) -> bool:
+    return run.endswith(_SUFFIX)
+
+
+def lacks_list(parent: Run) -> bool:
+    """Whether a parent's only child is, or will be, its listing."""
+    family = parent.stage.family
+    if not parent.template.is_listed or parent.origin.only:
+        return False
+    return family is None or not family.has_list
+
+
+def packed(names: Sequence[str]) -> str:
+    """A list as `Complete.parts` and `Origin.parts` hold it."""
+    return " ".join(names)
+
+
+def names_of(parent: Run) -> Sequence[str]:
+    """A listed parent's parts by index. They are gone once it has succeeded or been erased."""
+    if lacks_list(parent):
+        return (LISTING,)
+    return parent.origin.only or parent.origin.parts.split()
+
+
+def failure(state: State, run: Run, parts: str | None) -> Complete | None:
+    """The failure to record for a leased child that reports success; None if it has succeeded."""
+    if not is_listing(run.name):
+        return None
+    if parts is None:
+        return invalid(run.name, run.last_token, "the worker sent a result, not a list of parts")
+    refused = capacity.refusal(state, shares.PAYLOADS, run.name, len(parts))
+    if refused is None:
+        return None
+    message = f"the list of parts counts as a payload, and {refused.message}"
+    return Complete(run.name, run.last_token, AttemptOutcome.FAILED, b"", OVER_QUOTA, message)
+
+
+def invalid(run: str, token: int, message: str) -> Complete:
+    return Complete(run, token, AttemptOutcome.FAILED, b"", INVALID, message, retryable=False)
+
+
+def was_refused(run: Run, attempt: Attempt) -> bool:
+    """Whether an attempt may have been reported as a success, and recorded as a failure."""
+    return is_listing(run.name) and attempt.error_kind in (INVALID, OVER_QUOTA)
+
+
+def accepted(parent: Run, family: Family, parts: str) -> tuple[Run, Family]:
+    """Returns the parent with its list, and a tally in which the listing does not count."""
+    count = len(parts.split())
+    resized = Family(
+        count,
+        bytes((count + 7) // 8),
+        is_passed=family.is_passed,
+        start_time_ms=family.start_time_ms,
+        has_list=True,
+    )
+    return replace(parent, origin=replace(parent.origin, parts=parts)), resized
