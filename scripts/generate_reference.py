@@ -252,7 +252,7 @@ def job_file_value(field: job_fields.Field) -> str:
     if isinstance(kind, values.Pairs):
         return f"mapping of {kind.metavar.lower().replace('=', ' to ')}"
     if kind is values.PARTS:
-        return "1 to 10,000, or a list"
+        return "1 to 10,000, a list, or `{listed: true}`"
     if kind is values.HOSTS:
         return "`true`, or mapping of key to value"
     if isinstance(kind, values.Flag):

@@ -41,28 +41,67 @@ def checked(items: object, has_secret: Callable[[str], bool] | None = None) -> P
 
     An exception from the iterable itself passes through.
     """
+    names = ListBuilder(has_secret)
+    for item in iterable(items):
+        names.add(item)
+    return names.result()
+
+
+def iterable(items: object) -> Iterable[object]:
+    """Returns `items`, or raises `InvalidPartsError` if it cannot be a list of names."""
     if isinstance(items, str | bytes | bytearray | Mapping) or not isinstance(items, Iterable):
         raise InvalidPartsError(
             f"expected a list of names, got {_type_of(items)}; "
             'return a list such as ["a", "b"], or [] for no parts'
         )
-    names: dict[str, None] = {}
-    size = count = 0
-    for count, item in enumerate(items, 1):
-        name = _name(count, item, has_secret)
-        if name not in names:
-            names[name] = None
-            size += len(name)
-        if len(names) > NAMES_MAX:
-            raise _over_limit(count, name, f"{NAMES_MAX:,} names", _USE_GROUPS)
-        if size > BYTES_MAX:
-            raise _over_limit(count, name, f"{BYTES_MAX // 1024} KiB of names", "use shorter IDs")
-        if count > ITEMS_MAX:
-            raise _over_limit(count, name, f"{ITEMS_MAX:,} items", "list each name once")
-    return PartList(tuple(names), count - len(names))
+    return items
 
 
-def _name(number: int, item: object, has_secret: Callable[[str], bool] | None) -> str:
+class ListBuilder:
+    """Checks a list item by item, in bounded memory.
+
+    Args:
+        remedy: the advice for an invalid name.
+    """
+
+    def __init__(
+        self, has_secret: Callable[[str], bool] | None = None, *, remedy: str = _USE_IDS
+    ) -> None:
+        self._has_secret = has_secret
+        self._remedy = remedy
+        self._names: dict[str, None] = {}
+        self._size = 0
+        self._count = 0
+
+    def add(self, item: object) -> None:
+        """Raises `InvalidPartsError` if the item is invalid or exceeds a limit."""
+        self._count += 1
+        name = _text(self._count, item)
+        if name not in self._names:
+            self._add_new(self._count, name)
+        if self._count > ITEMS_MAX:
+            raise _over_limit(self._count, name, f"{ITEMS_MAX:,} items", "list each name once")
+
+    def result(self) -> PartList:
+        return PartList(tuple(self._names), self._count - len(self._names))
+
+    def _add_new(self, number: int, name: str) -> None:
+        if self._has_secret is not None and self._has_secret(name):
+            raise InvalidPartsError(f"item {number} contains a secret; {self._remedy}")
+        if not NAME.fullmatch(name):
+            raise InvalidPartsError(
+                f"item {number}, {_shown(name)}, is not a valid name ({NAME_ALLOWED}); "
+                f"{self._remedy}"
+            )
+        self._names[name] = None
+        self._size += len(name)
+        if len(self._names) > NAMES_MAX:
+            raise _over_limit(number, name, f"{NAMES_MAX:,} names", _USE_GROUPS)
+        if self._size > BYTES_MAX:
+            raise _over_limit(number, name, f"{BYTES_MAX // 1024} KiB of names", "use shorter IDs")
+
+
+def _text(number: int, item: object) -> str:
     if isinstance(item, str):
         name = str.__str__(item)  # of a string enum, the value
     elif isinstance(item, UUID):
@@ -76,12 +115,6 @@ def _name(number: int, item: object, has_secret: Callable[[str], bool] | None) -
         remedy = "list only the ID of each row" if is_row else _USE_IDS
         raise InvalidPartsError(
             f"item {number} is {_type_of(item)}, not a string, an integer or a UUID; {remedy}"
-        )
-    if has_secret is not None and has_secret(name):
-        raise InvalidPartsError(f"item {number} contains a secret; {_USE_IDS}")
-    if not NAME.fullmatch(name):
-        raise InvalidPartsError(
-            f"item {number}, {_shown(name)}, is not a valid name ({NAME_ALLOWED}); {_USE_IDS}"
         )
     return name
 

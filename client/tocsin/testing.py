@@ -19,16 +19,18 @@ from datetime import UTC, datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
 
-from tocsin import _values, schedule
+from tocsin import _parts, _values, schedule
 from tocsin._extras import install_hint
 from tocsin._transport.channel import Router
 from tocsin.client import AsyncClient, Client
+from tocsin.client._handlers import parts_function
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow
 from tocsin.types import Event, Part, Run
-from tocsin.worker import Worker, _returned
-from tocsin.worker._arguments import call_arguments, encoded_result
-from tocsin.worker._attempt import Environment
+from tocsin.v1 import worker_pb2
+from tocsin.worker import Worker, _listing, _returned
+from tocsin.worker._arguments import EncodedList, call_arguments, encoded_result
+from tocsin.worker._attempt import Environment, Handler
 from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
 from tocsin.worker._decorators import job_below
 from tocsin.worker._shards import ShardSessions
@@ -36,7 +38,7 @@ from tocsin.worker._shards import ShardSessions
 if TYPE_CHECKING:
     from tocsin_node.embedded.cluster import EmbeddedCluster
 
-__all__ = ["Cluster", "HandlerError", "HandlerRun", "run_handler"]
+__all__ = ["Cluster", "HandlerError", "HandlerRun", "list_parts", "run_handler"]
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)  # a cluster's initial time
 PATIENCE = 10.0  # real seconds that handlers may take before the clock advances
@@ -198,18 +200,26 @@ def run_handler(
     )
     raw = payload is not None
     sent = payload if payload is not None else _values.encode_arguments(given)
+    if part.name == _parts.LISTING:
+        own = Handler(
+            name=function.__name__, function=handler, raw=raw, parts=parts_function(function)
+        )
+        handler = _listing.listing_of(own).function
+        raw = True
     call = call_arguments(function.__name__, handler, context, sent, raw=raw)
 
     def ended(value: object) -> HandlerRun[Any]:
         result = encoded_result(value, raw=raw)
         shown = value if raw and isinstance(value, bytes) else json.loads(result or b"null")
+        if isinstance(value, EncodedList):
+            shown = list(worker_pb2.Completions.PartList.FromString(value).names)
         return HandlerRun(result=shown, context=context, progress=progress, checkpoints=checkpoints)
 
     async def awaited(start: Callable[[], Any]) -> HandlerRun[Any]:
         with context.entered():
             return ended(await _returned.awaited(start()))
 
-    if inspect.iscoroutinefunction(function):
+    if inspect.iscoroutinefunction(handler):
         return awaited(call)
     with context.entered():
         if not inspect.iscoroutine(value := call()):
@@ -217,6 +227,28 @@ def run_handler(
     if asyncio._get_running_loop() is None:
         return asyncio.run(awaited(lambda: value))
     return awaited(lambda: value)
+
+
+def list_parts(function: Callable[..., Any], /, **options: Any) -> Any:
+    """Calls a handler's `parts` function as a worker would, and returns a `HandlerRun`.
+
+    Its `result` is the list of names. Await it if the `parts` function is async.
+
+    Args:
+        function: The handler or declared function that was registered with `parts`.
+        options: The options of `run_handler`, and the handler's arguments.
+
+    Raises:
+        AttemptFailed: The list is invalid, or the handler has no `parts` function.
+        NotAHandler: No worker has registered `function`.
+
+    Example:
+        >>> @Worker(app="shop").job(parts=lambda: [7, 8, 7])
+        ... def bill(ctx: Context) -> None: ...
+        >>> list_parts(bill).result
+        ['7', '8']
+    """
+    return run_handler(function, as_part=Part(name=_parts.LISTING, index=0, count=1), **options)
 
 
 class _Recording(Control):

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from tocsin._specs import job_parts
 from tocsin._specs.cron_dialects import translate
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_fields import (
@@ -49,10 +50,10 @@ def build_job(name: str, options: Mapping[str, Any], default_zone: str | None = 
         handler=handler,
         payload=payload,
         schedules=tuple(schedules_of(options, default_zone)),
-        **attributes_of(ATTRIBUTE_FIELDS, options),
+        **attributes_of(ATTRIBUTE_FIELDS, job_parts.without_flag(options)),
     )
     check_params(job)
-    return job
+    return job_parts.with_implied_parts(job)
 
 
 def attributes_of(fields: Sequence[Field], options: Mapping[str, Any]) -> dict[str, Any]:
@@ -151,7 +152,7 @@ def _work(options: Mapping[str, Any]) -> tuple[str, bytes]:
     parts = {name: options[name] for name in ("shell", "env", "cwd", "secret_env") if options[name]}
     if (delay := options["snooze"]) is not None and not 1 <= delay.total_seconds() <= SNOOZE_MAX_S:
         raise SpecError(f"--snooze: got {shown_duration(delay)}, allowed: 1s to 31d")
-    for name in "user", "background", "kill_grace", "snooze", "snooze_exit_code":
+    for name in "user", "background", "kill_grace", "snooze", "snooze_exit_code", "parts_command":
         if (value := options[name]) is not None:
             key = PAYLOAD_KEYS.get(name, name)
             parts[key] = value.total_seconds() if isinstance(value, timedelta) else value

@@ -470,6 +470,9 @@ class _Reader:
         for key, value in tree.items():
             if value is None or (value in ("", []) and key in _SCHEDULE_KEYS):
                 self.warn(join(path, key), NO_VALUE)
+        if tree.get("parts") in ("listed", "list", "true"):
+            fix = "for a list that each run makes, write {listed: true}"
+            self.warn(join(path, "parts"), f"this is one part named {tree['parts']}; {fix}")
         for warning in interval_warnings(options):
             self.warn(join(path, "every"), with_keys(warning))
         return options

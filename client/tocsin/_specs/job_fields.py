@@ -188,6 +188,13 @@ WORK_FIELDS = (
         requires="command",
     ),
     Field(
+        "parts_command",
+        Text("COMMAND"),
+        "Command that prints the names of each run's parts, one per line. --command then runs "
+        "for each name, which it gets as $TOCSIN_PART.",
+        requires="command",
+    ),
+    Field(
         "url", Text("URL"), "URL, requested by `tocsin worker http`. It can use {{secret.NAME}}."
     ),
     Field(
@@ -289,6 +296,13 @@ WORK_FIELDS = (
         repeated=True,
         requires="url",
         option="trusted_origin",
+    ),
+    Field(
+        "parts_url",
+        Text("URL"),
+        "URL or path that returns the names of each run's parts as a JSON array. --url is then "
+        "requested for each name, which it gets as {{part}}.",
+        requires="url",
     ),
     Field("handler", Text("NAME"), "Name of a handler in your own worker.", completes="handlers"),
     Field(
@@ -661,7 +675,14 @@ ATTRIBUTE_FIELDS = (
     ),
 )
 
-FIELDS = (*SCHEDULE_FIELDS, *WORK_FIELDS, *ATTRIBUTE_FIELDS)
+# Another way to write `parts: {listed: true}`, which an option cannot hold.
+_PARTS_LISTED = Field(
+    "parts_listed",
+    Flag(),
+    "Split each run into the parts that the handler's `parts` function lists.",
+)
+
+FIELDS = (*SCHEDULE_FIELDS, *WORK_FIELDS, _PARTS_LISTED, *ATTRIBUTE_FIELDS)
 
 # The `Job` attributes that users set, apart from the name. The cluster sets the others.
 DEFINED_ATTRIBUTES = frozenset(

@@ -23,6 +23,7 @@ _KEYS = {
     "labels": "tags owner",
     "max_concurrent": "concurrency parallelism max_instances max_active_runs",
     "parts": "shards partitions completions",
+    "parts_command": "for_each foreach list_command",
     "each_host": "on hosts nodes",
     "overlap": "concurrency_policy",
     "misfire": "catchup",

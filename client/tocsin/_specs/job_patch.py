@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from tocsin._scripts import DEFAULT_SHELL, shebang_for
+from tocsin._specs import job_parts
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import NESTED, build_job, schedules_of
 from tocsin._specs.job_fields import (
@@ -35,6 +36,7 @@ _BUILT_IN: Mapping[str, tuple[str, Any]] = {
 }
 _CLEARED_WITH = {
     "each_host": ("host_wait",),
+    "parts_listed": ("parts",),
     "exclude": ("on_excluded",),
     "concurrency_key": ("max_per_key",),
     "poll_until": ("poll_fail", "poll_interval", "poll_url_json", "poll_url_header", "poll_url"),
@@ -45,6 +47,9 @@ class Patch:
     """Values to set, and keys such as `jitter` or `env.NAME` to unset. Raises SpecError."""
 
     def __init__(self, options: Mapping[str, Any], unset: Sequence[str]) -> None:
+        if options["parts_listed"] is False:
+            unset = [*unset, "parts"]
+        options = job_parts.without_flag(options)
         self._given = {key: options[key] for key in _UNSET if options[key] != _UNSET[key]}
         self._cleared: set[str] = set()
         self._removed: dict[str, set[str]] = {}
@@ -67,6 +72,7 @@ class Patch:
 
     def apply(self, job: Job) -> Job:
         """The changed job, with the etag of the stored one."""
+        stored = job
         blank = Job(name="", handler="")
         for field in self._among(ATTRIBUTE_FIELDS):
             parent, _, name = field.attribute.rpartition(".")
@@ -92,6 +98,8 @@ class Patch:
         elif not has_kind and job.fixed_delay and len(job.schedules) == 1:
             job = replace(job, schedules=())
         job = self._with_work(job) if self._among(WORK_FIELDS) else job
+        if "parts" in self._named or self._among(WORK_FIELDS):
+            job = job_parts.after_edit(stored, job, names_parts="parts" in self._named)
         check_params(job)
         return job
 

@@ -32,7 +32,9 @@ _TYPED = (
     r"|.*(labels|annotations|nodeSelector)\.)"
 )
 # The paths that a shell may expand, or that only people read.
-_MAY_HAVE_DOLLAR = r"(?i)(command|(params\..*)?description|kubernetes.*\.(command|args)\[\d+\])$"
+_MAY_HAVE_DOLLAR = (
+    r"(?i)((parts.)?command|(params\..*)?description|kubernetes.*\.(command|args)\[\d+\])$"
+)
 
 
 class Variables:
@@ -124,7 +126,7 @@ class Variables:
             rule = "`job apply` replaces {{var.NAME}} once, and only with --var or --var-file"
             fix = self._fix_in_variable(written, found[0]) or rule
             return f"{found[0]} is stored as text; {fix}"
-        if path == "command" and self.values:
+        if path in ("command", "parts_command") and self.values:
             for name in sorted(self.values.keys() & re.findall(r"\$\{?(\w+)", text)):
                 own = (job.find(f"{key}.{name}")[1].value for key in ("env", "secret_env"))
                 if f"{name}=" not in text and not any(isinstance(each, str) for each in own):
@@ -134,7 +136,7 @@ class Variables:
             and job.find("handler")[1].value in ("shell", "kubernetes")
         ):
             return ""
-        is_setting = re.match(r"env\.|(http\.)?(url|headers)", path)
+        is_setting = re.match(r"env\.|(http\.)?(url|parts_url|headers)", path)
         if not (found := re.search(_DOLLAR + (_DOLLAR_OF_SETTING if is_setting else ""), text)):
             return ""
         fix = "use {{var.NAME}} with --var, unless it is a secret"

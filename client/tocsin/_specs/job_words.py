@@ -18,6 +18,7 @@ import yaml
 from tocsin._scripts import interpreter
 from tocsin._specs.job_documents import BadDocuments, read_documents
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS
+from tocsin._specs.job_parts import lists_in_payload
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin.schedule import At, Cron, Every, Schedule
@@ -69,6 +70,8 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     for key, required in (("on_excluded", job.exclusions), ("max_per_key", job.concurrency_key)):
         if not required:
             written.pop(key, None)
+    if lists_in_payload(job):
+        written.pop("parts", None)
     why = ""
     for work in _work_forms(job):
         document = {"job": job.name, **work, **written}
@@ -163,6 +166,7 @@ def _work(job: Job) -> Mapping[str, Any]:
             overrides = not shell.shebang and interpreter(shell.command)
             said = {
                 "command": shell.command,
+                "parts_command": shell.parts_command,
                 "shell": shell.shell if shell.shell != DEFAULT_SHELL or overrides else "",
                 "env": dict(shell.env),
                 "cwd": shell.cwd,

@@ -9,6 +9,7 @@ from typing import Any
 
 from tocsin._input.files import parse_payload
 from tocsin._needs import CHOICES
+from tocsin._parts import LISTED
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_params import parse_option
 from tocsin._specs.relative_times import parse_time
@@ -160,6 +161,13 @@ NEED = Options("JOB[:OPTION=VALUE,...]", _parse_need, _write_need)
 
 
 def _parse_parts(value: Any) -> int | tuple[str, ...]:
+    if isinstance(value, dict):
+        if value.keys() != {"listed"} or str(value["listed"]).casefold() != "true":
+            raise SpecError(
+                "expected a number, names or {listed: true}; for a command or URL that lists the "
+                "names, use parts_command or parts_url"
+            )
+        return LISTED
     if isinstance(value, str) and value.lstrip("-").isdecimal():
         return int(Number(1, 10_000).parse(value))
     names = [name.strip() for name in value.split(",")] if isinstance(value, str) else value
@@ -168,7 +176,9 @@ def _parse_parts(value: Any) -> int | tuple[str, ...]:
     return tuple(names)
 
 
-def _write_parts(parts: int | tuple[str, ...]) -> int | list[str] | None:
+def _write_parts(parts: int | tuple[str, ...]) -> int | list[str] | dict[str, bool] | None:
+    if parts == LISTED:
+        return {"listed": True}
     return (parts or None) if isinstance(parts, int) else list(parts)
 
 

@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from tocsin import _values
+from tocsin import _parts, _values
 from tocsin._signature import Parameters, misfit, signature_of
 from tocsin.client._job_keys import to_attributes
 from tocsin.errors import NotAHandler
@@ -26,17 +26,28 @@ _BUILT_IN_WORK = {"command", "url", "http", "kubernetes"}
 class _Declared(NamedTuple):
     raw: bool
     queues: Sequence[str]  # the queues that its worker serves
+    parts: Callable[..., Any] | None  # the function that lists its parts
 
 
 _declared: weakref.WeakKeyDictionary[Any, dict[str, _Declared]] = weakref.WeakKeyDictionary()
 
 
 def declare(
-    function: Callable[..., Any], name: str, *, raw: bool, queues: Sequence[str] = (DEFAULT_QUEUE,)
+    function: Callable[..., Any],
+    name: str,
+    *,
+    raw: bool,
+    queues: Sequence[str] = (DEFAULT_QUEUE,),
+    parts: Callable[..., Any] | None = None,
 ) -> None:
     """Records that a worker registered `function` as the handler `name`."""
     with contextlib.suppress(TypeError):  # not weakly referenceable; jobs must use its name
-        _declared.setdefault(_plain(function), {})[name] = _Declared(raw, queues)
+        _declared.setdefault(_plain(function), {})[name] = _Declared(raw, queues, parts)
+
+
+def parts_function(handler: Callable[..., Any]) -> Callable[..., Any] | None:
+    """The function that was registered to list a handler's parts. Raises NotAHandler."""
+    return _name_of(handler)[1].parts
 
 
 def job_of(
@@ -72,6 +83,8 @@ def job_of(
         )
     if handler is None and args is not None:
         raise TypeError("args needs a handler")
+    if callable(fields.get("parts")):
+        raise TypeError("a parts function belongs to the handler: @worker.handler(parts=...)")
     fields = to_attributes(fields, _name_of(handler)[0] if callable(handler) else handler)
     built_in: str = fields.pop("handler", "")
     if handler is None:
@@ -83,7 +96,9 @@ def job_of(
     if isinstance(handler, str):
         name = handler
     else:
-        name, (raw, queues) = _name_of(handler)
+        name, (raw, queues, lister) = _name_of(handler)
+        if lister is not None:
+            fields = {"parts": _parts.LISTED, **fields}
         if "queue" not in fields and queues and DEFAULT_QUEUE not in queues:
             fields = {**fields, "queue": _only(queues, name)}
         if args is not None and raw:

@@ -48,7 +48,7 @@ class JobFields(TypedDict, total=False):
     pause_after_failures: int
     start_paused: bool
     params: Sequence[Param] | Mapping[str, Any]
-    parts: int | Sequence[str]
+    parts: int | Sequence[str] | Mapping[str, bool]
     each_host: bool | str | Mapping[str, str]
     max_parallel: int
     tolerate: int
@@ -78,6 +78,7 @@ class UpdateKeys(JobFields, total=False):
     start: Instant
     end: Instant
     command: str | None
+    parts_command: str | None
     shell: str | None
     env: Mapping[str, str] | None
     cwd: str | None
@@ -88,6 +89,8 @@ class UpdateKeys(JobFields, total=False):
     snooze: Duration
     snooze_exit_code: int | None
     url: str | None
+    parts_url: str | None
+    parts_listed: bool
     method: str | None
     headers: Mapping[str, str] | None
     body: str | None
@@ -184,5 +187,5 @@ def _is_file_form(key: str, value: object) -> bool:
             isinstance(v, str | bytes) for v in value.values()
         )
     if key == "parts":
-        return isinstance(value, str) and "," in value
+        return isinstance(value, Mapping) or (isinstance(value, str) and "," in value)
     return key not in Job.__dataclass_fields__

@@ -456,7 +456,10 @@ class Job:
         object.__setattr__(self, "on_excluded", OnExcluded(self.on_excluded))
         after = tuple(After(each) if isinstance(each, str) else each for each in items(self.after))
         object.__setattr__(self, "after", after)
-        if not isinstance(self.parts, int):
+        parts: object = self.parts
+        if parts == {"listed": True}:  # as in a job file
+            object.__setattr__(self, "parts", _parts.LISTED)
+        elif not isinstance(self.parts, int):
             object.__setattr__(self, "parts", tuple(items(self.parts)))
         if self.each_host == {}:
             object.__setattr__(self, "each_host", True)

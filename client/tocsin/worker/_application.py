@@ -11,11 +11,12 @@ import contextlib
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
+from tocsin._parts import LISTED
 from tocsin._signature import Parameters
 from tocsin.client import AsyncClient, Client, Endpoints
 from tocsin.client._handlers import DEFAULT_QUEUE, declare
@@ -108,6 +109,7 @@ class Application:
                 also be the first argument, defaults to the function's name. `handler` defaults to
                 `APP.FUNCTION`. Without a schedule, the job runs only on demand. `params` can list
                 names, whose types, choices and defaults then come from the function's signature.
+                `parts` can be a function that lists each run's parts.
 
         Raises:
             ValueError: An option is unknown or invalid, or a name is taken.
@@ -273,6 +275,11 @@ class Application:
                 f"{function.__name__}: retry: expected a Retry; to set the number of attempts, "
                 "use max_attempts"
             )
+        parts = options.get("parts")
+        # `add_handler` explains the mistake of passing what such a function returned.
+        if callable(parts) or isinstance(parts, Iterator | AsyncIterator | Awaitable):
+            own["parts"] = parts
+            options["parts"] = LISTED
         for key in ("timeout", "grace"):
             if own.get(key) is not None:
                 own[key] = job_code.duration(key, own[key])
@@ -320,7 +327,8 @@ class Application:
             self._client,
             job_copies.Template(declaration, options, self._namespace, self._tz).job,
         ).function()
-        declare(made, name, raw=False, queues=(options.get("queue", DEFAULT_QUEUE),))
+        queue = options.get("queue", DEFAULT_QUEUE)
+        declare(made, name, raw=False, queues=(queue,), parts=own.get("parts"))
         self._definitions.append(_decorators.Definition("@worker.job", made))
         return made
 

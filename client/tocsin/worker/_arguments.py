@@ -23,6 +23,12 @@ _scan_json = json.JSONDecoder().raw_decode
 _Function = Callable[..., Any]
 
 
+class EncodedList(bytes):
+    """The result of a listing: a serialized `PartList`, which has its own size limit."""
+
+    __slots__ = ()
+
+
 def call_arguments(
     name: str,
     function: _Function,
@@ -31,7 +37,7 @@ def call_arguments(
     *,
     raw: bool,
     has_params: bool = True,
-) -> Callable[[], Any]:
+) -> functools.partial[Any]:
     """Binds a handler to its arguments. Raises AttemptFailed if they do not match.
 
     Args:
@@ -115,7 +121,7 @@ def encoded_result(value: object, *, raw: bool) -> bytes:
                 kind=RESULT_INVALID,
                 retryable=False,
             ) from None
-    if len(result) > RESULT_BYTES_MAX:
+    if len(result) > RESULT_BYTES_MAX and not isinstance(result, EncodedList):
         raise AttemptFailed(
             f"the handler returned {len(result)} bytes; the limit is {RESULT_BYTES_MAX}: store "
             "the result elsewhere and return its location",

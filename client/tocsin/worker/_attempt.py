@@ -52,7 +52,7 @@ from tocsin.worker._hooks import Hooks
 from tocsin.worker._interrupt import Interrupt, raise_in
 from tocsin.worker._lease import START_WITHIN, Lease
 from tocsin.worker._logs import Uploader
-from tocsin.worker._reports import Ended, Item, Report, wire_lease
+from tocsin.worker._reports import Ended, Item, Report, success, wire_lease
 from tocsin.worker._secrets import Secrets, revealed
 from tocsin.worker._stacks import stack_of
 from tocsin.worker._text import loggable, text_of, traceback_of
@@ -151,6 +151,7 @@ class Handler:
     in_process: bool = False
     interrupt: bool = False
     grace: float = 10.0
+    parts: _Function | None = None
     is_async: bool = field(init=False)
     takes_nothing: bool = field(init=False)
 
@@ -385,7 +386,7 @@ class Attempt(Control):
                 report = self._unstarted()
             elif handler.in_process:
                 result = self._traced(self._in_process, handler)
-                report = self._with_details(Item(lease=wire_lease(self._lease), result=result))
+                report = self._with_details(success(self._lease, result))
             elif self._services.hooks is None:
                 report = self._traced(self._on_thread, handler)
             else:

@@ -35,6 +35,7 @@ _R_co = TypeVar("_R_co", covariant=True)
 _Function = Callable[..., Any]
 
 _HANDLER = "_tocsin_handler"  # the attribute of a declared function that holds its handler
+_DECODE = "_tocsin_decode"  # the attribute of that handler that converts its arguments
 
 # The cluster's limits on a trigger.
 _REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
@@ -423,7 +424,14 @@ def make_handler(parameters: Parameters) -> _Function:
     vars(handler)["__signature__"] = inspect.Signature(
         [first, *parameters.signature.parameters.values()]
     )
+    setattr(handler, _DECODE, decoded)
     return handler
+
+
+def received_by(handler: _Function, arguments: dict[str, Any]) -> dict[str, Any]:
+    """Returns JSON arguments as the handler's function gets them. Raises AttemptFailed."""
+    decode = getattr(handler, _DECODE, None)
+    return arguments if decode is None else decode(arguments)
 
 
 def make_importable(handler: _Function, function: _Function) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from tocsin import _parts
 from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, LeaseTable
 from tocsin.worker._reports import wire_lease
@@ -12,7 +13,7 @@ from tocsin.worker._reports import wire_lease
 # The optional features that this worker supports.
 FEATURES = (
     *("params", "fan-out", "http-services", "http-services-2", "http-services-3"),
-    *("scripts", "scripts-2", "shell-snooze"),
+    *("scripts", "scripts-2", "shell-snooze", _parts.FEATURE),
 )
 
 

@@ -331,6 +331,9 @@ class _ChildControl(Control):
         with self._send_lock, contextlib.suppress(OSError):
             self._pipe.send(message)
 
+    def log(self, data: bytes, *, in_report: bool = False, echo: bytes | None = None) -> None:
+        self.send(("record", data.decode(errors="replace")))
+
     def listen(self) -> None:
         """Handles the worker's messages until the worker is gone."""
         with contextlib.suppress(EOFError, OSError):

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 
 from tocsin.v1 import worker_pb2
+from tocsin.worker._arguments import EncodedList
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._logs import Uploader
 from tocsin.worker._report_logs import ReportLogs
@@ -148,18 +149,16 @@ class Reports:
             if unacknowledged.get(key) is not end:
                 continue
             sent.append(end)
-            if not isinstance(report, bytes):
-                frame.items.append(report)
-                size += report.ByteSize()
-                continue
-            size += len(report)
-            if self.uses_groups:
+            if type(report) is bytes and self.uses_groups:
+                size += len(report)
                 run, token = key
                 runs.append(run)
                 tokens.append(token)
                 results.append(report)
             else:
-                put_lease(frame.items.add(result=report).lease, lease)
+                item = success(lease, report) if isinstance(report, bytes) else report
+                frame.items.append(item)
+                size += item.ByteSize()
         if not sent:
             return None
         if runs:
@@ -172,6 +171,13 @@ class Reports:
         self._seq, self._sent_time = self._seq + 1, now
         self._unanswered[self._seq] = sent
         return frame
+
+
+def success(lease: Lease, result: bytes) -> Item:
+    if isinstance(result, EncodedList):
+        parts = worker_pb2.Completions.PartList.FromString(result)
+        return Item(lease=wire_lease(lease), parts=parts)
+    return Item(lease=wire_lease(lease), result=result)
 
 
 def log_if_rejected(ack: worker_pb2.CompletionAcks.Item) -> None:

@@ -152,6 +152,13 @@ class Masker:
         data = text.encode("utf-8", "replace")
         return self._replace(data, 0, len(data), b"")[0].decode(errors="replace")
 
+    def has_whole_secret(self, name: str) -> bool:
+        """Whether a name contains a long secret, or equals a short one that is not a number."""
+        data = name.encode("utf-8", "replace")
+        if data in self._values and not data.isdigit():
+            return True
+        return any(value in data for value in self._values if len(value) >= PART_LENGTH_MIN)
+
     def _replace(self, data: bytes, position: int, cut: int, before: bytes) -> tuple[bytes, int]:
         """Returns data[position:cut] masked, and how far the last mask extends beyond the cut."""
         parts = []

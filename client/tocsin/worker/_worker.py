@@ -40,6 +40,7 @@ from tocsin.worker import (
     _exit,
     _flask,
     _health,
+    _listing,
     _log_writer,
     _logging,
     _process,
@@ -252,6 +253,7 @@ class Worker(Application):
         executor: Executor = "thread",
         interrupt: bool = False,
         grace: timedelta = GRACE,
+        parts: _Function | None = None,
     ) -> Callable[[_F], _F]: ...
 
     def handler(
@@ -293,6 +295,7 @@ class Worker(Application):
         executor: Executor = "thread",
         interrupt: bool = False,
         grace: timedelta = GRACE,
+        parts: _Function | None = None,
     ) -> None:
         """Registers a function as the handler called `name`.
 
@@ -310,6 +313,9 @@ class Worker(Application):
                 Python code can be interrupted.
             grace: How long an attempt's process may take to stop before it is killed. After a lost
                 lease, it is killed immediately.
+            parts: For a job with listed parts, a function that returns or yields each run's names,
+                as strings, integers or UUIDs. It can be async, and can take `ctx` and any of the
+                handler's arguments. The other options and the hooks apply to it too.
 
         Raises:
             ValueError: The name is invalid or taken, or `executor` is unknown.
@@ -334,6 +340,8 @@ class Worker(Application):
         if lacks_context(function, raw=raw):
             fix = "give it the parameters ctx and payload" if raw else "add ctx, or use @worker.job"
             log.warning("handler %r gets the context as its first argument: %s", name, fix)
+        if parts is not None:
+            _listing.check(name, function, parts, in_process=executor == "process")
         self._handlers[name] = Handler(
             name=name,
             function=function,
@@ -343,8 +351,9 @@ class Worker(Application):
             in_process=executor == "process",
             interrupt=interrupt,
             grace=grace.total_seconds(),
+            parts=parts,
         )
-        declare(function, name, raw=raw, queues=self.queues)
+        declare(function, name, raw=raw, queues=self.queues, parts=parts)
 
     # Hooks
 
@@ -731,9 +740,11 @@ class Worker(Application):
         calls: list[Attempt] = []  # attempts of async handlers
         blocking: list[Attempt] = []
         for each in assigned:
-            _, assignment, _, index = each
+            lease, assignment, _, index = each
             name = assignment.handlers[index]
             handler = self._handlers.get(name)
+            if handler is not None and (handler.parts or _listing.SUFFIX in lease.key[0]):
+                handler = _listing.handler_for(lease.run, handler)
             attempt = Attempt(each, handler, services)
             attempts.append(attempt)
             if handler is not None and handler.is_async:

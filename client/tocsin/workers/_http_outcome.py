@@ -83,6 +83,13 @@ def complete(
     return request, response
 
 
+def headers_for_reading(headers: Mapping[str, str]) -> dict[str, str]:
+    """Those headers of the job's request that also suit a GET of another URL."""
+    return {
+        name: text for name, text in headers.items() if not name.lower().startswith(_NOT_FOR_POLLS)
+    }
+
+
 def _mismatch(sender: Sender, request: Request, response: Response) -> str:
     """A remark on the first check that the body fails, or ""."""
     payload = sender.payload
@@ -230,11 +237,7 @@ class _Operation:
         poll = Request("GET", url, BASE_HEADERS, is_trusted=False, is_poll=True)
         if not is_trusted or not self._sender.trusts(url):
             return poll
-        headers = {
-            name: text
-            for name, text in self._request.headers.items()
-            if not name.lower().startswith(_NOT_FOR_POLLS)
-        }
+        headers = headers_for_reading(self._request.headers)
         return replace(poll, headers=headers, is_trusted=True)
 
     def _poll(self, poll: Request) -> Exchange:

@@ -25,7 +25,7 @@ from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
 from tocsin.worker._arguments import PAYLOAD_INVALID
 from tocsin.worker._secrets import Masker
-from tocsin.workers._addresses import AddressRefused, matches_host
+from tocsin.workers._addresses import AddressRefused
 from tocsin.workers._blocking import call_until_stopped
 from tocsin.workers._http_secrets import spellings
 from tocsin.workers._http_transport import Response, Transport
@@ -34,7 +34,6 @@ from tocsin.workers.http_payload import (
     HttpPayloadError,
     check_url,
     origin_of,
-    origin_pattern,
     quoted,
 )
 
@@ -109,7 +108,7 @@ class Sender:
         self.secrets = dict(secrets)
         self._masked = [*mask, *secrets.values()]
         self._learned: list[str] = []
-        self._masker = _masker(self._masked)
+        self.masker = _masker(self._masked)
         self._began = time.monotonic()
 
     def follow(
@@ -180,11 +179,7 @@ class Sender:
 
     def trusts(self, url: str) -> bool:
         """Whether the job allows its credentials at a URL's origin."""
-        scheme, host, port = origin = origin_of(url)
-        return origin == origin_of(self.payload.url) or any(
-            (each[0], each[2]) == (scheme, port) and matches_host(host, [each[1]])
-            for each in map(origin_pattern, self.payload.trusted_origins)
-        )
+        return self.payload.trusts(url)
 
     def resolve(self, base: str, location: str) -> str:
         """The absolute form of a URL that the server at `base` named."""
@@ -201,10 +196,10 @@ class Sender:
     def hide(self, *values: str) -> None:
         """Masks further values from now on."""
         self._learned = list(dict.fromkeys([*values, *self._learned]))[:_LEARNED_MAX]
-        self._masker = _masker([*self._masked, *self._learned])
+        self.masker = _masker([*self._masked, *self._learned])
 
     def mask(self, text: str) -> str:
-        return self._masker.mask(text)
+        return self.masker.mask(text)
 
     def display(self, url: str) -> str:
         """A URL for the run's log, without its query."""

@@ -129,6 +129,7 @@ class Transport(httpcore.NetworkBackend):
         namespace: only attempts of one namespace share a connection.
         may_repeat: whether an idempotent request that might have been read can be sent again.
             Reuse needs this.
+        reads_all: whether to read a response to its end, even if it is too long to keep.
         on_resend: called with the reason before the request is sent again.
 
     Attributes:
@@ -146,10 +147,12 @@ class Transport(httpcore.NetworkBackend):
         idle: IdleConnections | None = None,
         namespace: str = "",
         may_repeat: bool = False,
+        reads_all: bool = True,
     ) -> None:
         self._idle = idle if may_repeat else None
         self._may_repeat = may_repeat
         self._on_resend = on_resend
+        self._reads_all = reads_all
         self._connect_time = 0.0
         self._namespace = namespace
         self._policy = policy
@@ -268,9 +271,14 @@ class Transport(httpcore.NetworkBackend):
                 self._check_active()
                 data += chunk[: KEPT_BYTES_MAX - len(data)]
                 tail, size = (tail + chunk)[-TAIL_BYTES:], size + len(chunk)
+                if size > len(data) and not self._reads_all:
+                    break
         received = {
             name.decode().lower(): text.decode("latin-1") for name, text in response.headers
         }
+        if "link" in received:  # Each link can have a header of its own.
+            links = (text for name, text in response.headers if name.lower() == b"link")
+            received["link"] = b", ".join(links).decode("latin-1")
         return Response(response.status, received, bytes(data), tail if size > len(data) else b"")
 
     def abort(self) -> None:

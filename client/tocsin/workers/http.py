@@ -7,15 +7,17 @@ kept. Proxy settings in the environment are ignored.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import ssl
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from tocsin._parts import PartList
 from tocsin._transport.tls import client_context
 from tocsin._urls import without_paths
 from tocsin.client import Endpoints
@@ -26,6 +28,7 @@ from tocsin.worker import Worker
 from tocsin.worker._arguments import PAYLOAD_INVALID
 from tocsin.worker._output import RESULT_BYTES_MAX
 from tocsin.worker._secrets import Secrets, invalid_secret, namespace_of, url_parts
+from tocsin.workers import _http_listing
 from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers._http_conditions import decoded
 from tocsin.workers._http_connections import IdleConnections
@@ -79,13 +82,9 @@ def create_http_worker(
     secrets, idle, tokens = Secrets(secrets_dir), IdleConnections(), Tokens()
 
     def handle(context: Context, payload: bytes) -> dict[str, Any]:
-        try:
-            request = HttpPayload.from_json_bytes(payload)
-        except (HttpPayloadError, TypeError) as error:
-            raise Permanent(without_paths(str(error)), kind=PAYLOAD_INVALID) from None
         return run_http(
             context,
-            request,
+            _parsed(payload),
             policy=allowed,
             tls=secure,
             proxy=proxy,
@@ -93,6 +92,23 @@ def create_http_worker(
             idle=idle if reuse_connections else None,
             tokens=tokens,
         )
+
+    def list_parts(context: Context, payload: bytes) -> PartList:
+        job = _parsed(payload)
+        if job.parts_url is None:
+            raise Permanent("the job has listed parts, but no parts_url", kind=PAYLOAD_INVALID)
+        named, mask = _secrets_of(context, job, secrets)
+        get = HttpPayload(
+            url=job.absolute(job.parts_url), headers=job.headers, secret_headers=job.secret_headers
+        )
+        request = _request(context, get, _values(context) | named, None)
+        transport = functools.partial(Transport, allowed, secure, proxy, reads_all=False)
+        sender = Sender(
+            context, job, transport, url=request.url, secrets=named, mask=mask, host_only=False
+        )
+        authorizer = Authorizer(sender, secrets, tokens) if job.oauth2 else None
+        with _errors_without_paths(sender):
+            return _http_listing.fetch(sender, authorizer, request)
 
     worker = Worker(
         endpoints,
@@ -104,7 +120,7 @@ def create_http_worker(
         credentials=credentials,
         capture_logging=False,  # libraries log URLs and headers, which may hold secrets
     )
-    worker.add_handler(HANDLER, handle, raw=True)
+    worker.add_handler(HANDLER, handle, raw=True, parts=list_parts)
     return worker
 
 
@@ -144,10 +160,8 @@ def run_http(
         Cancelled, LeaseLost, TimedOut, Draining: it was stopped.
     """
     began, secrets = time.monotonic(), secrets or Secrets()
-    names = dict.fromkeys([*payload.secret_headers.values(), *payload.url_secrets()])
-    named = {f"secret.{name}": secrets.get(namespace_of(context), name) for name in names}
-    for name in payload.url_secrets(RAW):  # A server sees its segments and values separately.
-        mask = [*mask, *url_parts("http:///" + quoted_raw(named[f"secret.{name}"]))]
+    named, raw_parts = _secrets_of(context, payload, secrets)
+    mask = [*mask, *raw_parts]
     texts = payload.url, payload.poll_url or "", payload.body or "", *payload.headers.values()
     values = _values(context) | named if any("{{" in text for text in texts) else named
     request = _request(context, payload, values, body)
@@ -164,15 +178,40 @@ def run_http(
         context, payload, transport, url=request.url, secrets=named, mask=mask, host_only=host_only
     )
     authorizer = Authorizer(sender, secrets, tokens or Tokens()) if payload.oauth2 else None
-    try:
+    with _errors_without_paths(sender):
         request, response = complete(sender, authorizer, request, values)
+    return _result(sender, request, response, time.monotonic() - began)
+
+
+def _parsed(payload: bytes) -> HttpPayload:
+    try:
+        return HttpPayload.from_json_bytes(payload)
+    except (HttpPayloadError, TypeError) as error:
+        raise Permanent(without_paths(str(error)), kind=PAYLOAD_INVALID) from None
+
+
+def _secrets_of(
+    context: Context, payload: HttpPayload, secrets: Secrets
+) -> tuple[dict[str, str], list[str]]:
+    """Returns the job's secrets by placeholder, and the parts of them to mask separately."""
+    names = dict.fromkeys([*payload.secret_headers.values(), *payload.url_secrets()])
+    named = {f"secret.{name}": secrets.get(namespace_of(context), name) for name in names}
+    parts: list[str] = []
+    for name in payload.url_secrets(RAW):  # A server sees its segments and values separately.
+        parts += url_parts("http:///" + quoted_raw(named[f"secret.{name}"]))
+    return named, parts
+
+
+@contextlib.contextmanager
+def _errors_without_paths(sender: Sender) -> Iterator[None]:
+    """Errors reach the worker's log and events. Only the run's log gets the paths of URLs."""
+    try:
+        yield
     except (AttemptFailed, TimedOut) as error:
-        # Errors reach the worker's log and events. Only the run's log gets the paths.
         if (message := without_paths(str(error))) != str(error):
             sender.log(str(error))
             error.args = (message,)
         raise
-    return _result(sender, request, response, time.monotonic() - began)
 
 
 def _request(

@@ -22,6 +22,7 @@ from typing import Any
 
 from tocsin._secret_names import NAME_RULE, is_secret_name
 from tocsin.params import text_of
+from tocsin.workers._addresses import matches_host
 from tocsin.workers._http_conditions import LENGTH_MAX, AmbiguousValueError, Condition, parse_path
 from tocsin.workers._payload_error import PayloadError
 
@@ -97,6 +98,7 @@ _OMITTED_IF_UNSET = (
     *("secret_headers", "timeout_s", "oauth2", "expect_text", "expect_json", "poll_until"),
     *_POLL_SETTINGS,
     "trusted_origins",
+    "parts_url",
 )
 _CONDITION = "PATH=VALUE, such as ok=true or jobs.0.state=done|skipped, or PATH is present|absent"
 
@@ -130,6 +132,8 @@ class HttpPayload:
         poll_url: a template for the status URL, such as `/exports/{{response.id}}`.
         trusted_origins: further origins, such as `https://*.example.com`, that get the job's
             credentials in redirects and polls.
+        parts_url: answers a GET with the names of each run's parts, as a JSON array. It is a path
+            from `/`, or a URL at the origin of `url` or at a trusted one.
 
     Raises:
         HttpPayloadError: a field is invalid.
@@ -154,6 +158,7 @@ class HttpPayload:
     poll_url_header: str | None = None
     poll_url: str | None = None
     trusted_origins: Sequence[str] = ()
+    parts_url: str | None = None
 
     def __post_init__(self) -> None:
         check_url(self.url)
@@ -181,6 +186,7 @@ class HttpPayload:
         self._check_polling()
         self._check_status_url()
         self._check_origins()
+        self._check_parts_url()
         self._check_url_secrets()
 
     @classmethod
@@ -222,10 +228,23 @@ class HttpPayload:
     def is_retryable(self, status: int) -> bool:
         return _has(self.retryable_status, status)
 
+    def trusts(self, url: str) -> bool:
+        """Whether the job allows its credentials at a URL's origin."""
+        scheme, host, port = origin = origin_of(url)
+        return origin == origin_of(self.url) or any(
+            (each[0], each[2]) == (scheme, port) and matches_host(host, [each[1]])
+            for each in map(origin_pattern, self.trusted_origins)
+        )
+
     def _urls(self) -> dict[str, str]:
         """The templates that can use secrets, by their field."""
         token_url = self.oauth2.get("token_url", "")
-        return {"url": self.url, "poll_url": self.poll_url or "", "oauth2": token_url}
+        return {
+            "url": self.url,
+            "poll_url": self.poll_url or "",
+            "oauth2": token_url,
+            "parts_url": self.parts_url or "",
+        }
 
     def url_secrets(self, suffix: str = "") -> list[str]:
         """The names of the secrets that the URLs use, or only of those with a suffix."""
@@ -258,6 +277,21 @@ class HttpPayload:
             raise error from None
         object.__setattr__(self, "trusted_origins", tuple(origins))
 
+    def _check_parts_url(self) -> None:
+        if self.parts_url is None:
+            return
+        url = self.absolute(str(self.parts_url))
+        try:
+            is_trusted = self.trusts(url)
+        except HttpPayloadError as error:
+            raise HttpPayloadError(error.problem, "parts_url") from None
+        if not is_trusted:
+            raise HttpPayloadError(
+                "it gets the job's credentials, so use the origin of url, or add its own to "
+                "trusted_origins",
+                "parts_url",
+            )
+
     def _check_status_url(self) -> None:
         given = [key for key in _STATUS_URL_SOURCES if getattr(self, key) is not None]
         if len(given) > 1:
@@ -284,7 +318,11 @@ class HttpPayload:
 
     def status_template(self) -> str:
         """`poll_url` as an absolute URL, so that no value in it can choose the host."""
-        if not re.match("/(?!/)", template := str(self.poll_url)):
+        return self.absolute(str(self.poll_url))
+
+    def absolute(self, template: str) -> str:
+        """Puts the origin of `url` before a path from `/`. Other text is returned unchanged."""
+        if not re.match("/(?!/)", template):
             return template
         parts = check_url(self.url)
         return f"{parts.scheme}://{parts.netloc}{template}"

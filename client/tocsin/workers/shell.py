@@ -12,8 +12,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from tocsin._parts import PartList
 from tocsin._supervisor.protocol import Command
-from tocsin._supervisor.run import supervise
+from tocsin._supervisor.run import Ended, supervise
 from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Cancelled, Draining, Permanent, Snooze, TimedOut
@@ -24,6 +25,7 @@ from tocsin.worker._environment import secret_values
 from tocsin.worker._output import Output
 from tocsin.worker._secrets import LogMasker, Masker, Secrets, namespace_of
 from tocsin.workers._script_file import as_script, deletion_note, import_advice
+from tocsin.workers._shell_listing import PrintedList, listing_payload
 from tocsin.workers.shell_environment import (
     ShellPolicy,
     directory_or_root,
@@ -80,16 +82,47 @@ def create_shell_worker(
         host=host,
         credentials=credentials,
     )
-    worker.add_handler(HANDLER, functools.partial(_handle, policy), raw=True)
+    worker.add_handler(
+        HANDLER,
+        functools.partial(_handle, policy),
+        raw=True,
+        parts=functools.partial(_list_parts, policy),
+    )
     return worker
 
 
 def _handle(policy: ShellPolicy, context: Context, payload: bytes) -> dict[str, Any]:
+    return run_shell(context, _parsed(payload), policy=policy)
+
+
+def _parsed(payload: bytes) -> ShellPayload:
     try:
-        command = ShellPayload.from_json_bytes(payload)
+        return ShellPayload.from_json_bytes(payload)
     except ShellPayloadError as error:
         raise Permanent(str(error), kind=PAYLOAD_INVALID) from None
-    return run_shell(context, command, policy=policy)
+
+
+def _list_parts(policy: ShellPolicy, context: Context, payload: bytes) -> PartList:
+    """Runs the job's `parts_command`. Its stdout is the list, and its stderr goes to the log."""
+    listing = listing_payload(_parsed(payload))
+    command, masker = _prepare(context, listing, policy, KILL_GRACE)
+    printed = PrintedList(masker)
+    output = Output(log=context.control.log)
+    with as_script(context, command._replace(outputs=2), listing, masker) as (complete, _):
+        ended = supervise(
+            complete, context.control, [printed.add, lambda chunk: output.add(masker.feed(chunk))]
+        )
+    # After a stop signal, even a command that exits with 0 may have printed only some names.
+    stopped = context.stopped or ended.interrupted
+    output.add(masker.flush())
+    if ended.process.exit_code == 0 and stopped is None:
+        return printed.checked()
+    if not output.size:  # Some programs print their errors to stdout.
+        output.add(masker.feed(bytes(printed.data)) + masker.flush())
+    context.control.record(output.details(ended.process))
+    if stopped is not None:
+        raise stopped
+    raise _for_exit(command, listing, ended, output.tail(ERROR_TAIL_BYTES))
 
 
 def run_shell(
@@ -159,11 +192,19 @@ def run_shell(
         if is_clean:
             why += f"; exit code 0 counts only with {FINISHES_ON_DRAIN}=true in the job's env"
         raise type(stopped)(f"{why}\n{tail}" if tail else why)
+    raise _for_exit(command, payload, ended, tail)
+
+
+def _for_exit(
+    command: Command, payload: ShellPayload, ended: Ended, tail: str
+) -> Snooze | AttemptFailed:
+    """The exception for a command that exited by itself, without success."""
+    process = ended.process
     if payload.snooze_s and process.exit_code == (payload.snooze_exit_code or SNOOZE_EXIT_CODE):
-        raise Snooze(payload.snooze_s, tail)
+        return Snooze(payload.snooze_s, tail)
     kind, what = _name(process)
     what += import_advice(command, payload, tail)
-    raise AttemptFailed(f"{what}{ended.hint}\n{tail}".rstrip(), kind=kind)
+    return AttemptFailed(f"{what}{ended.hint}\n{tail}".rstrip(), kind=kind)
 
 
 def _prepare(

@@ -63,6 +63,7 @@ class ShellPayload:
         snooze_s: seconds that the run snoozes if the command exits with `snooze_exit_code`; with
             None, that is a failure like any other.
         snooze_exit_code: 1 to 255; None is 75.
+        parts_command: prints the names of each run's parts, one per line.
 
     Raises:
         ShellPayloadError: at construction, if a field is invalid.
@@ -80,6 +81,7 @@ class ShellPayload:
     shebang: int | None = None
     snooze_s: float | None = None
     snooze_exit_code: int | None = None
+    parts_command: str | None = None
 
     def __post_init__(self) -> None:
         _check_text("command", self.command)
@@ -87,6 +89,8 @@ class ShellPayload:
             raise ShellPayloadError(f"command: got {self.command!r}, expected a command")
         self._settle_interpreter()
         self._check_snooze()
+        if self.parts_command is not None:
+            _check_parts_command(self.parts_command)
         _check_variables("env", self.env)
         _check_variables("secret_env", self.secret_env)
         for name, secret in self.secret_env.items():
@@ -160,6 +164,7 @@ class ShellPayload:
         newer = {
             "background": None if self.background == "leave" else self.background,
             "kill_grace_s": None if self.kill_grace_s is None else float(self.kill_grace_s),
+            "parts_command": self.parts_command,
             "secret_env": dict(self.secret_env) or None,
             "shebang": self.shebang or None,
             "snooze_exit_code": self.snooze_exit_code,
@@ -192,6 +197,18 @@ class ShellPayload:
 
 _KEY_ORDER = tuple(each.name for each in fields(ShellPayload))
 _KEYS = frozenset(_KEY_ORDER)
+
+
+def _check_parts_command(text: str) -> None:
+    try:
+        ShellPayload(text)
+    except ShellPayloadError as error:
+        raise ShellPayloadError(f"parts_{error}") from None
+    # Such a command would list no parts, so every run would succeed without doing anything.
+    if all(line.lstrip(_scripts.BLANKS)[:1] in ("", "#") for line in text.split("\n")):
+        raise ShellPayloadError(
+            "parts_command: has only comments; in YAML, keep its lines apart with | instead of >"
+        )
 
 
 def _check_variables(key: str, variables: object) -> None:

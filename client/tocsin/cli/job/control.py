@@ -69,7 +69,8 @@ def needed_by(client: Client, name: str) -> list[str]:
     "--only",
     multiple=True,
     metavar="PART|HOST",
-    help="Run only this part or host. Such a partial run starts no `after` job.  [repeatable]",
+    help="Run only this part or host, and skip any listing of parts. Such a partial run starts no "
+    "`after` job.  [repeatable]",
 )
 @click.option(
     "--payload",

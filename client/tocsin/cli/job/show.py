@@ -212,6 +212,9 @@ def _exclusion_fields(job: Job) -> list[tuple[str, str]]:
 
 def _fan_out_fields(job: Job) -> list[tuple[str, str]]:
     parts = str(job.parts or "") if isinstance(job.parts, int) else ", ".join(job.parts)
+    if job.is_listed:
+        command = words_of(job).get("parts_command")
+        parts = f"listed by: {command}" if command else "listed by each run"
     hosts = "all hosts of the queue" if job.each_host else ""
     if not isinstance(job.each_host, bool):
         hosts = ", ".join(map("=".join, sorted(job.each_host.items())))

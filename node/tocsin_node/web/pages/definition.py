@@ -25,7 +25,7 @@ _SHOWN_ELSEWHERE = ("schedules", "after", "needs", "description", "labels", "exc
 _ALWAYS_SHOWN = ("handler", "queue")
 _HTTP_TEXTS = (
     *("expect_text", "expect_json", "poll_until", "poll_fail"),
-    *("poll_url_json", "poll_url_header", "poll_url"),
+    *("poll_url_json", "poll_url_header", "poll_url", "parts_url"),
 )
 _HTTP_SETTINGS = {
     "expected_status": "expected_status",

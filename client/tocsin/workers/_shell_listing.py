@@ -1,0 +1,83 @@
+"""How a job's `parts_command` is started, and how its output becomes a list of parts."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+
+from tocsin import _parts, _scripts
+from tocsin.errors import Permanent
+from tocsin.worker._arguments import PAYLOAD_INVALID
+from tocsin.worker._listing import failing_if_invalid, has_secret
+from tocsin.worker._secrets import Masker
+from tocsin.workers.shell_payload import DEFAULT_SHELL, ShellPayload
+
+OUTPUT_BYTES_MAX = 4 * 1024 * 1024  # with padding, blank lines and duplicates
+BASH = "/bin/bash"
+
+# Without these options, `curl URL | jq -r ...` lists nothing and succeeds when curl fails. A shell
+# that lacks pipefail exits at the attempt to set it, so a subshell tries first.
+_STRICT = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; "
+_NULLS = ("null", "NULL")  # a missing value, as jq and mysql print it
+_REMEDY = "print one ID per line, without headers or quotes, as psql -At and jq -r do"
+
+
+def listing_payload(payload: ShellPayload) -> ShellPayload:
+    """Returns a payload whose command is the job's `parts_command`."""
+    text = payload.parts_command
+    if text is None:
+        raise Permanent("the job has listed parts, but no parts_command", kind=PAYLOAD_INVALID)
+    if shebang := _scripts.shebang_for(text):
+        return replace(payload, command=text, shell=DEFAULT_SHELL, shebang=shebang)
+    shell = payload.shell
+    if shell == DEFAULT_SHELL and os.access(BASH, os.X_OK):
+        shell = BASH  # On many systems, /bin/sh lacks pipefail.
+    if _scripts.SHELLS.fullmatch(_scripts.runner({"command": text, "shell": shell})):
+        text = _STRICT + _scripts.file_text(text)
+    return replace(payload, command=text, shell=shell, shebang=False)
+
+
+class PrintedList:
+    """Collects a command's stdout.
+
+    The names are checked only after the command has succeeded. A command that prints an error there
+    and fails is therefore retried.
+    """
+
+    def __init__(self, masker: Masker) -> None:
+        self.data = bytearray()
+        self._masker = masker
+
+    def add(self, chunk: bytes) -> None:
+        """Raises Permanent once the output is too long."""
+        self.data += chunk
+        if len(self.data) > OUTPUT_BYTES_MAX:
+            self.checked()  # An error that names an item is more useful.
+            raise Permanent(
+                f"parts_command printed more than {OUTPUT_BYTES_MAX >> 20} MiB; print each ID once",
+                kind=_parts.INVALID,
+            )
+
+    def checked(self) -> _parts.PartList:
+        """Returns the list, or raises Permanent."""
+        names = _parts.ListBuilder(lambda name: has_secret(name, self._masker), remedy=_REMEDY)
+        with failing_if_invalid():
+            for number, line in enumerate(self._lines(), 1):
+                if line in _NULLS:
+                    raise _parts.InvalidPartsError(
+                        f"item {number} is {line}, which stands for a missing value; check the "
+                        "name of the field, or leave out rows that have no ID"
+                    )
+                names.add(line)
+        return names.result()
+
+    def _lines(self) -> Iterator[str]:
+        is_utf16 = self.data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        text = self.data.decode("utf-16" if is_utf16 else "utf-8", "replace")
+        for line in io.StringIO(text, newline=None):
+            # Each of several concatenated files can begin with a byte order mark.
+            if name := line.removeprefix("\ufeff").strip():
+                yield name
