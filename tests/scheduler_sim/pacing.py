@@ -4,7 +4,7 @@ import contextlib
 from unittest import mock
 
 from tocsin.worker._session import Session
-from tocsin_node.leader.dispatch import crowd, due_times, paces, window
+from tocsin_node.leader.dispatch import crowd, due_times, paces, standbys, window
 
 
 def without_standbys():
@@ -35,6 +35,7 @@ def crowded(teams):
     with (
         mock.patch.multiple(crowd, OFFERS_PER_PASS=teams),
         mock.patch.multiple(window, SIZE_MIN=2 * teams),
+        mock.patch.multiple(standbys, CALLS_TOGETHER=teams),
         # A dozen workers are spread as widely as a thousand usually are.
         mock.patch.multiple(due_times, CROWD_MIN=teams, HEARTBEATS_PER_S=4, CREDITS_PER_S=12),
     ):

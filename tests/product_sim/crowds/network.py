@@ -1,0 +1,98 @@
+"""A worker's network: a load balancer, an older protocol, and a record of its frames."""
+
+import functools
+from pathlib import Path
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+
+from tests.scheduler_sim import network
+from tocsin._transport.directory import SHARD
+
+BALANCER = "balancer.example:7102"
+OLD_PROTOS = Path(__file__).parents[2] / "data/release-0.7.0/protos.binpb"
+
+
+@functools.cache
+def _old_types():
+    files = descriptor_pb2.FileDescriptorSet.FromString(OLD_PROTOS.read_bytes())
+    names = {file.name for file in files.file}
+    imported = [name for file in files.file for name in file.dependency]
+    while imported:
+        if (name := imported.pop()) not in names:
+            names.add(name)
+            descriptor_pool.Default().FindFileByName(name).CopyToProto(file := files.file.add())
+            imported += file.dependency
+    return message_factory.GetMessages(files.file)
+
+
+def without_new_fields(message):
+    old = _old_types()[message.DESCRIPTOR.full_name].FromString(message.SerializeToString())
+    old.DiscardUnknownFields()
+    return type(message).FromString(old.SerializeToString())
+
+
+class Endpoint(network.Endpoint):
+    def __init__(self, sim, worker, token):
+        super().__init__(sim, worker.session_loop, token)
+        self.worker = worker
+        self.channels = {}  # by call
+
+    def pool(self):
+        return super().pool(addresses={BALANCER: BALANCER} if self.worker.is_balanced else None)
+
+    def dial(self, address):
+        return _Channel(self, address)
+
+    def count_channels(self):
+        """The connections that carry a call."""
+        return len({self.channels[each] for each in self.connections()})
+
+
+class _Channel(network._Channel):
+    _backend = None  # the node that the load balancer has chosen
+
+    def _node(self):
+        sim = self._endpoint.sim
+        if not self._endpoint.worker.is_balanced:
+            return super()._node()
+        if self._address != BALANCER:
+            return sim.cluster.at("behind a firewall")
+        if self._backend is None or (self._backend.dead and not self._backend.silent):
+            # The whole fleet shares one round robin, so to each worker it looks random.
+            live = [node for node in sim.cluster.home.nodes.values() if not node.dead]
+            self._backend = sim.rng.choice(live)
+        return self._backend
+
+    def _connect(self):
+        connection = super()._connect()
+        connection.up.delay = connection.down.delay = self._endpoint.sim.scenario.delay_s
+        self._endpoint.channels[connection] = self
+        return connection
+
+    def stream_stream(self, method, request_serializer=None, response_deserializer=None, **_):
+        if not method.endswith("/Session"):
+            return super().stream_stream(method, request_serializer, response_deserializer)
+        sim, worker = self._endpoint.sim, self._endpoint.worker
+
+        def send(frame):
+            sim.check("sent", worker, frame)
+            return request_serializer(without_new_fields(frame) if worker.is_old else frame)
+
+        def receive(data):
+            frame = response_deserializer(data)
+            for each in frame.several.frames or [frame]:
+                sim.check("received", worker, each)
+            return without_new_fields(frame) if worker.is_old else frame
+
+        async def initial_metadata():
+            """A real node names its shard here, from which the worker learns that there are any."""
+            return ((SHARD, str(self._node().server.config.shard_id)),)
+
+        def open_call(*args, **options):
+            call = open_plain_call(*args, **options)
+            if sim.scenario.shards > 1:
+                call.initial_metadata = initial_metadata
+            return call
+
+        open_plain_call = super().stream_stream(method, send, receive)
+        return open_call
