@@ -10,6 +10,7 @@ from unittest import mock
 
 from tests.product_sim import actions, checks, definitions, simulation, site, snoozes
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
+from tests.product_sim.crowds import simulation as crowds
 from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
 from tests.product_sim.swarm import (
@@ -32,7 +33,7 @@ from tests.product_sim.swarm.regrants import Regrants
 from tests.product_sim.swarm.repairing import Repairing
 from tests.product_sim.swarm.restarts import Restarting
 from tests.product_sim.users import User
-from tests.scheduler_sim.pacing import paced
+from tests.scheduler_sim.pacing import crowded, paced
 from tocsin import Calendar
 from tocsin.schedule import Cron
 from tocsin_node.leader.dispatch import paces, ready
@@ -67,7 +68,10 @@ def play(seed, *, verbose=False):
     In one of five, the workers are paced and hold standbys. One in eight plays twins.
     One in 16 repairs namespaces and jobs.
     In one of 16, the whole cluster restarts without an agreed time.
+    In half of the paced seeds, one team makes a crowd. One in 32 plays twins of a larger crowd.
     """
+    if seed % 32 == 21:
+        return crowds.play(seed, verbose=verbose)
     if seed % 8 == 1:
         return twins.play(seed, VARIATIONS[seed // 8 % len(VARIATIONS)], verbose=verbose)
     if seed % 64 == 14:
@@ -87,6 +91,8 @@ def play(seed, *, verbose=False):
             # The checks allow no time for a slower pace.
             stack.enter_context(paced(interval_s=1, return_s=0.1))
             stack.enter_context(mock.patch.object(paces, "INTERVAL_MS_MAX", 1_000))
+            if random.Random(f"crowded {seed}").random() < 0.5:
+                stack.enter_context(crowded(1))
         return play_with(kind, seed, verbose=verbose)
 
 
