@@ -67,3 +67,35 @@ async def test_a_worker_of_a_large_fleet_keeps_a_connection_that_may_work(
     finally:
         await pool.close()
         await server.stop(None)
+
+
+def covered(*, is_crowded, lease_left):
+    """The connection of a lease holder that has a standby on every voter."""
+    pool = Pool({"n1": "127.0.0.1:1"})
+    connection = Connection(pool, lambda: 0.0, 0, None, is_idle=lambda: False, on_call=None)
+    connection.pace = Pace(30, 0, 60, 1, is_crowded=is_crowded)
+    connection.leases = lambda: [SimpleNamespace(duration=30, deadline=lease_left)]
+    connection.standbys._voters = dict(pool.nodes)
+    connection.standbys.nodes = {object(): "n1"}
+    connection._welcomed = True
+    return connection
+
+
+@pytest.mark.parametrize(
+    ("is_crowded", "lease_left", "least", "most"),
+    [(False, 26, 1, 3), (True, 26, 10, 13), (True, 6, 3, 3)],
+)
+async def test_a_crowd_waits_for_its_calls_while_leases_allow(is_crowded, lease_left, least, most):
+    connection = covered(is_crowded=is_crowded, lease_left=lease_left)
+    pause = connection.failed(Failure(node="n1", address="127.0.0.1:1", code="UNAVAILABLE"))
+    assert least <= pause <= most
+
+
+@pytest.mark.parametrize(
+    ("is_crowded", "lease_left", "silence", "stays"),
+    [(True, 20, 5, True), (False, 20, 5, False), (True, 14, 5, False), (True, 20, 9, False)],
+)
+async def test_a_crowd_stays_with_a_slow_leader_for_longer(is_crowded, lease_left, silence, stays):
+    connection = covered(is_crowded=is_crowded, lease_left=lease_left)
+    stream = SimpleNamespace(failure=lambda *reason: reason, unneeded_relay=lambda: None)
+    assert (connection._reason_to_leave(stream, silence) is None) == stays

@@ -12,7 +12,7 @@ def assigned_at(now, *, ready_in=1.0, duration=30):
     table = LeaseTable()
     heartbeats = Heartbeats(table)
     heartbeats.next_frame({}, 0)
-    heartbeats.pace = Pace(30, 0, 60, 1, ready_in)
+    heartbeats.pace = Pace(30, 0, 60, 1, ready_in, is_crowded=ready_in is not None)
     [lease] = table.assign([("run", 1)], 1, duration=duration, timeout=60, now=now)
     lease.confirmed = True
     heartbeats.assigned([lease])
@@ -21,14 +21,14 @@ def assigned_at(now, *, ready_in=1.0, duration=30):
 
 def test_ready_workers_spread_their_first_renewals_before_silence_is_logged():
     waits = [assigned_at(4).due() - 4 for _ in range(500)]
-    assert 1 < min(waits) < 2
-    assert 3 < max(waits) < 4
+    assert 2.5 < min(waits) < 3
+    assert 4 < max(waits) <= 4.5
 
 
 def test_later_renewals_are_regular():
     heartbeats = assigned_at(4)
-    assert len(heartbeats.next_frame({}, 8).items) == 1
-    assert heartbeats.due() == 10.5
+    assert len(heartbeats.next_frame({}, 9).items) == 1
+    assert heartbeats.due() == 12.75
 
 
 @pytest.mark.parametrize("duration", [3, 12, 30])

@@ -409,7 +409,7 @@ class Hello(_message.Message):
     reads_standbys: _builtins.bool
     """The worker follows `Pace.standbys`."""
     reads_ready_in: _builtins.bool
-    """The worker follows `Pace.ready_in`."""
+    """The worker follows `Pace.ready_in` and `Pace.crowded`."""
     prefetches: _builtins.bool
     """The worker would like to hold runs beyond its slots. See `Credit.prefetch`."""
     @_builtins.property
@@ -485,8 +485,13 @@ class Pace(_message.Message):
     MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
     STANDBYS_FIELD_NUMBER: _builtins.int
     READY_IN_FIELD_NUMBER: _builtins.int
+    CROWDED_FIELD_NUMBER: _builtins.int
     membership_index: _builtins.int
     """As in `ListEndpointsResponse`, so that the worker need not poll for new members."""
+    crowded: _builtins.bool
+    """Hundreds of workers have runs, or soon will. Renew leases less often, and wait longer before
+    dialling again. Only if Hello sets `reads_ready_in`.
+    """
     @_builtins.property
     def interval(self) -> _duration_pb2.Duration:
         """The time from the answered Heartbeat or Hello to the next heartbeat, at most 30 seconds. While
@@ -523,10 +528,11 @@ class Pace(_message.Message):
         membership_index: _builtins.int = ...,
         standbys: Global___StandbyPlan | None = ...,
         ready_in: _duration_pb2.Duration | None = ...,
+        crowded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return", "interval", b"interval", "ready_in", b"ready_in", "return_after", b"return_after", "standbys", b"standbys"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return", "interval", b"interval", "membership_index", b"membership_index", "ready_in", b"ready_in", "return_after", b"return_after", "standbys", b"standbys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["crowded", b"crowded", "fleet_return", b"fleet_return", "interval", b"interval", "membership_index", b"membership_index", "ready_in", b"ready_in", "return_after", b"return_after", "standbys", b"standbys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

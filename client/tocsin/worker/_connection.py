@@ -40,6 +40,13 @@ URGENT_PAUSE_MAX = 0.2
 # The range of seconds for which a worker with standbys waits for a call. Its connections are open,
 # so nothing else would keep a fleet's dials from delaying the election.
 CALL_WITHIN = 1.0, 3.0
+# While the leader reports a crowd, this fraction of the heartbeat interval is added to that wait.
+# The interval grows with the fleet, as does the time that a new leader needs to call everyone.
+CROWDED_CALL_FRACTION = 0.3, 0.5
+# In such a crowd, a silent leader is probably busy, and a successor would call. A worker with all
+# its standbys therefore stays for this many seconds, unless a lease has less than the next left.
+CROWDED_SILENCE_MAX = 8.0
+CROWDED_LEASE_LEFT_MIN = 15.0
 GOODBYE_WITHIN = 1.0  # seconds to wait for the node to close the stream after a drain
 APPEND_WITHIN = 2.0  # seconds for a node to store log chunks; doubled in a paced fleet
 WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
@@ -392,8 +399,14 @@ class Connection:
         expects_call = (
             is_election and self.standbys.are_majority(self.standbys.nodes) and self._can_wait()
         )
-        least = random.uniform(*CALL_WITHIN) if expects_call else 0.0  # noqa: S311 - jitter
+        least = self._call_wait() if expects_call else 0.0
         return max(min(least, self._lease_left() / 2), self._pause_after(failure, again))
+
+    def _call_wait(self) -> float:
+        wait = random.uniform(*CALL_WITHIN)  # noqa: S311 - jitter
+        if self.pace is not None and self.pace.is_crowded:
+            wait += self.pace.interval * random.uniform(*CROWDED_CALL_FRACTION)  # noqa: S311
+        return wait
 
     def _pause_after(self, failure: Failure, again: Again) -> float:
         if self._turn() and failure.reason != "OVERLOADED":
@@ -492,7 +505,7 @@ class Connection:
 
     def _reason_to_leave(self, stream: SessionStream, silence: float) -> Failure | None:
         # An idle worker waits for its turn on the old stream, since the leader may only be slow.
-        if silence > SILENCE_MAX + self._turn():
+        if silence > SILENCE_MAX + self._turn() and not self._bears_with_crowd(silence):
             return stream.failure("DEADLINE_EXCEEDED", "the node stopped responding")
         if reason := stream.unneeded_relay():
             return reason
@@ -515,6 +528,11 @@ class Connection:
         self._shortcut = link, self._term
         self._call = link
         return True
+
+    def _bears_with_crowd(self, silence: float) -> bool:
+        if self.pace is None or not self.pace.is_crowded or not self.standbys.are_complete():
+            return False
+        return silence < CROWDED_SILENCE_MAX and self._lease_left() > CROWDED_LEASE_LEFT_MIN
 
     def _has_direct_way(self, stream: SessionStream) -> bool:
         """Whether a relayed stream of a sharded cluster may be replaced with a direct one."""

@@ -21,13 +21,14 @@ HEARTBEAT_EVERY = 0.8
 # seconds. That is half of the time after which the leader writes their silence to the Raft log.
 LEASED_FRACTION = 1 / 12
 LEASED_EVERY_MAX = 2.5
+CROWDED_FACTOR = 1.5  # lengthens that time while the renewals of many workers compete
 # Seconds to wait for the leader's Confirmed frame for a new lease. After that, the worker sends a
 # heartbeat, whose acknowledgement also confirms the lease.
 NAME_AFTER = 0.25
 PACED_NAME_AFTER = 1.5  # in a large fleet, where that frame is late because the leader is busy
 # A worker that got ready for a due time first renews its lease after a random multiple of the usual
 # time, in this range, so that workers that start together do not renew together.
-FIRST_RENEWAL = 0.5, 1.5
+FIRST_RENEWAL = 0.7, 1.2
 READY_FOR = 9.0  # seconds for which its heartbeat is proof enough to start a default lease
 # Heartbeats leave out a lease whose handler has not started, or has ended, until this fraction of
 # the lease's duration has passed. Most such leases end before they need renewing.
@@ -86,7 +87,10 @@ class Heartbeats:
         self._regular_time = -math.inf
 
     def _leased_every(self) -> float:
-        return max(self._every, min(self._shortest * LEASED_FRACTION, LEASED_EVERY_MAX))
+        every = min(self._shortest * LEASED_FRACTION, LEASED_EVERY_MAX)
+        if self.pace is not None and self.pace.is_crowded:
+            every *= CROWDED_FACTOR
+        return max(self._every, every)
 
     def _regular_due(self) -> float:
         last = self._regular_time

@@ -22,6 +22,7 @@ class Pace(NamedTuple):
     fleet_return: float
     membership_index: int
     ready_in: float | None = None
+    is_crowded: bool = False
 
 
 def pace_of(answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> Pace | None:
@@ -34,6 +35,7 @@ def pace_of(answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> Pace | None
         _convert.seconds(pace.fleet_return),
         pace.membership_index,
         _convert.seconds(pace.ready_in) if pace.HasField("ready_in") else None,
+        pace.crowded,
     )
 
 
@@ -53,10 +55,14 @@ class Stalls:
     def __init__(self, now: float) -> None:
         self._awake = now, time.monotonic()  # only the first advances while the machine sleeps
 
-    def check(self, now: float) -> tuple[float, str] | None:
-        """Returns the length and cause of the stall since the previous call, if there was one."""
+    def check(self, now: float, asleep: float = 0.0) -> tuple[float, str] | None:
+        """Returns the length and cause of the stall since the previous call, if there was one.
+
+        Args:
+            asleep: the further seconds for which the caller may have slept on purpose.
+        """
         before, self._awake = self._awake, (now, time.monotonic())
-        if (blocked := now - before[0]) <= STALL:
+        if (blocked := now - before[0]) <= STALL + asleep:
             return None
         if blocked - (self._awake[1] - before[1]) > STALL:
             return blocked, "the machine was suspended"

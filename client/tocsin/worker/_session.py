@@ -40,6 +40,8 @@ from tocsin.worker._sharing import Share
 
 log = logging.getLogger("tocsin.worker")
 
+DOZE = 1.0  # replaces TICK in a crowd, while no deadline is near
+
 
 class Session(Leaseholder):
     """A worker process's stream to one shard's leader. See `Leaseholder` for the arguments."""
@@ -65,6 +67,7 @@ class Session(Leaseholder):
         self._connection.leases = self.table.held
         self._wake = asyncio.Event()
         self._rest: asyncio.Event | None = None  # while `_watch_deadlines` waits for this event
+        self._doze: asyncio.Event | None = None  # likewise, but for at most `DOZE`
         self._stalls = Stalls(clock())
         self._begin_stream()
 
@@ -153,7 +156,7 @@ class Session(Leaseholder):
             until = self._clock() + self._connection.failed(failure)
             await self._connection.close_until_turn()
             while not self._is_done() and (left := self._connection.pause_left(until)) > 0:
-                await woken(self._wake, min(left, self.tick()))
+                await woken(self._wake, min(left, self._writer_tick()))
 
     async def _run_stream(self) -> Failure | None:
         """Opens a stream to the leader and serves it until it ends.
@@ -474,7 +477,7 @@ class Session(Leaseholder):
 
     def _notice_stall(self) -> None:
         """If the loop was blocked, sends a heartbeat to learn which leases are still valid."""
-        stall = self._stalls.check(self._clock())
+        stall = self._stalls.check(self._clock(), 0.0 if self._doze is None else DOZE)
         if stall is not None and self._rest is None:
             held = len(self.table)
             then = f"Revalidating {held} leases with the leader" if held else "It holds no leases"
@@ -496,10 +499,25 @@ class Session(Leaseholder):
             if self._reports.unsent:
                 self._wake_if_due()
             left = self.table.next_check - self._clock()
-            await asyncio.sleep(min(TICK, max(0.001, left)))
+            if self._may_doze():
+                self._doze = asyncio.Event()
+                await woken(self._doze, DOZE)
+                self._notice_stall()
+                self._doze = None
+            else:
+                await asyncio.sleep(min(TICK, max(0.001, left)))
             if self._may_rest():
                 self._rest = asyncio.Event()
                 await self._rest.wait()
+
+    def _may_doze(self) -> bool:
+        """Whether the checks can pause. Workers that share a machine then leave it more time."""
+        pace = self._connection.pace
+        if pace is None or not pace.is_crowded or self.draining.reason is not None:
+            return False
+        if self.unstarted.waiting or self.unstarted.prefetched or self.stopping.attempts:
+            return False
+        return not self._is_idle() and self.table.next_check > self._clock() + DOZE
 
     def _is_idle(self) -> bool:
         return not (self.table or self._running or self._unacknowledged)
@@ -509,6 +527,8 @@ class Session(Leaseholder):
         return is_paced and self.draining.reason is None and self._is_idle()
 
     def _end_rest(self) -> None:
+        if self._doze is not None and not self._may_doze():
+            self._doze.set()
         if self._rest is not None and not self._may_rest():
             self._notice_stall()  # restarts its clock
             self._rest.set()

@@ -50,6 +50,7 @@ from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 # log entry, and applying a large entry delays reads.
 BATCHES_IN_FLIGHT_MAX = 6
 AHEAD_MAX = 50  # a proposal that creates more runs than this does not also grant them
+BUSY_WORKERS_MIN = 200  # with leases; so many are paced as a crowd
 LATER_MS = 60_000  # a new leader dispatches before it loads the runs that wait longer than this
 LATER_STEP = 200  # how many of those it loads in each pass
 # The retry delays for a run whose grants are rejected although it looks ready. The last repeats.
@@ -88,6 +89,7 @@ class Dispatcher(LeaderLoop):
         )
         self.paces = Paces(replica, self.sessions, lambda: self._placement)
         self.standbys = Standbys(replica, self.sessions, self.holders, self.paces)
+        self.paces.is_crowded = self._are_many_busy
         self.sessions.on_acknowledged = self._end_turn
         # The unfinished runs from earlier terms that have not been loaded yet. None once all are.
         self._inherited: Iterator[str] | None = None
@@ -137,6 +139,9 @@ class Dispatcher(LeaderLoop):
     def is_crowded(self) -> bool:
         """Whether free workers wait for their turn to get ready runs."""
         return self._placement.ready.crowd.is_active or self.standbys.has_backlog()
+
+    def _are_many_busy(self) -> bool:
+        return self.holders.worker_count() >= BUSY_WORKERS_MIN or self.is_crowded()
 
     def oldest_due_time_ms(self) -> int | None:
         """The earliest due time among ready, unassigned runs."""

@@ -24,7 +24,7 @@ WORKERS_PER_HANDLER = 4  # of one queue, so that a large team leaves places for 
 CROWD_MIN = 50  # fewer in one second are prompted just as quickly
 CROWD_MAX = 2_500  # the heartbeats of more would be too old to serve as proof
 HEARTBEATS_PER_S = 500
-CREDITS_PER_S = 1_000
+CREDITS_PER_S = 700
 LAST_HEARTBEAT_MS = 1_000  # before the due time
 FIRST_CREDIT_MS = 800  # before the due time
 

@@ -26,6 +26,9 @@ class Holders:
         # For each run whose worker has been sent a cancellation, the fencing token of that lease.
         self._cancelled: dict[str, int] = {}
 
+    def worker_count(self) -> int:
+        return len(self._held)
+
     def __iter__(self) -> Iterator[str]:
         """Yields the instance id of each holder."""
         return iter(self._held)

@@ -61,6 +61,7 @@ class Pace(NamedTuple):
     return_after_ms: int
     fleet_return_ms: int
     ready_in_ms: int | None = None
+    is_crowded: bool = False
 
 
 class Paces(LeaderLoop):
@@ -75,6 +76,7 @@ class Paces(LeaderLoop):
         self._imminent: set[str] = set()  # queues
         self.due_times = DueTimes(0)
         self.on_scan: Callable[[], None] = lambda: None
+        self.is_crowded: Callable[[], bool] = lambda: False
         self._rest = Wake()
 
     def choose(self, session: Session, *, has_leases: bool, awaited: int = 0) -> Pace | None:
@@ -99,10 +101,14 @@ class Paces(LeaderLoop):
         extra = (UNUSED_TURNS * shards - 1) * len(self._ranks[Rank.SPARE]) if shards > 1 else 0
         extra = min(extra, RETURNS_PER_S * INTERVAL_MS_MAX // 1_000)  # A job can arrive meanwhile.
         own_extra = extra if is_unused else 0
+        is_crowded = session.reads_ready_in and self.is_crowded()
+        if has_leases and not is_crowded:  # In a crowd, only the worker's leases set their pace.
+            interval_ms = min(interval_ms, LEASED_INTERVAL_MS_MAX)
         pace = Pace(
-            min(interval_ms, LEASED_INTERVAL_MS_MAX) if has_leases else interval_ms,
+            interval_ms,
             _return_ms(_uniform(ahead, last + own_extra), count + own_extra),
             slowest_ms + _return_ms(count + extra, count + extra) + CONNECT_MS,
+            is_crowded=is_crowded,
         )
         return self._prepared(session, pace) if session.reads_ready_in else pace
 
@@ -117,7 +123,7 @@ class Paces(LeaderLoop):
             return pace._replace(interval_ms=min(pace.interval_ms, left_ms))
         if now_ms >= plan.due_ms:
             return pace
-        return pace._replace(ready_in_ms=max(0, plan.credit_ms - now_ms))
+        return pace._replace(ready_in_ms=max(0, plan.credit_ms - now_ms), is_crowded=True)
 
     def scan_now(self) -> None:
         self._wake.set()

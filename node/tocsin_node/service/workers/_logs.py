@@ -17,7 +17,7 @@ from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.run_logs import LogService
 
 DELAY_MS_PER_WORKER = 5  # about three times what an upload costs the nodes
-STARTS_SHARE = 0.4  # the first part of the longest delay, which is left to the starts
+STARTS_SHARE = 0.6  # the first part of the longest delay, which is left to the starts
 
 
 def upload_delay_ms(worker_count: int) -> int:

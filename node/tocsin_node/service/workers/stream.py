@@ -283,6 +283,7 @@ class SessionStream:
             wire.interval.FromMilliseconds(self._pace.interval_ms)
             wire.return_after.FromMilliseconds(self._pace.return_after_ms)
             wire.fleet_return.FromMilliseconds(self._pace.fleet_return_ms)
+            wire.crowded = self._pace.is_crowded
             if self._pace.ready_in_ms is not None:
                 wire.ready_in.FromMilliseconds(self._pace.ready_in_ms)
             wire.membership_index = self._service.replica.engine.members.configuration.index
