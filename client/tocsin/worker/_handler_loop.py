@@ -24,6 +24,7 @@ from tocsin.worker._text import loggable
 log = logging.getLogger("tocsin.worker")
 
 CHECK_EVERY = 0.25  # seconds
+CROWDED_CHECK_EVERY = 1.5  # while the leader reports a crowd, and no attempt or probe waits
 PROMPT = START_WITHIN / 2  # if a batch starts this soon, one twice as large can start in time
 WARN_EVERY = 60.0  # seconds between two warnings about one handler
 
@@ -46,7 +47,8 @@ class HandlerLoop:
         self._clock = services.environment.clock
         self._has_plain_handlers = has_plain_handlers
         self._is_waking = False  # It needs no lock, as waking the runner twice is harmless.
-        self._is_watching = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._interval = math.inf  # of that timer
         self._probe_time: float | None = None  # when the unanswered probe was sent
         self._batch: int | None = None  # how many slots to offer at once; None means all
         self._is_trial = False  # the probe measures how soon such a batch starts
@@ -62,23 +64,33 @@ class HandlerLoop:
             self._is_trial = True
             self._offer(0)
             self._probe()
-        if not self._is_watching:
-            self._check_later()
+        if self._interval > CHECK_EVERY:
+            self._check_in(CHECK_EVERY)
 
     def _wake_runner(self) -> None:
         """Runs on the handlers' loop."""
         self._is_waking = False
         self._runner.start()
 
-    def _check_later(self) -> None:
-        self._is_watching = True
-        asyncio.get_running_loop().call_later(CHECK_EVERY, self._check)
+    def _check_in(self, interval: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._interval = interval
+        self._timer = asyncio.get_running_loop().call_later(interval, self._check)
+
+    def _next_interval(self) -> float:
+        pace = self._sessions.home.pace()
+        if pace is None or not pace.is_crowded:
+            return CHECK_EVERY
+        is_waiting = self._probe_time is not None or self._runner.calls
+        return CHECK_EVERY if is_waiting else CROWDED_CHECK_EVERY
 
     def _check(self) -> None:
-        self._is_watching = False
+        self._timer = None
+        self._interval = math.inf
         if self._probe_time is None and not self._sessions.running_count():
             return
-        self._check_later()
+        self._check_in(self._next_interval())
         now = self._clock()
         overdue = self._runner.take_back(lambda attempt: attempt.is_too_late(now))
         waited = 0.0 if self._probe_time is None else now - self._probe_time
