@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-import math
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -15,6 +14,7 @@ import msgspec
 from tocsin._runlog import CHUNK_BYTES, RELAY_CHUNKS_MAX, RELAY_PATH, relay_token
 from tocsin.errors import ApiError
 from tocsin_node.core.shares import Holdings
+from tocsin_node.runtime.slicing import ElapsedClock
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.security.reloading import NodeCertificates
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from tocsin._transport.web import WebClient
 
 GATHER_S = 0.1  # between calls, unless a full one is waiting
-REPORTED_GATHER_S = 0.4  # the same, while only the logs of reports are waiting
-CROWDED_S = 2.0  # the longest that those wait for a crowd of runs to start
+REPORTED_GATHER_MS = 400  # the same, while only the logs of reports are waiting
+CROWDED_MS = 2_000  # the longest that those wait for a crowd of runs to start
 TIMEOUT_S = 5.0
 WAITING_BYTES_MAX = 16 * 1024**2
 OVERHEAD_BYTES = CHUNK_BYTES // RELAY_CHUNKS_MAX  # counted for each chunk
@@ -38,7 +38,7 @@ class _Waiting(NamedTuple):
     size: int
     rows: list[Row]
     answer: Callable[[list[bool]], None]
-    since: float  # on the event loop's clock
+    since_ms: int
 
 
 class LogRelay:
@@ -48,13 +48,16 @@ class LogRelay:
         is_crowded: whether many workers are waiting for this node to start their runs.
     """
 
-    def __init__(self, url: Callable[[], str], is_crowded: Callable[[], bool]) -> None:
+    def __init__(
+        self, clock: ElapsedClock, url: Callable[[], str], is_crowded: Callable[[], bool]
+    ) -> None:
         self.certificates: NodeCertificates | None = None
+        self._clock = clock
         self._url = url
         self._is_crowded = is_crowded
         self._waiting: deque[_Waiting] = deque()
         self._upload_count = 0  # calls of `store` in progress
-        self._sent_time = -math.inf
+        self._gather_until_ms = 0
         self._held = Holdings()
         self._sending: asyncio.Task[None] | None = None
         self._web: WebClient | None = None
@@ -78,7 +81,7 @@ class LogRelay:
         if not rows or self._held.total + self._held.get(party, 0) + size > WAITING_BYTES_MAX:
             answer([])
             return
-        self._waiting.append(_Waiting(party, size, rows, answer, asyncio.get_running_loop().time()))
+        self._waiting.append(_Waiting(party, size, rows, answer, self._clock.elapsed_ms()))
         self._held.add(party, size)
         if self._sending is None or self._sending.done():
             self._sending = spawn(self._send(), "passing on run logs")
@@ -90,12 +93,12 @@ class LogRelay:
             self._web.close()
 
     async def _send(self) -> None:
-        loop = asyncio.get_running_loop()
         while self._waiting:
-            if self._may_wait(loop.time()):
+            now_ms = self._clock.elapsed_ms()
+            if self._may_wait(now_ms):
                 await asyncio.sleep(GATHER_S)
                 continue
-            self._sent_time = loop.time()
+            self._gather_until_ms = now_ms + REPORTED_GATHER_MS
             batch = self._take_batch()
             answers = iter(await self._call([row for each in batch for row in each.rows]))
             for each in batch:
@@ -103,12 +106,12 @@ class LogRelay:
             if self._held.total < CHUNK_BYTES:
                 await asyncio.sleep(GATHER_S)
 
-    def _may_wait(self, now: float) -> bool:
+    def _may_wait(self, now_ms: int) -> bool:
         if self._upload_count or self._held.total > WAITING_BYTES_MAX // 4:
             return False
-        if self._is_crowded() and now < self._waiting[0].since + CROWDED_S:
+        if self._is_crowded() and now_ms < self._waiting[0].since_ms + CROWDED_MS:
             return True
-        return self._held.total < CHUNK_BYTES and now < self._sent_time + REPORTED_GATHER_S
+        return self._held.total < CHUNK_BYTES and now_ms < self._gather_until_ms
 
     def _take_batch(self) -> list[_Waiting]:
         batch = []

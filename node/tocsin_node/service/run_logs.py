@@ -34,7 +34,7 @@ class LogService(ServiceBase):
     ) -> None:
         super().__init__(replica)
         self._open_archive = open_archive
-        self.relay = LogRelay(self._own_url, is_crowded)
+        self.relay = LogRelay(replica.clock, self._own_url, is_crowded)
 
     def has_store(self) -> bool:
         return bool(self._own_url())
