@@ -74,7 +74,8 @@ class GridCell:
 
     Attributes:
         state: The state that most needs attention, as in `GraphNode`, or empty without a time. It
-            is `covered` instead of `succeeded` if one run stood for several times.
+            is `covered` instead of `succeeded` if one run stood for several times, and `deleted`
+            if a time never ran because the job was deleted then.
         time, run: A time in that state, and its run if that is stored.
         count, succeeded_count: How many times no calendar excludes, and how many of them are done.
         truncated: There are more times than were counted. The state takes them all into account.
@@ -109,12 +110,14 @@ class GridRow:
         level: 0 without an upstream job in the grid, otherwise one more than the highest of those.
         scheduled: It has a schedule. Otherwise its cells hold its stored runs.
         cells: One for each column.
+        gap_notes: Describes the times that never ran because the job was deleted.
     """
 
     job: str
     level: int = 0
     scheduled: bool = False
     cells: tuple[GridCell, ...] = ()
+    gap_notes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -165,6 +165,7 @@ BackfillRuns                       | = | = | = | = | = | = | = | =
 EndBackfill                        | = | = | = | = | = | = | = | =
 EndBackfill, cancelled             | = | = | = | = | = | = | = | =
 CancelBackfills                    | = | = | = | = | = | = | = | =
+ReconcileRuns, without an edit     | = | = | = | = | = | = | = | =
 UpdateRuns, without an edit        | = | = | = | = | = | = | = | =
 CancelKey, another key             | = | = | = | = | = | = | = | =
 SetAside, of no withheld run       | = | = | = | = | = | = | = | =
@@ -585,6 +586,9 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "EndBackfill": lambda m: c.EndBackfill(c.RequestKey("", b""), backfill(m), False),
     "EndBackfill, cancelled": lambda m: c.EndBackfill(m.request(), backfill(m), True),
     "CancelBackfills": lambda m: c.CancelBackfills(m.request(), NAME, ()),
+    "ReconcileRuns, without an edit": lambda m: c.ReconcileRuns(
+        m.request(), NAME, (FIRST,), last=True, hold=False
+    ),
     "UpdateRuns, without an edit": lambda m: c.UpdateRuns(m.request(), NAME, (FIRST,), last=True),
     "CancelKey, another key": lambda m: c.CancelKey(m.request(), NAME, "order-7", ""),
     "SetAside, of no withheld run": lambda m: c.SetAside(FIRST),

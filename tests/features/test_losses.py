@@ -102,6 +102,7 @@ SPARING = {
     "job backfill": ["job backfill red/busy --cancel"],
     "job dismiss": ["job dismiss red/busy"],
     "job move-runs": ["job update red/busy --priority 9", "job move-runs red/busy --current"],
+    "job reconcile": ["job update red/busy --priority 9", "job reconcile red/"],
     "queue delete": ["queue pause default", "queue delete default"],
     "namespace delete": ["namespace pause red", "namespace delete red"],
     "calendar delete": ["calendar apply -f -", "calendar delete red/days"],
@@ -152,7 +153,7 @@ DESTRUCTIVE_RPCS = {
 }
 # The commands of `SPARING` and `job trigger` call these.
 SPARING_RPCS = """ResumeJob CancelBackfill DismissFailures MoveRuns DeleteQueue DeleteCalendar
-    TriggerJob TriggerJobLater TriggerJobs StreamTriggers"""
+    TriggerJob TriggerJobLater TriggerJobs StreamTriggers ReconcileRuns"""
 HARMLESS_RPCS = """CreateJob UpdateJob ApplyJobs PauseJob BackfillJob RepairJob RetryRuns
     RescheduleRun Session RemoveHost DrainWorker UpdateQueue PauseQueue ResumeQueue CreateCalendar
     UpdateCalendar AdvanceFence TransferLeadership FinalizeUpgrade AddMember RemoveMember TrustClock

@@ -196,6 +196,16 @@ def reschedule(s):
         s.apply(c.RescheduleRun(s.key(), name, 0, 0))
 
 
+def reconcile_runs(s):
+    """Two batches of one request, with runs in any state."""
+    jobs = (run.job for run in s.state.runs.values() if not run.end_index)
+    for job in s.some(jobs, 2) if s.state.schema >= c.ReconcileRuns.schema else ():
+        key = s.key()
+        for _ in range(2):
+            names = s.some((name for name, run in s.state.runs.items() if run.job == job), 12)
+            s.apply(c.ReconcileRuns(key, job, tuple(names), s.chance(0.3), hold=s.chance(0.1)))
+
+
 def update_runs(s):
     """Two batches of one request, with runs in any state. Arguments may become parameters."""
     if s.chance(0.3) and (edited := s.some_job()):
@@ -336,6 +346,7 @@ ACTIONS = {
     reschedule: 0.5,
     cancel_key: 1.5,
     update_runs: 1,
+    reconcile_runs: 1,
     change_runs: 3,
     sweep: 1,
     repeat: 1,

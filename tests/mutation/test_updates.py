@@ -11,10 +11,10 @@ from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core.rules.by_request import reschedule, updating
 
 MUTATIONS = (
-    Mutation("nothing is updated", updating.update_runs, "_update(state, run, job)", "pass"),
+    Mutation("nothing is updated", updating.update_runs, "update(state, run, job)", "pass"),
     Mutation(
         "an update makes a timer ready",
-        updating._update,
+        updating.update,
         "revision=state.index",
         "revision=state.index, ready_time_ms=0",
     ),

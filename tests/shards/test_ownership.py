@@ -86,6 +86,7 @@ def commands_about_a(change):
         c.MoveRuns(KEY, ("b/job/x", RUN)),
         c.RescheduleRun(KEY, RUN, 0, 0),
         c.UpdateRuns(KEY, JOB, (), last=True),
+        c.ReconcileRuns(KEY, JOB, (), last=True, hold=False),
         c.CancelKey(KEY, JOB, "order-7", ""),
         c.SweepRuns(KEY, False, ("b/job/x", RUN), "", True),
         c.ReleaseRuns((RUN,), 1, ()),

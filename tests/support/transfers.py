@@ -175,6 +175,7 @@ def view(state, namespace):
         "evicted": own(state.retention.evicted),
         "halts": own(state.transfers.halts),
         "removed": list(state.removed.rows([namespace])),
+        "deleted_schedules": list(state.deleted_schedules.rows([namespace])),
         "used_keys": own(state.used_keys),
         "chains": own(state.chains),
         "baselines": own(state.baselines),

@@ -22,6 +22,7 @@ from tocsin._specs.job_others import OtherJobs
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_stranded import Review, review_edits
+from tocsin._specs.job_undo import removal_warnings
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_waiting import WaitingRuns
 from tocsin._transport import partial
@@ -108,6 +109,8 @@ def sync(
     review = _review_runs(client, plan, move=move_runs, dry_run=dry_run)
     handled = plan.declared if move_runs and dry_run else review.stranded
     unfit = _unfit_warnings(client, plan, outcome, handled, handlers=handlers, queues=queues)
+    if not dry_run:
+        unfit += removal_warnings(client, (plan.owned[name] for name in outcome.paused))
     return _report(plan, outcome, review, unfit, dry_run=dry_run)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
 
 import click
 
@@ -11,10 +12,17 @@ from tocsin._losses import Losses, losses_json
 from tocsin.cli import _output
 from tocsin.cli._options import Settings
 
+if TYPE_CHECKING:
+    from tocsin.client import Client
+    from tocsin.types import ArchiveReach
+
 QUESTION = "Apply this plan?"
 
 yes_option = click.option(
     "-y", "--yes", is_flag=True, help="Print the plan, but do not ask for confirmation."
+)
+keep_history_option = click.option(
+    "--keep-history", is_flag=True, help="Keep the archived runs until they expire."
 )
 
 
@@ -47,6 +55,18 @@ def review(
         click.confirm(question, abort=True, err=True)
     elif required:
         _output.confirm(question, refusal="nothing was changed: pass --yes to apply this plan")
+
+
+def require_kept_history(client: Client, lost: Mapping[str, Losses]) -> None:
+    """Ends the command if the cluster would erase the runs of these jobs anyway."""
+    if not lost:
+        return
+    reaches: list[ArchiveReach] = []  # A node without an archive reports none.
+    next(iter(client.list_runs(min(lost), with_archived=True, on_reach=reaches.append)), None)
+    if not reaches or any(each.archived_run_count != 0 for each in lost.values()):
+        raise click.ClickException(
+            "--keep-history needs the archive, and release 0.6.0 on every node; nothing was deleted"
+        )
 
 
 def deleted_json(lost: Mapping[str, Losses], *, dry_run: bool) -> dict[str, object]:

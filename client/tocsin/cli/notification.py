@@ -461,9 +461,12 @@ def get(settings: Settings, /, *, name: str) -> None:
     is_flag=True,
     help="Cancel pending notifications, which otherwise prevent deletion.",
 )
+@_plan.keep_history_option
 @global_options
 @pass_settings
-def delete(settings: Settings, /, *, names: Sequence[str], cancel_waiting: bool) -> None:
+def delete(
+    settings: Settings, /, *, names: Sequence[str], cancel_waiting: bool, keep_history: bool
+) -> None:
     """Delete subscriptions in the order given, stopping at the first error.
 
     \b
@@ -475,8 +478,15 @@ def delete(settings: Settings, /, *, names: Sequence[str], cancel_waiting: bool)
         lost: dict[str, Losses] = {}
         for name in names:
             found = _subscription(client, name)
-            lost |= losses.of_jobs(client, [found])
-            client.delete_job(name, cancel_active_runs=cancel_waiting, etag=found.etag)
+            lost |= losses.of_jobs(client, [found], keep=keep_history)
+            if keep_history:
+                _plan.require_kept_history(client, {found.name: lost[found.name]})
+            client.delete_job(
+                name,
+                cancel_active_runs=cancel_waiting,
+                etag=found.etag,
+                keep_archived_runs=keep_history,
+            )
             _output.note(f"deleted {found.name}{suffix(lost[found.name])}")
     _plan.show_deleted(settings, lost)
 

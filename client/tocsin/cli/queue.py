@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from tocsin._display import with_later
+from tocsin._specs.job_undo import resume_warnings
 from tocsin._specs.times import shown_duration
 from tocsin.cli import _complete, _output, _usage
 from tocsin.cli._json import as_json
@@ -243,8 +244,11 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     @pass_settings
     def resume(settings: Settings, /, *, name: str, team: bool = False) -> None:
         with settings.client() as client:
+            warnings = resume_warnings(client, name, kind)
             found = client.resume_queue(name, kind, team=team)
         _show(settings, found)
+        for warning in warnings:
+            _output.note(f"warning: {warning}")
         if found.admin_pause:
             _output.note(f"warning: {name} stays paused until the admin's pause ends")
         elif found.team_pause:

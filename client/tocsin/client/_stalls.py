@@ -11,7 +11,7 @@ from tocsin.client._base import ServiceCalls
 from tocsin.client._names import to_name
 from tocsin.diagnostics import StallGroup
 from tocsin.errors import Unavailable
-from tocsin.types import Job, RunUpdate
+from tocsin.types import Job, Reconciliation, RunUpdate
 from tocsin.v1 import job_pb2
 
 UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender", "blocked_unwatched")
@@ -182,3 +182,34 @@ class StallCalls(ServiceCalls):
                 )
             if progress is not None:
                 progress(done.moved_count)
+
+    async def reconcile_runs(
+        self, parent: str, *, validate_only: bool = False, request_id: str | None = None
+    ) -> Reconciliation:
+        """Updates the waiting runs of changed jobs, and cancels those of removed jobs.
+
+        This is `tocsin job reconcile`, the step between a rollback and a resume. Unlike
+        `update_runs`, it includes retries and snoozed runs. It cancels no timer. It holds each
+        removed job, and each job with a run that it cannot update.
+
+        Args:
+            parent: A namespace, or a job as `namespace/job`.
+            validate_only: Return the plan without changing anything.
+
+        Raises:
+            NotFound: The job does not exist.
+            FailedPrecondition: `SCHEMA_TOO_OLD`, until every node runs 0.8.0 or later.
+
+        Example:
+            >>> client.reconcile_runs("default").jobs
+            ()
+        """
+        request = job_pb2.ReconcileRunsRequest(
+            parent=parent, request_id=request_id_or_new(request_id), validate_only=validate_only
+        )
+        while True:
+            done = await self._pool.call(
+                lambda s: s.jobs.ReconcileRuns, request, within=self.timeout
+            )
+            if not done.in_progress:
+                return _convert.read(Reconciliation, done)

@@ -247,6 +247,7 @@ class Client:
     list_stalls = _blocking(AsyncClient.list_stalls)
     move_runs = _blocking(AsyncClient.move_runs)
     update_runs = _blocking(AsyncClient.update_runs)
+    reconcile_runs = _blocking(AsyncClient.reconcile_runs)
     restore_job = _blocking(AsyncClient.restore_job)
     end_restore = _blocking(AsyncClient.end_restore)
     restore_timers = _blocking(AsyncClient.restore_timers)

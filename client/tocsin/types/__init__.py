@@ -45,6 +45,7 @@ from tocsin.types._runs import (
     ExportPage,
 )
 from tocsin.types._recovery import HandledJob
+from tocsin.types._reconciling import ReconciledJob, Reconciliation
 from tocsin.types._repairs import JobRepair, Repair, RepairProblem
 from tocsin.types._history import ArchiveReach, JobChange
 from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange, RunUpdate
@@ -114,6 +115,8 @@ __all__ = [
     "Queue",
     "QueueKind",
     "RateLimit",
+    "ReconciledJob",
+    "Reconciliation",
     "Repair",
     "RepairProblem",
     "Restored",

@@ -119,6 +119,9 @@ class JobAudit:
         cancelled_count: Nominal times that were cancelled.
         unknown_result_count: Nominal times that ran, but whose result is no longer known.
         unsuccessful: The first times that failed or were cancelled, oldest first.
+        gap_count: Times that never ran because the job was deleted then. They are in no other
+            count. It is a lower bound for a long gap.
+        gap_notes: Describes those times, with the commands that run them.
     """
 
     name: str
@@ -133,6 +136,8 @@ class JobAudit:
     cancelled_count: int = 0
     unknown_result_count: int = 0
     unsuccessful: Sequence[OccurrenceResult] = ()
+    gap_count: int = 0
+    gap_notes: Sequence[str] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -38,6 +38,8 @@ class JobRepair:
         paused_count: Times that have not fired because the job is paused.
         following_count: Times without a run, which `after` starts once their upstream time is
             repaired. They are not in `Repair.run_count`.
+        gap_count: Times that never ran because the job was deleted then. They are not run, and
+            `Repair.notes` has their backfill. It is a lower bound for a long gap.
         left_out: None of its times is run, because the caller is not its operator.
         problems: The first 20 unsuccessful times, and the first 20 unknown ones.
     """
@@ -55,6 +57,7 @@ class JobRepair:
     left_out: bool = False
     problems: tuple[RepairProblem, ...] = ()
     following_count: int = 0
+    gap_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,7 +70,7 @@ class Repair:
         jobs: The jobs that the caller may view, upstream first.
         run_count: The number of times that the repair runs.
         in_progress: Some of the times are running, or can start without further action.
-        complete: Every time has succeeded or is excluded.
+        complete: Every time has succeeded or is excluded, apart from those in a `gap_count`.
         notes: What a repair cannot fix, such as a pause, and what to do about it.
         repeated: The `request_id` had already begun a repair, so this call changed nothing.
     """

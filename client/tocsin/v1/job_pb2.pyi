@@ -422,6 +422,7 @@ class Job(_message.Message):
     SKIPPED_RUN_COUNT_FIELD_NUMBER: _builtins.int
     SKIPPED_TIMER_COUNT_FIELD_NUMBER: _builtins.int
     HELD_FOR_RESTORE_FIELD_NUMBER: _builtins.int
+    HELD_FOR_REMOVAL_FIELD_NUMBER: _builtins.int
     CATCHUP_COUNT_FIELD_NUMBER: _builtins.int
     CATCHUP_RUN_COUNT_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
@@ -577,6 +578,8 @@ class Job(_message.Message):
     """Output only. It was restored with a hold in place of its own pause; see
     `ResumeJobRequest.end_restore`.
     """
+    held_for_removal: _builtins.bool
+    """Output only. A sync or a prune removed it, and ReconcileRuns has held it."""
     catchup_count: _builtins.int
     """Output only. The number of occurrences from the pause that a resume would make due now. Only
     GetJob sets it.
@@ -892,6 +895,7 @@ class Job(_message.Message):
         skipped_run_count: _builtins.int | None = ...,
         skipped_timer_count: _builtins.int = ...,
         held_for_restore: _builtins.bool = ...,
+        held_for_removal: _builtins.bool = ...,
         catchup_count: _builtins.int = ...,
         catchup_run_count: _builtins.int = ...,
         silent: _builtins.bool = ...,
@@ -906,7 +910,7 @@ class Job(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "finish_within", b"finish_within", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
@@ -1473,6 +1477,142 @@ class MoveRunsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MoveRunsResponse: _TypeAlias = MoveRunsResponse  # noqa: Y015
+
+@_typing.final
+class ReconcileRunsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """Required. A namespace, or a job as `{namespace}/{job}`."""
+    request_id: _builtins.str
+    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. A repeated request also counts the runs that
+    its earlier tries changed.
+    """
+    validate_only: _builtins.bool
+    """Return the plan without changing anything. Default: false."""
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        request_id: _builtins.str = ...,
+        validate_only: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReconcileRunsRequest: _TypeAlias = ReconcileRunsRequest  # noqa: Y015
+
+@_typing.final
+class ReconcileRunsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IN_PROGRESS_FIELD_NUMBER: _builtins.int
+    JOBS_FIELD_NUMBER: _builtins.int
+    JOB_COUNT_FIELD_NUMBER: _builtins.int
+    in_progress: _builtins.bool
+    """The leader is still working. Repeat the request with the same ID until this is false, which also
+    continues the work after a leader change. The fields below are then set.
+    """
+    job_count: _builtins.int
+    """The number of jobs that had such runs."""
+    @_builtins.property
+    def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReconciledJob]:
+        """Up to 200 of the jobs that had such runs, by name. Those with held runs are preferred."""
+
+    def __init__(
+        self,
+        *,
+        in_progress: _builtins.bool = ...,
+        jobs: _abc.Iterable[Global___ReconciledJob] | None = ...,
+        job_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_progress", b"in_progress", "job_count", b"job_count", "jobs", b"jobs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReconcileRunsResponse: _TypeAlias = ReconcileRunsResponse  # noqa: Y015
+
+@_typing.final
+class ReconciledJob(_message.Message):
+    """What ReconcileRuns did to one job, or would do. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class HeldEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    JOB_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    CHANGED_COUNT_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    HELD_COUNT_FIELD_NUMBER: _builtins.int
+    HELD_FIELD_NUMBER: _builtins.int
+    RUNNING_COUNT_FIELD_NUMBER: _builtins.int
+    JOB_HELD_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The job's full name."""
+    removed: _builtins.bool
+    """A sync or a prune has removed the job, so its runs are cancelled instead of updated."""
+    changed_count: _builtins.int
+    """The number of runs that were updated or cancelled."""
+    held_count: _builtins.int
+    """The number of runs that are unchanged, and for which the job is held."""
+    running_count: _builtins.int
+    """How many of `held_count` are running. Their attempts continue."""
+    job_held: _builtins.bool
+    """The job is held now. `validate_only` does not change that."""
+    @_builtins.property
+    def changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of up to 20 of them. A repeated request leaves out those of its earlier tries."""
+
+    @_builtins.property
+    def held(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The reason for each of the first 20 of them, by run name."""
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        removed: _builtins.bool = ...,
+        changed_count: _builtins.int = ...,
+        changed: _abc.Iterable[_builtins.str] | None = ...,
+        held_count: _builtins.int = ...,
+        held: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        running_count: _builtins.int = ...,
+        job_held: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "changed_count", b"changed_count", "held", b"held", "held_count", b"held_count", "job", b"job", "job_held", b"job_held", "removed", b"removed", "running_count", b"running_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReconciledJob: _TypeAlias = ReconciledJob  # noqa: Y015
 
 @_typing.final
 class JobAlert(_message.Message):
@@ -3410,6 +3550,8 @@ class JobAudit(_message.Message):
     CANCELLED_COUNT_FIELD_NUMBER: _builtins.int
     UNKNOWN_RESULT_COUNT_FIELD_NUMBER: _builtins.int
     UNSUCCESSFUL_FIELD_NUMBER: _builtins.int
+    GAP_COUNT_FIELD_NUMBER: _builtins.int
+    GAP_NOTES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The job's name."""
     occurrence_count: _builtins.int
@@ -3426,6 +3568,10 @@ class JobAudit(_message.Message):
     """How many were cancelled."""
     unknown_result_count: _builtins.int
     """How many ran, but have a result that is no longer known."""
+    gap_count: _builtins.int
+    """Times in the requested period that never ran because the job was deleted then. They are in no
+    other count. It is a lower bound for a long gap.
+    """
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The start of the audited period, exclusive."""
@@ -3446,6 +3592,10 @@ class JobAudit(_message.Message):
     def unsuccessful(self) -> _containers.RepeatedCompositeFieldContainer[Global___OccurrenceResult]:
         """The first 1,000 times that failed or were cancelled, oldest first."""
 
+    @_builtins.property
+    def gap_notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Describes those times, with the commands that run them."""
+
     def __init__(
         self,
         *,
@@ -3461,10 +3611,12 @@ class JobAudit(_message.Message):
         cancelled_count: _builtins.int = ...,
         unknown_result_count: _builtins.int = ...,
         unsuccessful: _abc.Iterable[Global___OccurrenceResult] | None = ...,
+        gap_count: _builtins.int = ...,
+        gap_notes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "through_time", b"through_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "fault_count", b"fault_count", "faults", b"faults", "from_time", b"from_time", "name", b"name", "not_cross_checked", b"not_cross_checked", "occurrence_count", b"occurrence_count", "succeeded_count", b"succeeded_count", "through_time", b"through_time", "unknown_result_count", b"unknown_result_count", "unsuccessful", b"unsuccessful"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "fault_count", b"fault_count", "faults", b"faults", "from_time", b"from_time", "gap_count", b"gap_count", "gap_notes", b"gap_notes", "name", b"name", "not_cross_checked", b"not_cross_checked", "occurrence_count", b"occurrence_count", "succeeded_count", b"succeeded_count", "through_time", b"through_time", "unknown_result_count", b"unknown_result_count", "unsuccessful", b"unsuccessful"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4624,7 +4776,7 @@ class Repair(_message.Message):
     in_progress: _builtins.bool
     """Some of the times are running, or can start without further action."""
     complete: _builtins.bool
-    """Every time has succeeded or is excluded."""
+    """Every time has succeeded or is excluded, apart from those in a `JobRepair.gap_count`."""
     repeated: _builtins.bool
     """An earlier request with this ID began a repair, and this one changed nothing."""
     @_builtins.property
@@ -4683,6 +4835,7 @@ class JobRepair(_message.Message):
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     FOLLOWING_COUNT_FIELD_NUMBER: _builtins.int
+    GAP_COUNT_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     failed_count: _builtins.int
@@ -4711,6 +4864,10 @@ class JobRepair(_message.Message):
     """Times without a run, which `after` starts once their upstream time is repaired. They are not in
     `Repair.run_count`.
     """
+    gap_count: _builtins.int
+    """Times that never ran because the job was deleted then. They are not run, and `Repair.notes` has
+    their backfill. It is a lower bound for a long gap.
+    """
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepairProblem]:
         """The first 20 times that failed or were cancelled, skipped or missed, and the first 20 unknown."""
@@ -4731,10 +4888,11 @@ class JobRepair(_message.Message):
         left_out: _builtins.bool = ...,
         problems: _abc.Iterable[Global___RepairProblem] | None = ...,
         following_count: _builtins.int = ...,
+        gap_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "following_count", b"following_count", "job", b"job", "left_out", b"left_out", "paused_count", b"paused_count", "problems", b"problems", "rerun_count", b"rerun_count", "restarted_count", b"restarted_count", "skipped_count", b"skipped_count", "succeeded_count", b"succeeded_count", "unfinished_count", b"unfinished_count", "unknown_count", b"unknown_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "following_count", b"following_count", "gap_count", b"gap_count", "job", b"job", "left_out", b"left_out", "paused_count", b"paused_count", "problems", b"problems", "rerun_count", b"rerun_count", "restarted_count", b"restarted_count", "skipped_count", b"skipped_count", "succeeded_count", b"succeeded_count", "unfinished_count", b"unfinished_count", "unknown_count", b"unknown_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -176,6 +176,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.FromString,
                 _registered_method=True)
+        self.ReconcileRuns = channel.unary_unary(
+                '/tocsin.v1.JobService/ReconcileRuns',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.ReconcileRunsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.ReconcileRunsResponse.FromString,
+                _registered_method=True)
         self.DismissFailures = channel.unary_unary(
                 '/tocsin.v1.JobService/DismissFailures',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.DismissFailuresRequest.SerializeToString,
@@ -411,6 +416,15 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReconcileRuns(self, request, context):
+        """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
+        for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
+        holds the removed jobs, and any job with a run that it cannot update. Needs command schema 11.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DismissFailures(self, request, context):
         """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
         do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
@@ -570,6 +584,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.MoveRuns,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.SerializeToString,
+            ),
+            'ReconcileRuns': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReconcileRuns,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.ReconcileRunsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.ReconcileRunsResponse.SerializeToString,
             ),
             'DismissFailures': grpc.unary_unary_rpc_method_handler(
                     servicer.DismissFailures,
@@ -1340,6 +1359,33 @@ class JobService(object):
             '/tocsin.v1.JobService/MoveRuns',
             tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReconcileRuns(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/ReconcileRuns',
+            tocsin_dot_v1_dot_job__pb2.ReconcileRunsRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.ReconcileRunsResponse.FromString,
             options,
             channel_credentials,
             insecure,

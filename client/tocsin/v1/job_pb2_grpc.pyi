@@ -131,6 +131,11 @@ class JobServiceStub:
     is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
     For any other change of the definition, see `MoveRunsRequest.current_definition`.
     """
+    ReconcileRuns: _grpc.UnaryUnaryMultiCallable[_job_pb2.ReconcileRunsRequest, _job_pb2.ReconcileRunsResponse]
+    """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
+    for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
+    holds the removed jobs, and any job with a run that it cannot update. Needs command schema 11.
+    """
     DismissFailures: _grpc.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
     do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
@@ -243,6 +248,11 @@ class JobServiceAsyncStub(JobServiceStub):
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
     is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
     For any other change of the definition, see `MoveRunsRequest.current_definition`.
+    """
+    ReconcileRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.ReconcileRunsRequest, _job_pb2.ReconcileRunsResponse]  # type: ignore[assignment]
+    """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
+    for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
+    holds the removed jobs, and any job with a run that it cannot update. Needs command schema 11.
     """
     DismissFailures: _aio.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]  # type: ignore[assignment]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
@@ -521,6 +531,17 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
         is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
         For any other change of the definition, see `MoveRunsRequest.current_definition`.
+        """
+
+    @_abc_1.abstractmethod
+    def ReconcileRuns(
+        self,
+        request: _job_pb2.ReconcileRunsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.ReconcileRunsResponse, _abc.Awaitable[_job_pb2.ReconcileRunsResponse]]:
+        """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
+        for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
+        holds the removed jobs, and any job with a run that it cannot update. Needs command schema 11.
         """
 
     @_abc_1.abstractmethod

@@ -1050,6 +1050,7 @@ class GridRow(_message.Message):
     LEVEL_FIELD_NUMBER: _builtins.int
     SCHEDULED_FIELD_NUMBER: _builtins.int
     CELLS_FIELD_NUMBER: _builtins.int
+    GAP_NOTES_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     level: _builtins.int
@@ -1062,6 +1063,10 @@ class GridRow(_message.Message):
     def cells(self) -> _containers.RepeatedCompositeFieldContainer[Global___GridCell]:
         """One for each column."""
 
+    @_builtins.property
+    def gap_notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Describes the times that never ran because the job was deleted, with the commands that run them."""
+
     def __init__(
         self,
         *,
@@ -1069,10 +1074,11 @@ class GridRow(_message.Message):
         level: _builtins.int = ...,
         scheduled: _builtins.bool = ...,
         cells: _abc.Iterable[Global___GridCell] | None = ...,
+        gap_notes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cells", b"cells", "job", b"job", "level", b"level", "scheduled", b"scheduled"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cells", b"cells", "gap_notes", b"gap_notes", "job", b"job", "level", b"level", "scheduled", b"scheduled"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1098,7 +1104,8 @@ class GridCell(_message.Message):
     UPSTREAM_UNMET_FIELD_NUMBER: _builtins.int
     state: _builtins.str
     """The state that most needs attention, as in `GraphNode`, or empty if the period has no time. It
-    is `covered` instead of `succeeded` if one run stood for several times.
+    is `covered` instead of `succeeded` if one run stood for several times, and `deleted` if a time
+    never ran because the job was deleted then.
     """
     run: _builtins.str
     """The run that decides that time, if it is stored."""

@@ -38,6 +38,7 @@ from tocsin_node.core.rules.auth import access, access_log, offboarding, sign_in
 from tocsin_node.core.rules.by_request import (
     cancel_retry,
     keyed,
+    reconciling,
     reschedule,
     stranded,
     sweep,
@@ -273,6 +274,7 @@ RULES = (
     Rule(c.RescheduleRun, reschedule.reschedule_run, reschedule.cannot_reschedule),
     Rule(c.MoveRuns, stranded.move_runs),
     Rule(c.UpdateRuns, updating.update_runs),
+    Rule(c.ReconcileRuns, reconciling.reconcile_runs),
     # Pipelines
     Rule(c.ReleaseRuns, needs.release_runs),
     Rule(c.SwitchTimeouts, needs.switch_timeouts),

@@ -260,3 +260,5 @@ ROUTED_EVENTS = 11
 OWNED_INCIDENTS = 11
 # A run could not list its own parts.
 LISTED_PARTS = 11
+# A deleted job left no record of the times that it had yet to run.
+DELETED_SCHEDULES = 11

@@ -25,7 +25,7 @@ from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import graph, windows
+from tocsin_node.planning import gaps, graph, windows
 from tocsin_node.planning.downstream import JOBS_MAX, RUNS_MAX, TooLarge
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.needs import Judge
@@ -109,6 +109,7 @@ class Survey:
 
     def make(self, names: Sequence[str]) -> Iterator[None]:
         """Surveys the pipelines of these jobs. Raises TooLarge."""
+        names = [name for name in names if not self._is_withdrawn(name)] or names
         self._spans = dict.fromkeys(names, self.period)
         yield from self._widen_upstream(fixed=())
         yield from self._widen_downstream(names)
@@ -141,12 +142,16 @@ class Survey:
         queue = list(found)
         for job in filter(None, map(self.state.job, queue)):
             for name in sorted(step(job)):
-                if name not in found and self.sees(name):
+                if name not in found and self.sees(name) and not self._is_withdrawn(name):
                     found[name] = None
                     queue.append(name)
             if len(found) > 100 * JOBS_MAX:
                 raise TooLarge(f"more than {JOBS_MAX} jobs; backfill or retry them separately")
             yield
+
+    def _is_withdrawn(self, name: str) -> bool:
+        """Whether a deploy has removed a job, and its runs were cancelled for that reason."""
+        return holds.is_removed(self.state, name) and holds.is_holding(self.state, name)
 
     def _in_order(self, names: dict[str, None]) -> list[Job]:
         jobs = {job.name: job for job in filter(None, map(self.state.job, names))}
@@ -423,10 +428,10 @@ class Survey:
         elif run.state is not RunState.PENDING or not run.awaits_needs or not state.job(run.job):
             is_held = holds.is_held(state, run) and holds.has_waiting_work(state, run)
             self.in_progress |= not is_held or run.state is RunState.SUCCEEDED
-        elif not (gaps := [gap for answer in judge.of_run(run) for gap in answer.gaps]):
+        elif not (unmet := [gap for answer in judge.of_run(run) for gap in answer.gaps]):
             self.in_progress = True
         else:
-            for gap in gaps:
+            for gap in unmet:
                 if (up := self.jobs.get(gap.job)) is None or gap.time_ms not in up.lacking:
                     self._note(
                         f"{run.job} waits for a time outside this repair: {judge.describe(gap)}"
@@ -456,6 +461,11 @@ class Survey:
                 f"{name} has times whose result is no longer known, which a repair never runs; "
                 f"tocsin job backfill --again{which} runs them"
             )
+        if full:
+            gap = gaps.report(self.state, job, *full)
+            counts["gap"] = gap.time_count
+            for note in gap.notes:
+                self.notes[f"{name}: {note}"] = None  # Other notes must not displace these.
         if full and not counts.total() and job.template.schedules:
             first_ms = graph.following_ms(self.state, job, full.first_ms - 1)
             if first_ms is not None and first_ms <= min(full.last_ms, job.anchor_time_ms):

@@ -50,7 +50,7 @@ from tocsin_node.core.rules.definitions.jobs import active_count
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.events.notifications import ERROR_CHARS_MAX
 from tocsin_node.core.rules.fan_out import children, listings
-from tocsin_node.core.rules.pauses import silence
+from tocsin_node.core.rules.pauses import holds, silence
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.alerts import PlanFailure
 from tocsin_node.core.store.baselines import last_success_ms
@@ -103,6 +103,7 @@ def job(state: State, stored: Job, now_ms: int = 0) -> job_pb2.Job:
     if (pause := state.pauses.get(stored.name)) is not None:
         proto.held = pause.hold_index > 0
         proto.held_for_restore = pause.own is not None
+        proto.held_for_removal = proto.held and holds.is_removed(state, stored.name)
         put_time(proto.resume_time, pause.until_ms or None)
         proto.silent = silence.is_silent(state, stored.name)
         put_skipped(proto, pause.skipped_ms)

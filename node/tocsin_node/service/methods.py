@@ -154,6 +154,7 @@ _ROWS = (
         p.of_parent,
     ),
     Method("JobService/MoveRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/ReconcileRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_parent)),
     Method("JobService/DismissFailures", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/SkipHandled", Effect.WRITE, Route.LEADER, p.ADMIN, subject=p.of_parent),
     Method("RunService/GetRun", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_run)),

@@ -25,7 +25,7 @@ ALLOWED = {
             GetJobGrid GetDurations ListJobChanges ListJobsAsOf""",
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns RescheduleRun
-            DismissFailures GetByKey CancelByKey CountLosses
+            DismissFailures GetByKey CancelByKey CountLosses ReconcileRuns
             RepairJob""",
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",

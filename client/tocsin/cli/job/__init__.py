@@ -35,6 +35,7 @@ _COMMANDS = {
         "tocsin.cli.job.move_runs:move_runs",
         "Move waiting runs to a job's current definition.",
     ),
+    "reconcile": ("tocsin.cli.job.reconcile", "Update or cancel waiting runs after a rollback."),
     "dismiss": ("tocsin.cli.job.dismiss", "Stop listing failures that will not be repaired."),
 }
 
@@ -44,7 +45,7 @@ _GROUPS = {
     "Deploy from files or code": ("validate", "diff", "apply", "export", "sync"),
     "Inspect and control": ("list", "get", "trigger", "pause", "resume"),
     "Look back": ("occurrences", "explain", "audit", "grid", "graph", "history"),
-    "Recover work": ("backfill", "repair", "move-runs", "dismiss"),
+    "Recover work": ("backfill", "repair", "reconcile", "move-runs", "dismiss"),
 }
 
 

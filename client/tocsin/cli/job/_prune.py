@@ -18,6 +18,7 @@ from tocsin._owner_labels import APP_LABEL, owner_label
 from tocsin._specs import job_owners, losses
 from tocsin._specs.job_documents import Document, comes_after
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
+from tocsin._specs.job_undo import removal_warnings
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._files import BadInput, list_files
 from tocsin.cli._options import labels_callback
@@ -231,6 +232,9 @@ def remove_all(
             )
         )
         progress.advance()
+    paused = [job for job in obsolete if verbs.get(job.name) == "pause" and not dry_run]
+    for warning in removal_warnings(client, paused):
+        _output.note(f"warning: {warning}")
     return results, verbs
 
 

@@ -107,11 +107,13 @@ def audit(
     for item in audits:
         for reason in item.not_cross_checked:
             _output.note(f"{item.name}: not cross-checked: {reason}")
+        for note in item.gap_notes:
+            _output.note(f"warning: {item.name}: {note}")
         if item.unknown_result_count:
             _output.note(f"{item.name}: results no longer known: {item.unknown_result_count}")
     if len(audits) == 1 and settings.output in ("table", "wide"):
         _print_unsuccessful(audits[0])
-        if not audits[0].occurrence_count:
+        if not (audits[0].occurrence_count or audits[0].gap_count):
             command = f"tocsin run list {audits[0].name}"
             _output.note(f"no scheduled times in this range; for other runs: {command}")
     faults = sum(item.fault_count for item in audits)

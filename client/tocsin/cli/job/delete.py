@@ -42,6 +42,7 @@ PLAN_SHOWN = 50  # a dry run shows every job
     is_flag=True,
     help="Cancel active runs, including future timers. Without this, a job that has any stays.",
 )
+@_plan.keep_history_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @global_options
 @pass_settings
@@ -53,6 +54,7 @@ def delete(
     filter_: str | None,
     dry_run: bool,
     cancel_running: bool,
+    keep_history: bool,
     yes: bool,
 ) -> None:
     """Delete jobs in the order given, stopping at the first error.
@@ -68,6 +70,7 @@ def delete(
     \b
     Examples:
       tocsin job delete hello
+      tocsin job delete hello --keep-history
       tocsin job delete billing/report --cancel-running --dry-run
       tocsin job delete billing/report --cancel-running
       tocsin job delete --filter 'namespace=billing finished=true' --dry-run
@@ -79,19 +82,31 @@ def delete(
     with settings.client() as client:
         if filter_ is not None:
             _delete_matching(
-                settings, client, filter_, cancel=cancel_running, dry_run=dry_run, yes=yes
+                settings,
+                client,
+                filter_,
+                cancel=cancel_running,
+                keep=keep_history,
+                dry_run=dry_run,
+                yes=yes,
             )
             return
         gone, lost = {parent_of(name) for name in names}, {}
         for name in names:
             lost[name] = _delete_named(
-                client, name, gone, cancel=cancel_running, dry_run=dry_run, yes=yes
+                client,
+                name,
+                gone,
+                cancel=cancel_running,
+                keep=keep_history,
+                dry_run=dry_run,
+                yes=yes,
             )
     _plan.show_deleted(settings, lost, dry_run=dry_run)
 
 
 def _delete_named(
-    client: Client, name: str, gone: set[str], *, cancel: bool, dry_run: bool, yes: bool
+    client: Client, name: str, gone: set[str], *, cancel: bool, keep: bool, dry_run: bool, yes: bool
 ) -> Losses:
     try:
         job: Job | None = client.get_job(name)
@@ -99,18 +114,20 @@ def _delete_named(
         job = None
 
     def count() -> Losses:
-        return total(losses.of_jobs(client, [job or name]).values())
+        return total(losses.of_jobs(client, [job or name], keep=keep).values())
 
     if job and (left := [each for each in client.dependants_of(name) if each not in gone]):
         _refuse_or_warn(client, name, left, yes=yes or dry_run, lost=count())
     lost = count()
+    if keep and job:
+        _plan.require_kept_history(client, {job.name: lost})
     if job and job.active_run_count and not cancel:
         _output.note(f"note: --cancel-running would delete {name}{suffix(lost)}")
         if dry_run:
             message = f"job {job.name} has {job.active_run_count} unfinished runs"
             raise FailedPrecondition(message, reason="JOB_HAS_ACTIVE_RUNS")
     if not dry_run:
-        client.delete_job(name, cancel_active_runs=cancel)
+        client.delete_job(name, cancel_active_runs=cancel, keep_archived_runs=keep)
     elif job is None and not lost.archived_run_count:
         client.get_job(name)  # raises its error
     _output.note(f"{'would delete' if dry_run else 'deleted'} {name}{suffix(lost)}")
@@ -120,13 +137,22 @@ def _delete_named(
 
 
 def _delete_matching(
-    settings: Settings, client: Client, wanted: str, *, cancel: bool, dry_run: bool, yes: bool
+    settings: Settings,
+    client: Client,
+    wanted: str,
+    *,
+    cancel: bool,
+    keep: bool,
+    dry_run: bool,
+    yes: bool,
 ) -> None:
     with partial.collecting(None):  # The plan needs every shard.
         found = list(client.list_jobs(filter=wanted))
     planned = [job for job in found if cancel or not job.active_run_count]
     kept = [job.name for job in found if job.active_run_count and not cancel]
-    lost = losses.of_jobs(client, planned)
+    lost = losses.of_jobs(client, planned, keep=keep)
+    if keep:
+        _plan.require_kept_history(client, lost)
     lines = [
         *(_plan_line(job, lost[job.name]) for job in planned),
         *(f"= {name}: kept, as it has active runs" for name in kept),
@@ -138,8 +164,8 @@ def _delete_matching(
     _warn_of_effects(client, planned)
     if planned and not (dry_run or yes):
         _output.confirm(f"delete {_jobs(len(planned))}{suffix(total(lost.values()))}?")
-        lost = losses.of_jobs(client, planned)  # The answer may have taken a while.
-    refused = {} if dry_run else _delete_all(client, planned, cancel=cancel)
+        lost = losses.of_jobs(client, planned, keep=keep)  # The answer may have taken a while.
+    refused = {} if dry_run else _delete_all(client, planned, cancel=cancel, keep=keep)
     deleted = [job.name for job in planned if job.name not in refused]
     lost = {name: lost[name] for name in deleted}
     summary = f"{'would delete' if dry_run else 'deleted'} {_jobs(len(deleted))}"
@@ -174,13 +200,17 @@ def _warn_of_effects(client: Client, planned: Sequence[Job]) -> None:
         progress.advance()
 
 
-def _delete_all(client: Client, planned: Sequence[Job], *, cancel: bool) -> dict[str, str]:
+def _delete_all(
+    client: Client, planned: Sequence[Job], *, cancel: bool, keep: bool
+) -> dict[str, str]:
     """Returns the reason for each job that was not deleted."""
     refused, progress = {}, Progress("deleted", len(planned))
     for job in planned:
         try:
             with contextlib.suppress(NotFound):  # Someone else deleted it.
-                client.delete_job(job.name, cancel_active_runs=cancel, etag=job.etag)
+                client.delete_job(
+                    job.name, cancel_active_runs=cancel, etag=job.etag, keep_archived_runs=keep
+                )
             progress.advance()
         except (Conflict, FailedPrecondition, NotAllowed) as error:
             refused[job.name] = str(error)

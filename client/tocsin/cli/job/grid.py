@@ -25,6 +25,7 @@ _STATES = {
     "failed": ("F", "failed", "red"),
     "cancelled": ("C", "cancelled", "red"),
     "missed": ("M", "missed", "red"),
+    "deleted": ("D", "job was deleted", "red"),
     "skipped": ("S", "skipped", "yellow"),
     "paused": ("P", "paused", "yellow"),
     "blocked": ("B", "blocked", "yellow"),
@@ -155,6 +156,7 @@ def _print(found: JobGrid, period: str, zone: tzinfo) -> None:
     ]
     if len(notes) > NOTES_MAX:
         notes[NOTES_MAX:] = [f"and {len(notes) - NOTES_MAX} more; -o json has them all"]
+    notes += (f"{row.job}: {note}" for row in found.rows for note in row.gap_notes)
     if found.truncated:
         notes.append(f"only {len(found.rows)} jobs are shown")
     if notes:

@@ -8,6 +8,7 @@ from datetime import datetime
 import click
 
 from tocsin._display import covering
+from tocsin._specs.job_undo import job_resume_warnings
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
@@ -86,8 +87,9 @@ def resume(settings: Settings, /, *, names: Sequence[str], skip: bool) -> None:
 
         def change(name: str) -> tuple[Job, list[str]]:
             before = client.get_job(name)
+            outdated = [] if skip else job_resume_warnings(client, before)
             job = client.resume_job(name, skip=skip)
-            return job, [*_after_resume(before, job, skip=skip), *job.warnings]
+            return job, [*_after_resume(before, job, skip=skip), *outdated, *job.warnings]
 
         _change_each(settings, names, "resumed", change)
 

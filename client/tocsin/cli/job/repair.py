@@ -36,7 +36,12 @@ _TO_RUN = {
     "restarted_count": "waiting",
 }
 _PLANNED = _TO_RUN | {"following_count": "to start after its upstream job"}
-_LEFT = {"unfinished_count": "unfinished", "unknown_count": "unknown", "paused_count": "paused"}
+_LEFT = {
+    "unfinished_count": "unfinished",
+    "unknown_count": "unknown",
+    "paused_count": "paused",
+    "gap_count": "not run while the job was deleted",
+}
 
 
 @click.command()
@@ -66,6 +71,7 @@ def repair(
 
     The command reports until nothing more can run, and exits with 10 unless every time has then
     succeeded. The repair continues in the cluster if you interrupt it, and is safe to repeat.
+    Times at which a job was deleted only get a warning, with the backfill that runs them.
 
     \b
     Examples:

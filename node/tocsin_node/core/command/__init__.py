@@ -96,6 +96,7 @@ from tocsin_node.core.command.runs import (
     LeaseUsed,
     MoveRuns,
     NeededTimes,
+    ReconcileRuns,
     Release,
     ReleaseRuns,
     RescheduleRun,

@@ -165,6 +165,18 @@ class UpdateRuns(Command, frozen=True, tag=215):
     last: bool
 
 
+class ReconcileRuns(Command, frozen=True, tag=248):
+    """Updates or cancels one batch of a job's runs after a deploy."""
+
+    schema: ClassVar[int] = 11
+
+    request: RequestKey  # the same for every batch
+    name: str  # the job
+    names: tuple[str, ...]
+    last: bool
+    hold: bool  # also hold the job
+
+
 class SweepRuns(Command, frozen=True, tag=25):
     """Cancels or retries one batch of the runs that match a request's filter.
 

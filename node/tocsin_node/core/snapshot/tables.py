@@ -328,5 +328,11 @@ TABLES = (
         lambda state: state.removed.rows(state.removed.by_namespace),
         lambda state, record: state.removed.put(record),
     ),
+    Table(
+        "deleted_schedules",
+        Removed,
+        lambda state: state.deleted_schedules.rows(state.deleted_schedules.by_namespace),
+        lambda state, record: state.deleted_schedules.put(record),
+    ),
     *_JOB_TABLES.values(),  # those that have no place above
 )

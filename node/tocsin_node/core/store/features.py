@@ -60,7 +60,8 @@ class FeatureState:
         "access", "alarms", "alerts", "alone_index", "backup_time_ms", "baselines", "byte_limits",
         "calendar_jobs", "calendar_uses", "calendar_versions", "calendars", "chains",
         "changed_calendars", "changed_gates", "changed_wide", "changed_zones", "counters",
-        "deadlines", "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
+        "deadlines", "deleted_schedules",
+        "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
         "entry_events", "extras", "failed", "failed_count", "failed_runs", "failing", "families",
         "gates", "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed",
         "last_edits", "last_runs", "limits", "links", "moves", "namespace_leases", "needed_by",
@@ -182,6 +183,7 @@ class FeatureState:
         self.restored: Restored | None = None  # the latest restore from a backup
         self.outages: tuple[tuple[int, int], ...] = ()  # oldest first; see recovery/outages.py
         self.removed = RemovedJobs()
+        self.deleted_schedules = RemovedJobs()  # each job's latest deletion; see planning/gaps.py
         self.backup_time_ms = 0  # of the newest recorded backup; only the home shard has it
         self.sharding = Sharding()
         self.transfers = Transfers()

@@ -1,17 +1,19 @@
-"""Records which history of deleted jobs the archive may serve. No other rule reads it."""
+"""Records of deleted jobs: whose history the archive may serve, and when their times stopped."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from typing import Annotated
 
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Record, namespace_of
 
 REMOVED_MAX = 100_000
 
 
 class Removed(Record, frozen=True):
-    """A deleted job that keeps its archived runs.
+    """A deleted job. In `State.removed`, it keeps its archived runs.
 
     Under the name `namespace/`, it instead records that the history of the namespace's jobs with a
     lower uid was erased.
@@ -20,6 +22,8 @@ class Removed(Record, frozen=True):
     name: str
     uid: int
     time_ms: int
+    # In `State.deleted_schedules`, the first nominal time that had not fired; 0 if there was none.
+    next_time_ms: Annotated[int, Since(11)] = 0
 
 
 class RemovedJobs:

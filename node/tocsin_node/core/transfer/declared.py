@@ -69,6 +69,7 @@ SECTIONS = {
     "released_finished": LOCAL,
     "released_outputs": LOCAL,
     "removed": MOVED,
+    "deleted_schedules": MOVED,
     "removed_logs": LOCAL,
     "request_floors": MOVED,
     "requests": MOVED,
@@ -186,6 +187,9 @@ FIELDS = {
     "removed.by_namespace": MOVED,
     "removed.change_count": LOCAL,
     "removed.count": DERIVED,
+    "deleted_schedules.by_namespace": MOVED,
+    "deleted_schedules.change_count": LOCAL,
+    "deleted_schedules.count": DERIVED,
     "requests": MOVED,
     "requests.floor_ms": MOVED,  # the target keeps the higher of its own and the source's
     "requests.floors": MOVED,

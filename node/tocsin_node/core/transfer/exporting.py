@@ -155,6 +155,8 @@ class _Reader:
             lambda each: f"{fence_ties.fence_namespace(state, each)}/",
         )
         yield from self._section("removed", list(state.removed.rows(self._namespaces)))
+        deleted = list(state.deleted_schedules.rows(self._namespaces))
+        yield from self._section("deleted_schedules", deleted)
         yield from self._requests()
         yield from self._shared()
 

@@ -30,6 +30,7 @@ def has_data(state: State, namespace: str) -> bool:
         or namespace in state.incidents.by_namespace
         or namespace in state.requests.floors
         or namespace in state.removed.by_namespace
+        or namespace in state.deleted_schedules.by_namespace
         or any(_request_ids(state, namespace))
         or any(_operations(state, namespace))
         or any(_fences(state, namespace))
@@ -102,6 +103,7 @@ def _removals(state: State, namespace: str) -> Iterator[None]:
         state.drop_gate((ScopeKind.NAMESPACE, namespace))
     state.requests.floors.pop(namespace, None)
     state.removed.drop(prefix)
+    state.deleted_schedules.drop(prefix)
     state.transfers.halts.pop(namespace, None)
     state.incidents.by_namespace.pop(namespace, None)
     state.retention.evicted.pop(namespace, None)

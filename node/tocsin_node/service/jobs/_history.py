@@ -17,6 +17,7 @@ from tocsin_node.admission.enums import to_proto
 from tocsin_node.core.model import RunState
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
+from tocsin_node.planning import gaps
 from tocsin_node.planning.audit import Audit, FaultKind, audit, copy_history
 from tocsin_node.planning.cross_check import STEPS_MAX, cross_check, windows_of
 from tocsin_node.planning.explain import Story
@@ -87,6 +88,10 @@ async def audit_page(
         left -= result.occurrence_count
         faults_left -= len(result.faults) + len(result.unsuccessful)
         found.append(_audit(name, result))
+        # A gap precedes the job's ledger, so only the job's first page has it.
+        gap = gaps.report(state, history.job, (begin_ms or 0) + 1, end_ms)
+        found[-1].gap_count = gap.time_count
+        found[-1].gap_notes.extend(gap.notes)
         if result.through_ms < end_ms:
             return found, (result.through_ms, name)
     return found, None

@@ -35,11 +35,12 @@ from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import updating
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.store.state import State
+from tocsin_node.planning import gaps
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
 from tocsin_node.planning.windows import decided_before, shifted_ms, zone_of
 from tocsin_node.schedule import BadSchedule
-from tocsin_node.service.jobs import script_review
+from tocsin_node.service.jobs import rollback_review, script_review
 
 RELATED_MAX = 32
 _DEPENDANTS_MAX = 100  # most jobs examined among those that need the reviewed job
@@ -99,9 +100,14 @@ class Review:
         schema = self.state.schema if self.knows_stored else max(_scripts.SCHEMAS.values())
         earlier = stored.spec if stored else None
         found += script_review.warnings(spec, earlier, schema=schema)
+        if stored is None:
+            found += gaps.creation_warnings(self.state, name, spec, self.now_ms)
+        stopped = rollback_review.of_stopped_runs(self.state, stored, spec) if stored else []
+        found += stopped
         if stored is not None and not same_execution(stored.spec, spec):
             found += self._of_lifted_limit(name, spec, stored.template.max_concurrent_runs)
-            found += self._of_waiting_runs(name, spec)
+            if not stopped:
+                found += self._of_waiting_runs(name, spec)
         if spec.overlap is Overlap.PER_KEY:
             found += self._of_old_inputs(name)
         if spec.notify is not None and self.knows_stored:

@@ -69,6 +69,7 @@ class JobService:
 
         self.ListStalls = stalls.ListStalls
         self.MoveRuns = stalls.MoveRuns
+        self.ReconcileRuns = self._copied(stalls.reconciling.ReconcileRuns)
         self.DismissFailures = stalls.DismissFailures
 
         preview = JobPreview(replica, slices)

@@ -15,7 +15,7 @@ from tocsin_node.core.model import DAY_MS, Condition, Job
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.pipelines.dependants import upstream_jobs
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import periods
+from tocsin_node.planning import gaps, periods
 from tocsin_node.planning.causes import Causes, Sees
 from tocsin_node.planning.graph import Member
 from tocsin_node.planning.states import JobStates
@@ -36,6 +36,7 @@ _NOT_DUE = ORDER.index("not_due")
 # "covered" is a success, so it must not hide a time that has no result.
 _ORDER = tuple(dict.fromkeys((*ORDER[:_NOT_DUE], "handled", "covered", *ORDER[_NOT_DUE:])))
 _RANK = {state: rank for rank, state in enumerate(_ORDER)}
+_OUTRANKED_BY_GAP = ("", *_ORDER[_NOT_DUE:])
 
 
 def columns(request: pb.GetJobGridRequest, now_ms: int, faults: Violations) -> list[int]:
@@ -101,10 +102,28 @@ def fill(
         for start_ms, end_ms in pairwise(bounds):
             stretches = states.stretches(start_ms, min(end_ms - 1, now_ms), most)
             yield from _summarise(row.cells.add(), states, stretches, waiting, evicted)
+        yield from _mark_gap(row, gaps.of_job(state, job), bounds)
         if job.template.after and not row.scheduled:
             followers.append((job, states))
     yield from _mark_blocked(state, waiting[:DIAGNOSED_MAX], sees)
     yield from _mark_unstarted(proto, followers)
+    evicted[:] = [(cell, run) for cell, run in evicted if cell.state != "deleted"]
+
+
+def _mark_gap(row: pb.GridRow, gap: gaps.Gap | None, bounds: list[int]) -> Iterator[None]:
+    """Adds the times that never ran because the job was deleted."""
+    if gap is None:
+        return
+    row.gap_notes.extend(gap.report(bounds[0], bounds[-1] - 1).notes)
+    for cell, (start_ms, end_ms) in zip(row.cells, pairwise(bounds), strict=True):
+        for stretch in gap.stretches(start_ms, end_ms - 1):
+            if not gap.is_restored:  # A restored job has counted these times as unknown.
+                cell.count += stretch.size
+                cell.truncated |= not stretch.is_exact
+            if cell.state in _OUTRANKED_BY_GAP:
+                cell.state, cell.run = "deleted", ""
+                put_time(cell.time, stretch.first_ms)
+            yield
 
 
 def _mark_blocked(

@@ -33,6 +33,7 @@ from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.paging.problems import ProblemScan
 from tocsin_node.service.stalls import failing, shebangs, short_leases, undone
+from tocsin_node.service.stalls.reconciling import Reconciling
 from tocsin_node.service.stalls.short_leases import ShortLeases
 from tocsin_node.service.stalls.survey import StallScan, by_namespace
 from tocsin_node.service.stalls.unheard import UnheardScan
@@ -55,6 +56,7 @@ class Stalls(ServiceBase):
         self._sweeps = sweeps
         self._serving = serving
         self._names = names
+        self.reconciling = Reconciling(replica, slices, sweeps, names)
         self._short_leases = ShortLeases(replica)
         self._scripts = shebangs.Scripts()
         self._by_route = JobsByRoute()

@@ -17,7 +17,7 @@ from tocsin.v1 import job_pb2, overview_pb2
 from tocsin_node.web.pages.view import View
 
 TO_REPAIR = ("failed", "upstream_unmet", "cancelled", "missed", "skipped", "out_of_date")
-_WORDS = {"leased": "running", "retry_wait": "retrying"}
+_WORDS = {"leased": "running", "retry_wait": "retrying", "deleted": "job was deleted"}
 _MOMENT = timedelta(milliseconds=1)
 
 

@@ -6,7 +6,9 @@ from typing import Any
 
 from starlette.responses import Response
 
-from tocsin.v1 import queue_pb2, usage_pb2
+from tocsin._transport.retry import new_request_id
+from tocsin.errors import ApiError
+from tocsin.v1 import job_pb2, queue_pb2, usage_pb2
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 50
@@ -22,7 +24,12 @@ async def usage(view: View) -> Response:
     found = await view.scan(request)
     if found.total_size == len(found.namespaces) == 1 and not request.query:
         (only,) = found.namespaces
-        return view.render("namespace", usage=only, pause=await _pause(view, only))
+        return view.render(
+            "namespace",
+            usage=only,
+            pause=await _pause(view, only),
+            outdated=await _outdated(view, only),
+        )
     return view.render("usage", found=found)
 
 
@@ -32,3 +39,17 @@ async def _pause(view: View, usage: usage_pb2.NamespaceUsage) -> Any:
         return queue_pb2.Queue()
     request = queue_pb2.GetQueueRequest(kind=queue_pb2.QUEUE_KIND_NAMESPACE, name=usage.name)
     return (await view.scan(request)).queue
+
+
+async def _outdated(view: View, usage: usage_pb2.NamespaceUsage) -> list[job_pb2.ReconciledJob]:
+    """The jobs whose replaced or removed definitions a resume would start."""
+    if not (usage.paused and view.offers("operator", usage.name)):
+        return []
+    request = job_pb2.ReconcileRunsRequest(
+        parent=usage.name, request_id=new_request_id(), validate_only=True
+    )
+    try:
+        found = await view.call(request)
+    except ApiError:  # The page must still offer the resume.
+        return []
+    return [job for job in found.jobs if not job.job_held]

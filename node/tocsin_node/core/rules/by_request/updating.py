@@ -28,7 +28,7 @@ _REASONS = {
 
 
 class Updated(NamedTuple):
-    """The progress of an `UpdateRuns` request."""
+    """The progress of an `UpdateRuns` or `ReconcileRuns` request."""
 
     total: int = 0  # including the runs of the request's earlier commands
     is_done: bool = False
@@ -52,15 +52,20 @@ def update_runs(state: State, command: UpdateRuns) -> Result:
         if reason := refusal(state, run):
             refused.append((name, reason))
         else:
-            _update(state, run, job)
+            update(state, run, job)
             total += 1
+    record(state, key, job.name, total, is_done=command.last)
+    return Applied(Updated(total, command.last, tuple(refused), before.total == 0 < total))
+
+
+def record(state: State, key: RequestKey, job: str, total: int, *, is_done: bool) -> None:
+    """Stores the progress of a request."""
     # The subject begins with the namespace, so that the record moves with it.
-    subject = f"{job.name} {_DONE if command.last else _OPEN} {total}"
+    subject = f"{job} {_DONE if is_done else _OPEN} {total}"
     if (known := state.requests.find(key)) is None:
         checks.remember(state, key, subject)
     else:
         state.requests[state.requests.id_of(key)] = replace(known, subject=subject)
-    return Applied(Updated(total, command.last, tuple(refused), before.total == 0 < total))
 
 
 def progress(state: State, key: RequestKey) -> Updated:
@@ -121,7 +126,7 @@ def _conditions(spec: JobSpec) -> object:
     )
 
 
-def _update(state: State, old: Run, job: Job) -> None:
+def update(state: State, old: Run, job: Job) -> None:
     origin = params.current_origin(state, old)
     run = replace(old, version=job.version, template=job.template, origin=origin)
     if run.is_often_released:  # It gives up its turn, because its overlap policy may change.

@@ -5,13 +5,25 @@ from __future__ import annotations
 import itertools
 
 from tocsin_node.core import schemas
+from tocsin_node.core.model import Job
 from tocsin_node.core.store.jobs import drop_job
+from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.runs import drop_run
 from tocsin_node.core.store.state import State
 
 # The most runs of a deleted job that one command removes. The leader proposes further commands
 # until none is left.
 HISTORY_STEP = 2_000
+
+
+def note_schedule(state: State, job: Job) -> None:
+    """Records where a deleted job's times stop, so that a job of its name can report the gap."""
+    if state.schema < schemas.DELETED_SCHEDULES:
+        return
+    state.deleted_schedules.drop(job.name)
+    if job.next_time_ms is not None or job.template.after:
+        record = Removed(job.name, job.uid, state.time_ms, job.next_time_ms or 0)
+        state.deleted_schedules.add(record)
 
 
 def history_step(state: State, job: str) -> list[str]:

@@ -17,6 +17,7 @@ def erase_history(state: State, command: EraseHistory) -> Result:
         return refused
     state.removed.drop(name)
     if name.endswith("/"):
+        state.deleted_schedules.drop(name)
         state.removed.add(Removed(name, state.index, state.time_ms))
     checks.remember(state, command.request, name)
     return Applied()

@@ -248,6 +248,7 @@ def delete_job(state: State, command: DeleteJob) -> Result:
         state.removed.add(Removed(job.name, job.uid, state.time_ms))
     else:
         state.removed.drop(job.name)
+    deleting.note_schedule(state, job)
     state.pauses.pop(job.name, None)
     state.deadlines.pop(job.name, None)
     for name in names:

@@ -55,6 +55,17 @@ def is_holding(state: State, job: str) -> bool:
     return pause is not None and pause.hold_index > 0
 
 
+def is_removed(state: State, job: str) -> bool:
+    """Whether a job is paused only because a deploy removed it while it had unfinished runs.
+
+    A job that failures or a restore hold keeps its cause even if a deploy defines it again.
+    """
+    pause = state.pauses.get(job)
+    if pause is None or pause.is_automatic or pause.own is not None:
+        return False
+    return pause.cause in (PauseCause.SYNC, PauseCause.PRUNE)
+
+
 def is_held(state: State, run: Run) -> bool:
     """Whether a run is kept from starting by a hold: a job's pause that also stops waiting runs.
 

@@ -63,7 +63,7 @@ NAMES: dict[type, _Names] = {
         *(c.CreateJob, c.UpdateJob, c.DeleteJob, c.PauseJob, c.ResumeJob, c.TriggerJob),
         *(c.Fire, c.SettleJob, c.ReplanJob, c.ReplanZones, c.RaiseAlert, c.RaiseOverdue),
         *(c.SetCalendar, c.DeleteCalendar, c.RescheduleRun, c.DismissFailures, c.CancelKey),
-        *(c.UpdateRuns, c.SkipHandled, c.EraseHistory, c.RenewChain),
+        *(c.UpdateRuns, c.ReconcileRuns, c.SkipHandled, c.EraseHistory, c.RenewChain),
     ),
     **_rows(
         lambda state, command: [command.run],

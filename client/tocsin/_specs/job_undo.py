@@ -1,0 +1,111 @@
+"""Names the waiting runs of changed and removed jobs, in the output of a deploy or a resume."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from tocsin._transport import partial
+from tocsin.errors import ApiError
+from tocsin.types import Job, QueueKind, ReconciledJob, Reconciliation
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+JOBS_SHOWN = 20
+RUNS_SHOWN = 3
+# A queue's resume examines this many of its jobs, and of their namespaces.
+QUEUE_JOBS_MAX = 1_000
+NAMESPACES_MAX = 20
+
+
+def removal_warnings(client: Client, removed: Iterable[Job]) -> Iterator[str]:
+    """Warns if the end of a pause would start the runs of jobs that a deploy could not delete."""
+    by_route: dict[tuple[str, str], list[Job]] = {}
+    for job in removed:
+        if not job.held:
+            by_route.setdefault((job.name.partition("/")[0], job.queue), []).append(job)
+    for (namespace, queue), jobs in by_route.items():
+        scopes = (namespace, QueueKind.NAMESPACE), (queue, QueueKind.QUEUE)
+        if not any(_is_paused(client, *scope) for scope in scopes):
+            continue
+        # A cluster that cannot reconcile yet answers with no jobs.
+        waiting = {each.job for each in _survey(client, namespace).jobs if each.removed}
+        if names := [job.name for job in jobs if job.name in waiting]:
+            yield (
+                f"{_some(names, len(names))}: removed, but waiting runs would still start; "
+                f"before you resume, run: tocsin job reconcile {namespace}/"
+            )
+
+
+def job_resume_warnings(client: Client, job: Job) -> list[str]:
+    """Call it before the resume, which lets the runs start."""
+    if not (job.held and job.active_run_count):
+        return []
+    return [_starting(each) for each in _survey(client, job.name).jobs]
+
+
+def resume_warnings(client: Client, name: str, kind: QueueKind) -> list[str]:
+    """The same for a namespace or a queue."""
+    if not _is_paused(client, name, kind):
+        return []
+    if kind is QueueKind.NAMESPACE:
+        return _of_namespace(name, _survey(client, name))
+    try:
+        with partial.collecting(None):
+            jobs = islice(client.list_jobs(filter=f"queue={name}"), QUEUE_JOBS_MAX)
+            busy = {job.name for job in jobs if job.active_run_count}
+    except ApiError:
+        return []
+    warnings = []
+    for namespace in sorted({job.partition("/")[0] for job in busy})[:NAMESPACES_MAX]:
+        own = tuple(each for each in _survey(client, namespace).jobs if each.job in busy)
+        warnings += _of_namespace(namespace, Reconciliation(jobs=own, job_count=len(own)))
+    return warnings
+
+
+def _of_namespace(namespace: str, found: Reconciliation) -> list[str]:
+    shown = sorted(found.jobs, key=lambda each: each.job_held)[:JOBS_SHOWN]
+    lines = [f"{each.job}: {_held(each) if each.job_held else _starting(each)}" for each in shown]
+    if more := found.job_count - len(shown):
+        lines.append(f"and {more:,} more jobs")
+    if not all(each.job_held for each in shown):
+        lines.append(
+            f"to update or cancel those that still wait: tocsin job reconcile {namespace}/"
+        )
+    return lines
+
+
+def _starting(job: ReconciledJob) -> str:
+    how = "although the job was removed" if job.removed else "with an earlier definition"
+    return f"{_runs(job)} will execute {how}"
+
+
+def _held(job: ReconciledJob) -> str:
+    return f"stays held, with {_runs(job)}"
+
+
+def _runs(job: ReconciledJob) -> str:
+    count = job.changed_count + job.held_count
+    names = [name.rpartition("/")[2] for name in (*job.changed, *job.held)]
+    return f"{count:,} {'run' if count == 1 else 'runs'} ({_some(names, count)})"
+
+
+def _some(names: list[str], count: int) -> str:
+    return ", ".join(names[:RUNS_SHOWN]) + (", ..." if count > RUNS_SHOWN else "")
+
+
+def _survey(client: Client, parent: str) -> Reconciliation:
+    """A failed survey never refuses the command."""
+    try:
+        return client.reconcile_runs(parent, validate_only=True)
+    except ApiError:
+        return Reconciliation()
+
+
+def _is_paused(client: Client, name: str, kind: QueueKind) -> bool:
+    try:
+        return client.get_queue(name, kind).paused
+    except ApiError:
+        return False

@@ -1,0 +1,98 @@
+"""`tocsin job reconcile`: makes waiting runs agree with the last deploy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import click
+
+from tocsin.cli import _complete, _output
+from tocsin.cli._json import as_json
+from tocsin.cli._names import check_namespace, parent_of
+from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.types import ReconciledJob, Reconciliation
+
+
+@click.command()
+@click.argument("name", metavar="JOB|NAMESPACE/", shell_complete=_complete.jobs)
+@click.option("--dry-run", is_flag=True, help="Show the plan; change nothing.")
+@global_options
+@pass_settings
+def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
+    """Update the waiting runs of changed jobs, and cancel those of removed jobs.
+
+    Run it after a rollback, before you resume. It includes timers, retries and snoozed runs. Each
+    keeps its name, idempotency key, time and own arguments. The command is safe to repeat.
+
+    No timer is cancelled: a removed job is held with its timers. A changed job is held too if one
+    of its runs is running or cannot be updated, and the exit code is then 1.
+
+    \b
+    Examples:
+      tocsin job reconcile shop/ --dry-run
+      tocsin job reconcile shop/
+      tocsin job reconcile shop/remind
+    """
+    with settings.client() as client:
+        found = client.reconcile_runs(parent_of(name), validate_only=dry_run)
+        if name.endswith("/") and not found.job_count:
+            check_namespace(client, name[:-1])
+    if settings.output == "name":
+        for job in found.jobs:
+            click.echo(job.job)
+    else:
+        _output.show_object(
+            settings,
+            lambda: {"dryRun": dry_run, **as_json(found)},
+            name=name,
+            text=lambda: _print(found, dry_run=dry_run),
+        )
+    if not dry_run and any(job.held_count and not job.removed for job in found.jobs):
+        click.get_current_context().exit(1)
+
+
+def _print(found: Reconciliation, *, dry_run: bool) -> None:
+    for job in found.jobs:
+        click.echo(f"{job.job}: {_summary(job, dry_run=dry_run)}")
+        for run, reason in job.held.items():
+            click.echo(_output.safe(f"  {run}: {reason}"))
+        if more := job.held_count - len(job.held):
+            click.echo(f"  and {more:,} more")
+        for advice in () if dry_run else _advice(job):
+            click.echo(f"  {advice}")
+    if more := found.job_count - len(found.jobs):
+        click.echo(f"and {more:,} more jobs")
+    if not found.job_count:
+        click.echo("no unfinished run belongs to a removed job or has an earlier definition")
+
+
+def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
+    update, cancel, hold = "updated", "cancelled", "held"
+    if dry_run:
+        update, cancel, hold = "would update", "would cancel", "would hold"
+    parts = ["removed"] if job.removed else []
+    if job.changed_count:
+        parts.append(f"{cancel if job.removed else update} {_runs(job.changed_count)}")
+    if job.held_count:
+        parts.append(f"{hold} the job, for {_runs(job.held_count)}")
+    return "; ".join(parts)
+
+
+def _advice(job: ReconciledJob) -> Iterator[str]:
+    if job.removed:
+        if job.held_count:
+            yield (
+                "a deploy that defines the job again releases them; to drop them instead: "
+                f"tocsin run cancel --job {job.job} --filter '*' --yes"
+            )
+        return
+    if job.held_count:
+        wait = "let the running attempts end, or " if job.running_count else ""
+        yield f"{wait}cancel them: tocsin run cancel {' '.join(job.held)}"
+        yield f"then check again: tocsin job reconcile {job.job}"
+    if job.job_held:
+        yield f"the job stays held until you run: tocsin job resume {job.job}"
+
+
+def _runs(count: int) -> str:
+    return "1 run" if count == 1 else f"{count:,} runs"

@@ -1,0 +1,44 @@
+"""The result of reconciling waiting runs with a deploy."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReconciledJob:
+    """One job of a `Reconciliation`.
+
+    Attributes:
+        job: The job's name.
+        removed: A sync or a prune has removed the job, so its runs are cancelled, not updated.
+        changed_count: The number of runs that were updated or cancelled.
+        changed: The names of up to 20 of them.
+        held_count: The number of runs that are unchanged, and for which the job is held.
+        held: The reason for each of the first 20 of them, by run name.
+        running_count: How many of `held_count` are running. Their attempts continue.
+        job_held: The job is held now. A dry run does not change that.
+    """
+
+    job: str
+    removed: bool = False
+    changed_count: int = 0
+    changed: tuple[str, ...] = ()
+    held_count: int = 0
+    held: Mapping[str, str] = field(default_factory=dict)
+    running_count: int = 0
+    job_held: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class Reconciliation:
+    """The result of `Client.reconcile_runs`.
+
+    Attributes:
+        jobs: Up to 200 of the jobs that had such runs, by name. Those with held runs are preferred.
+        job_count: The number of jobs that had such runs.
+    """
+
+    jobs: tuple[ReconciledJob, ...] = ()
+    job_count: int = 0

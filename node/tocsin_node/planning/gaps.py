@@ -1,0 +1,215 @@
+"""The times that never ran because their job was deleted, and then created again.
+
+They are in no ledger, so only `backfill --again` runs them. A time leaves the gap once it has a run
+or a result. Only a job's latest deletion is known, because its results are deleted with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import SECOND_MS, Condition, Job, JobSpec, ScheduleKind, namespace_of
+from tocsin_node.core.store import after_results
+from tocsin_node.core.store.removed import Removed
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import windows
+from tocsin_node.planning.needs import time_text
+from tocsin_node.planning.timeline import skipping_calendars
+from tocsin_node.schedule import BadSchedule, Exclusion, Timetable
+
+COUNTED_MAX = 200  # times of one stretch
+STRETCHES_MAX = 3  # that one answer names for a job
+UPSTREAM_MAX = 20  # jobs that are followed to the schedule that starts an `after` job
+_END_MS = 2**53
+
+
+class Stretch(NamedTuple):
+    """Consecutive times that never ran. Both ends are inclusive."""
+
+    first_ms: int
+    last_ms: int
+    size: int
+    is_exact: bool  # otherwise there are more than `size`
+
+
+class Report(NamedTuple):
+    time_count: int = 0  # a lower bound if a note says so
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """The times of a timetable in (after_ms, until_ms], without those that have run since.
+
+    Attributes:
+        source: the job whose backfill runs them, or "" if none can.
+        filled: sorted intervals of times that have a run or result, both ends inclusive.
+        is_restored: the job came back from a backup, with the anchor of the deleted one.
+    """
+
+    job: str
+    source: str
+    after_ms: int
+    until_ms: int
+    table: Timetable
+    exclusion: Exclusion | None
+    filled: Sequence[tuple[int, int]]
+    is_restored: bool = False
+
+    def stretches(self, first_ms: int, last_ms: int) -> Iterator[Stretch]:
+        after_ms, until_ms = max(self.after_ms, first_ms - 1), min(self.until_ms, last_ms)
+        for from_ms, to_ms in (*self.filled, (_END_MS, _END_MS)):
+            if after_ms >= until_ms:
+                return
+            if to_ms <= after_ms:
+                continue
+            if (stretch := self._stretch(after_ms, min(from_ms - 1, until_ms))) is not None:
+                yield stretch
+            after_ms = to_ms
+
+    def report(self, first_ms: int = 0, last_ms: int = _END_MS) -> Report:
+        found = list(islice(self.stretches(first_ms, last_ms), STRETCHES_MAX + 1))
+        notes = [self._note(each) for each in found[:STRETCHES_MAX]]
+        if len(found) > STRETCHES_MAX:
+            notes.append(f"further times from {time_text(found[-1].first_ms)} on never ran either")
+        return Report(sum(each.size for each in found), tuple(notes))
+
+    def _stretch(self, after_ms: int, until_ms: int) -> Stretch | None:
+        examined = list(islice(self.table.between(after_ms, until_ms), COUNTED_MAX + 1))
+        times = examined
+        if self.exclusion is not None:
+            times = [ms for ms in examined if not self.exclusion.excluded(ms // SECOND_MS)]
+        if len(examined) > COUNTED_MAX:
+            last_ms = self.table.latest_at_or_before(until_ms, after_ms) or until_ms
+            return Stretch(examined[0], last_ms, len(times), is_exact=False)
+        return Stretch(times[0], times[-1], len(times), is_exact=True) if times else None
+
+    def _note(self, stretch: Stretch) -> str:
+        first, last = time_text(stretch.first_ms), time_text(stretch.last_ms)
+        count = str(stretch.size) if stretch.is_exact else f"at least {stretch.size}"
+        times = f"its time {first}" if first == last else f"{count} times from {first} to {last}"
+        fact = f"it was deleted, so {times} never ran"
+        if not self.source:
+            return (
+                f"{fact}; an interval without a start cannot be backfilled, so to run it once: "
+                f"tocsin job trigger {self.job}"
+            )
+        how = "" if self.source == self.job else f", by running {self.source} again"
+        return (
+            f"{fact}; to fill the gap{how}: "
+            f"tocsin job backfill {self.source} --from {first} --to {last} --again"
+        )
+
+
+def report(state: State, job: Job, first_ms: int = 0, last_ms: int = _END_MS) -> Report:
+    """What never ran of a stored job between two instants, inclusive."""
+    gap = of_job(state, job)
+    return Report() if gap is None else gap.report(first_ms, last_ms)
+
+
+def of_job(state: State, job: Job) -> Gap | None:
+    deletion = _deletion(state, job.name)
+    current = state.job(job.name)
+    if deletion is None or current is None or current.uid != job.uid:
+        return None
+    # A restored job has its earlier anchor, and its ledger begins when it returned.
+    begin_ms = max(job.anchor_time_ms, state.ledger[job.name].floor_ms)
+    until_ms = min(job.create_time_ms, begin_ms)
+    return _gap(state, deletion, current.template, anchor_ms=job.anchor_time_ms, until_ms=until_ms)
+
+
+def creation_warnings(state: State, name: str, spec: JobSpec, now_ms: int) -> tuple[str, ...]:
+    """The notes about the gap that a job has if it is created now."""
+    deletion = _deletion(state, name)
+    if deletion is None or (calendars := state.current_calendars(spec)) is None:
+        return ()
+    spec = replace(spec, calendars=calendars)
+    gap = _gap(state, deletion, spec, anchor_ms=now_ms, until_ms=now_ms)
+    return () if gap is None else gap.report().notes
+
+
+def _deletion(state: State, name: str) -> Removed | None:
+    # Before schema 11, only a deletion that kept its archived runs left a record.
+    records = (*state.deleted_schedules.of(name), *state.removed.of(name)[-1:])
+    latest = max(records, key=lambda each: each.time_ms, default=None)
+    return None if latest is None or state.access.is_earlier(name, latest.time_ms) else latest
+
+
+def _gap(
+    state: State, deletion: Removed, spec: JobSpec, *, anchor_ms: int, until_ms: int
+) -> Gap | None:
+    try:
+        if spec.schedules:
+            return _of_schedules(state, deletion, spec, anchor_ms=anchor_ms, until_ms=until_ms)
+        return _of_follower(state, deletion, spec, until_ms)
+    except BadSchedule:
+        return None
+
+
+def _of_schedules(
+    state: State, deletion: Removed, spec: JobSpec, *, anchor_ms: int, until_ms: int
+) -> Gap | None:
+    name = source = deletion.name
+    # A past `at` time runs when its job is created.
+    schedules = tuple(each for each in spec.schedules if each.kind is not ScheduleKind.AT)
+    if not schedules:
+        return None
+    after_ms = deletion.time_ms
+    if deletion.next_time_ms:  # The job may have been paused for long before it was deleted.
+        after_ms = min(after_ms, deletion.next_time_ms - 1)
+    is_restored = anchor_ms <= after_ms
+    intervals = [each.every_ms for each in schedules if each.every_ms and not each.start_time_ms]
+    if len(intervals) == len(schedules) and not is_restored:
+        # The new job counts from its own creation, so these are the deleted job's times.
+        anchor_ms = deletion.next_time_ms - min(intervals) if deletion.next_time_ms else after_ms
+        source = ""
+    stored = state.retention.of(name)
+    after_ms = max(after_ms, stored.floor_ms or 0)  # Up to there, a backfill may be forgotten.
+    ended = ((time_ms, time_ms) for time_ms in stored.times())
+    filled = sorted([*ended, *_unfinished_periods(state, name)])
+    table = Timetable.build(schedules, anchor_time_ms=anchor_ms)
+    exclusion = skipping_calendars(state, spec)
+    return Gap(name, source, after_ms, until_ms, table, exclusion, filled, is_restored)
+
+
+def _of_follower(state: State, deletion: Removed, spec: JobSpec, until_ms: int) -> Gap | None:
+    """An `after` job lacks the times of the first scheduled job above it in its namespace."""
+    name = deletion.name
+    upstream = source = _upstream(state, name, spec)
+    for _ in range(UPSTREAM_MAX):
+        if source is not None and not source.template.schedules:
+            source = _upstream(state, name, source.template)
+    if upstream is None or source is None or not source.template.schedules:
+        return None
+    stored = after_results.of(state, name, upstream.name)
+    # If the upstream job was deleted too, its own gap has the times before its return.
+    after_ms = max(deletion.time_ms, upstream.create_time_ms, stored.floor_ms)
+    filled = [
+        (each.period(each.first_ms).from_ms, each.period(each.last_ms).to_ms)
+        for each in stored.series
+    ]
+    # A time whose upstream run is unfinished will still start the job.
+    for job in {name, upstream.name, source.name}:
+        filled += _unfinished_periods(state, job)
+    table, exclusion = windows.timetable(source), skipping_calendars(state, source.template)
+    until_ms = min(until_ms, source.mark_time_ms)
+    return Gap(name, source.name, after_ms, until_ms, table, exclusion, sorted(filled))
+
+
+def _upstream(state: State, name: str, spec: JobSpec) -> Job | None:
+    for after in spec.after:
+        is_own = namespace_of(after.job) == namespace_of(name)
+        if is_own and after.condition is not Condition.FAILURE:
+            return state.job(after.job)
+    return None
+
+
+def _unfinished_periods(state: State, job: str) -> Iterator[tuple[int, int]]:
+    for run in (*state.untriggered.get(job, ()), *state.active.get(job, ())):
+        if (period := state.runs[run].origin.period) is not None:
+            yield period.from_ms, period.to_ms

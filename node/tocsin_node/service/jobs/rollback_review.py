@@ -1,0 +1,35 @@
+"""The warnings for a definition that may undo a bad deploy."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from tocsin_node.core.command import ReconcileRuns
+from tocsin_node.core.model import Job, JobSpec, ScopeKind, namespace_of
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.by_request import reconciling
+from tocsin_node.core.rules.definitions import chains
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import outdated
+
+_RUNS_MAX = 1_000  # the most runs of the job that are examined
+
+
+def of_stopped_runs(state: State, job: Job, spec: JobSpec) -> list[str]:
+    """Warns if the end of a namespace's or queue's pause would start an earlier definition."""
+    namespace = namespace_of(job.name)
+    scopes = (ScopeKind.NAMESPACE, namespace), (ScopeKind.QUEUE, job.template.queue)
+    is_paused = any(gate.paused for gate in map(state.gates.get, scopes) if gate is not None)
+    if not is_paused or state.schema < ReconcileRuns.schema:
+        return []
+    for name in islice(outdated.unfinished(state, job.name), _RUNS_MAX):
+        run = state.runs[name]
+        if run is chains.unstarted(state, job.name) or offboarding.is_earlier(state, run):
+            continue
+        is_changed = reconciling.differs(state.spec_of(run), spec)
+        if is_changed or outdated.is_off_schedule(run, job, spec):
+            return [
+                "waiting runs keep an earlier definition; before you resume, run: "
+                f"tocsin job reconcile {namespace}/"
+            ]
+    return []

@@ -1,0 +1,201 @@
+"""ReconcileRuns: the step after a rollback. core/rules/by_request/reconciling.py has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable
+from dataclasses import dataclass
+from itertools import chain
+
+from msgspec.structs import replace
+
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.core import command as commands
+from tocsin_node.core import machine
+from tocsin_node.core.model import Run
+from tocsin_node.core.rules.by_request import reconciling, updating
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.resources import splitting
+from tocsin_node.planning import outdated
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service import status
+from tocsin_node.service._pages import Slices, SortedNames
+from tocsin_node.service._sweeps import Sweeps
+from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.job_scope import batches
+from tocsin_node.service.jobs._lookup import require_job
+from tocsin_node.service.stalls.updates import BATCH_BYTES, BATCH_RUNS
+
+JOBS_NAMED = 200
+RUNS_NAMED = 20  # of each job, in each list
+_CHANGED_MEANWHILE = "it changed during this request"
+
+
+class Reconciling(ServiceBase):
+    def __init__(
+        self, replica: Replica, slices: Slices, sweeps: Sweeps, names: Callable[[], SortedNames]
+    ) -> None:
+        super().__init__(replica)
+        self._slices = slices
+        self._sweeps = sweeps
+        self._names = names
+
+    async def ReconcileRuns(  # noqa: N802
+        self, request: job_pb2.ReconcileRunsRequest, context: CallContext
+    ) -> job_pb2.ReconcileRunsResponse:
+        faults, dry_run = Violations(), request.validate_only
+        parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
+        if not request.parent:
+            faults.add("parent", "a namespace or a job is required")
+        body = request.parent, dry_run
+        key = self._key(context, "ReconcileRuns", request.request_id, faults, *body)
+        faults.refuse_if_any()
+        await self._fresh(False, context)
+        self._require_schema(commands.ReconcileRuns.schema)
+        jobs: Iterable[str] = chain.from_iterable(batches(self._names(), f"{parent.namespace}/"))
+        if parent.job:
+            jobs = [require_job(self._replica.state, parent.job).name]
+        response = await self._sweeps.run(
+            key,
+            lambda: self._each(jobs, key, context.caller, dry_run=dry_run),
+            holder=parent.namespace,
+            timeout=context.timeout_s(),
+        )
+        if response is None:
+            return job_pb2.ReconcileRunsResponse(in_progress=True)
+        # The pass has missed jobs if the namespace has left this shard meanwhile.
+        probe = commands.ReconcileRuns(key, f"{parent.namespace}/", (), last=True, hold=False)
+        if not dry_run and (refused := machine.refusal(self._replica.state, probe)) is not None:
+            raise status.of_rejected(refused)
+        return response
+
+    async def _each(
+        self, jobs: Iterable[str], key: commands.RequestKey, caller: Caller, *, dry_run: bool
+    ) -> job_pb2.ReconcileRunsResponse:
+        response, pace = job_pb2.ReconcileRunsResponse(), self._slices.begin()
+        held, others = list[job_pb2.ReconciledJob](), list[job_pb2.ReconciledJob]()
+        for name in jobs:
+            await pace.pause_if_expired()
+            # Each job stores its count under its own id, so that a repeated request reports it.
+            own_key = replace(key, id=f"{key.id}.{name.partition('/')[2]}")
+            one = _JobPass(self._replica, own_key, name, caller, pace)
+            found = await (one.plan() if dry_run else one.apply())
+            if found.changed_count or found.held_count:
+                response.job_count += 1
+                named = held if found.held_count else others
+                if len(named) < JOBS_NAMED:
+                    named.append(found)
+        response.jobs.extend(sorted([*held, *others][:JOBS_NAMED], key=lambda each: each.job))
+        return response
+
+
+@dataclass(frozen=True, slots=True)
+class _JobPass:
+    """One pass over a job's unfinished runs. A pass that is interrupted can be repeated."""
+
+    replica: Replica
+    key: commands.RequestKey
+    job: str
+    caller: Caller
+    pace: TimeSlice
+
+    async def plan(self) -> job_pb2.ReconciledJob:
+        found, updated_parents = self._result(), set[str]()
+        async for run, obstacle in self._affected():
+            child = run.origin.child
+            if obstacle and not (child and child.parent in updated_parents):
+                _note_held(found, run, obstacle)
+                continue
+            found.changed_count += 1
+            _note_changed(found, run)
+            if run.is_parent:
+                updated_parents.add(run.name)
+        return found
+
+    async def apply(self) -> job_pb2.ReconciledJob:
+        state, found = self.replica.state, self._result()
+        if not updating.progress(state, self.key).is_done:
+            await self._change(found, children=False)
+            await self._change(found, children=True)
+        could_start = False
+        async for run, obstacle in self._affected():
+            _note_held(found, run, obstacle or _CHANGED_MEANWHILE)
+            could_start |= not holds.is_held(state, run)
+        found.changed_count = updating.progress(state, self.key).total
+        if found.changed_count or found.held_count:
+            pause = holds.pause_of(state, self.job)
+            # A backfill or a new timer could otherwise start a removed job.
+            needs_hold = found.removed or found.held_count > 0
+            has_hold = pause.hold_index > 0 and not pause.until_ms and not could_start
+            await self._propose((), last=True, hold=needs_hold and not has_hold)
+        found.job_held = holds.is_holding(state, self.job)
+        return found
+
+    def _result(self) -> job_pb2.ReconciledJob:
+        state, job = self.replica.state, self.job
+        return job_pb2.ReconciledJob(
+            job=job, removed=holds.is_removed(state, job), job_held=holds.is_holding(state, job)
+        )
+
+    async def _affected(self) -> AsyncIterator[tuple[Run, str]]:
+        for children in (False, True):
+            async for each in self._among(children=children):
+                yield each
+
+    async def _among(self, *, children: bool) -> AsyncIterator[tuple[Run, str]]:
+        """Yields each affected run, with the reason why it cannot be changed, or ""."""
+        state = self.replica.state
+        own = state.run_indexes.get(self.job)
+        if own is None or not (own.outdated or holds.is_removed(state, self.job)):
+            return
+        for name in list(outdated.unfinished(state, self.job, children=children)):
+            await self.pace.pause_if_expired()
+            run, job = state.runs.get(name), state.job(self.job)
+            if run is None or job is None or self.caller.is_hidden(state, run):
+                continue
+            is_defined = not holds.is_removed(state, self.job)
+            if is_defined and outdated.is_off_schedule(run, job, job.template):
+                yield run, outdated.OFF_SCHEDULE
+            elif reconciling.is_affected(state, run):
+                yield run, reconciling.obstacle(state, run)
+
+    async def _change(self, found: job_pb2.ReconciledJob, *, children: bool) -> None:
+        batch, size_bytes = list[str](), 0
+        async for run, obstacle in self._among(children=children):
+            if obstacle:
+                continue
+            _note_changed(found, run)
+            batch.append(run.name)
+            size_bytes += run.origin.input_bytes + len(self.replica.state.jobs[run.job].payload)
+            if len(batch) >= BATCH_RUNS or size_bytes >= BATCH_BYTES:
+                await self._propose_all(batch)
+                batch, size_bytes = [], 0
+        await self._propose_all(batch)
+
+    async def _propose_all(self, names: list[str]) -> None:
+        while part := splitting.cancellable(self.replica.state, names):
+            await self._propose(part, last=False, hold=False)
+            names = names[len(part) :]
+
+    async def _propose(self, names: tuple[str, ...], *, last: bool, hold: bool) -> None:
+        command = commands.ReconcileRuns(self.key, self.job, names, last, hold)
+        if (refused := machine.refusal(self.replica.state, command)) is not None:
+            raise status.of_rejected(refused)
+        if self.replica.state.job(self.job) is not None:
+            await self.replica.execute(command)
+
+
+def _note_changed(found: job_pb2.ReconciledJob, run: Run) -> None:
+    if len(found.changed) < RUNS_NAMED:
+        found.changed.append(run.name)
+
+
+def _note_held(found: job_pb2.ReconciledJob, run: Run, reason: str) -> None:
+    found.held_count += 1
+    found.running_count += reason == reconciling.RUNNING
+    if len(found.held) < RUNS_NAMED:
+        found.held[run.name] = reason

@@ -1,0 +1,120 @@
+"""The times at which a job was deleted are named until they have run, and never run unasked."""
+
+import pytest
+
+from tests.support.deploys import HOURLY, shop  # noqa: F401
+from tests.support.losses import site  # noqa: F401
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+BACKUP = {"cron": HOURLY, "keep_runs": 1}
+REPAIR = "job repair shop/backup --from 2027-01-01"
+VIEWS = (REPAIR, "job audit shop/", "job grid shop/ --by hour")
+
+
+async def lose_three_hours(shop, backup=BACKUP, other=None, *, prunes=True):
+    """The job runs at 01:00 and 05:00, and is deleted between. Returns the rollback's output."""
+    other = other or {}
+    assert "never ran" not in shop.deploy("good", other=other, backup=backup)
+    await shop.cluster.advance("1h")
+    if prunes:
+        shop.deploy("good", other=other)
+    else:
+        shop.tocsin("job delete shop/backup")
+    await shop.cluster.advance("3h")
+    output = shop.deploy("good", other=other, backup=backup)
+    await shop.cluster.advance("1h")
+    return output
+
+
+@pytest.mark.parametrize("prunes", [True, False], ids=["pruned", "deleted"])
+@pytest.mark.parametrize("view", [None, *VIEWS])
+async def test_each_view_names_the_gap_and_the_backfill_that_fills_it(shop, view, prunes):
+    output = await lose_three_hours(shop, prunes=prunes)
+    output = shop.tocsin(view) if view else output
+    assert "3 times from 2027-01-01T02:00:00Z to 2027-01-01T04:00:00Z never ran" in output
+    await shop.cluster.advance(5)
+    assert shop.hours("backup") == [1, 5]
+    shop.follow(output)
+    await shop.cluster.advance(5)
+    assert shop.hours("backup") == [1, 2, 3, 4, 5]
+    assert not any("deleted" in shop.tocsin(each) for each in VIEWS)
+
+
+async def test_a_gap_counts_only_in_the_period_that_was_asked_for(shop):
+    await lose_three_hours(shop)
+    assert "1 of 4 times succeeded" in shop.tocsin(REPAIR)
+    assert "1 of 2 times succeeded" in shop.tocsin(f"{REPAIR}T04:00Z")
+    assert "deleted" not in shop.tocsin(f"{REPAIR}T04:01Z")
+    assert "deleted" not in shop.tocsin("job audit shop/ --from 2027-01-01T04:00Z")
+    (row,) = (await shop.client.job_grid("shop/backup", period="hour")).rows
+    assert [cell.state for cell in row.cells[-5:]] == ["", *["deleted"] * 3, "succeeded"]
+    day = (await shop.client.job_grid("shop/backup")).rows[0].cells[-1]
+    assert (day.state, day.count, day.succeeded_count) == ("deleted", 4, 1)
+
+
+async def test_the_advice_repeats_no_time_that_was_filled_or_is_waiting(shop):
+    await lose_three_hours(shop)
+    shop.tocsin("queue pause default")
+    shop.tocsin("job backfill shop/backup --again --from 2027-01-01T03:00Z --to 2027-01-01T03:00Z")
+    await shop.cluster.advance(1)
+    for line in shop.tocsin("job audit shop/backup").splitlines()[-2:]:
+        shop.follow(line)
+        await shop.cluster.advance(1)
+    shop.tocsin("queue resume default")
+    await shop.cluster.advance(5)
+    assert shop.hours("backup") == [1, 2, 3, 4, 5]
+
+
+async def test_the_gap_begins_when_a_prune_paused_the_job(shop):
+    shop.deploy("good", other={}, backup=BACKUP)
+    await shop.client.trigger("shop/backup", delay=5)
+    shop.deploy("good", code=1, other={})
+    await shop.cluster.advance("2h")
+    shop.deploy("good", other={})
+    await shop.cluster.advance("1h")
+    shop.calls.clear()
+    shop.follow(shop.deploy("good", other={}, backup=BACKUP))
+    await shop.cluster.advance(5)
+    assert shop.hours("backup") == [1, 2, 3]
+
+
+async def test_an_after_job_lacks_the_times_of_its_upstream_job(shop):
+    output = await lose_three_hours(shop, {"after": ["shop/other"]}, {"cron": HOURLY})
+    assert all("3 times" in shop.tocsin(each) for each in VIEWS)
+    shop.follow(output)
+    await shop.cluster.advance(5)
+    assert shop.hours("backup") == [1, 2, 3, 4, 5]
+    assert not any("deleted" in shop.tocsin(each) for each in VIEWS)
+
+
+async def test_an_interval_without_a_start_can_only_be_triggered(shop):
+    output = await lose_three_hours(shop, {"every": "50m"})
+    assert "3 times from 2027-01-01T02:10:00Z to 2027-01-01T03:50:00Z never ran" in output
+    shop.calls.clear()
+    shop.follow(output)
+    await shop.cluster.advance(1)
+    assert shop.seen() == [("backup", "good", "")]
+
+
+@pytest.mark.parametrize(
+    ("command", "job"),
+    [
+        ("job delete red/idle", "red/idle"),
+        ("job delete --filter namespace=red --yes", "red/idle"),
+        ("notification delete red/ops", "red/ops"),
+    ],
+)
+async def test_a_deletion_can_keep_the_history(site, command, job):
+    archived = (await site.census())[2]
+    assert "keeping 5 archived runs" in site.tocsin(f"{command} --keep-history").stderr
+    assert job.removeprefix("red/") not in await site.names()
+    assert (await site.census())[2] == archived
+    assert len(site.json(f"run list {job}")) == 5
+
+
+async def test_without_an_archive_keeping_the_history_deletes_nothing(shop):
+    shop.deploy("good", backup={})
+    assert "needs the archive" in shop.tocsin("job delete shop/backup --keep-history", code=1)
+    shop.tocsin("job get shop/backup")

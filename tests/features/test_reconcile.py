@@ -1,0 +1,156 @@
+"""`job reconcile` after a rollback, and what a deploy and a resume say about it."""
+
+import pytest
+
+from tests.support.deploys import HOURLY, shop  # noqa: F401
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+ALLOW = {"overlap": "allow"}
+
+
+async def roll_back(shop, stop="namespace pause shop --team"):
+    """Leaves a waiting run of a removed job, and one of a changed job."""
+    shop.deploy("bad", report={"cron": HOURLY}, purge={"cron": HOURLY})
+    shop.tocsin(stop)
+    await shop.cluster.advance("1h")
+    return shop.deploy("good", code=1, report={"cron": HOURLY})
+
+
+@pytest.mark.parametrize("scope", ["namespace {} shop --team", "queue {} default"])
+async def test_the_step_that_a_rollback_names_keeps_the_bad_deploy_from_running(shop, scope):
+    output = await roll_back(shop, scope.format("pause"))
+    assert output.count("before you resume") == 2
+    shop.follow(output, "job reconcile")
+    assert "warning" not in shop.tocsin(scope.format("resume"))
+    await shop.cluster.advance(1)
+    assert shop.seen() == [("report", "good", "")]
+    assert "deleted" in shop.deploy("good", report={"cron": HOURLY})
+
+
+@pytest.mark.parametrize("scope", ["namespace {} shop --team", "queue {} default"])
+async def test_a_plain_resume_names_the_runs_and_starts_them(shop, scope):
+    await roll_back(shop, scope.format("pause"))
+    plan = shop.tocsin("job reconcile shop/ --dry-run")
+    assert plan == "shop/purge: removed; would cancel 1 run\nshop/report: would update 1 run\n"
+    output = shop.tocsin(scope.format("resume"))
+    assert "purge: 1 run (20270101T010000Z) will execute although the job was removed" in output
+    assert "report: 1 run (20270101T010000Z) will execute with an earlier definition" in output
+    await shop.cluster.advance(1)
+    assert shop.seen() == [("purge", "bad", ""), ("report", "bad", "")]
+
+
+async def test_the_advice_of_a_resume_saves_the_runs_that_still_wait(shop):
+    shop.deploy("bad", remind={})
+    await shop.client.trigger("shop/remind", delay="1h")
+    shop.stop()
+    shop.deploy("good", remind={})
+    shop.follow(await shop.resume())
+    await shop.cluster.advance("1h")
+    assert shop.seen() == [("remind", "good", "")]
+
+
+@pytest.mark.parametrize("overlap", ["allow", "queue_all", "per_key"])
+async def test_timers_retries_and_snoozes_keep_their_keys_arguments_and_times(shop, overlap):
+    shop.deploy("bad", remind=ALLOW)
+    keys = {}
+    for who, delay in ("fails", None), ("snoozes", None), ("later", "1h"):
+        run = await shop.client.trigger("shop/remind", args={"who": who}, key=who, delay=delay)
+        keys[who] = run.idempotency_key
+    await shop.cluster.advance(1)
+    shop.stop()
+    shop.deploy("good", remind={"overlap": overlap})
+    for _ in range(2):
+        (job,) = (await shop.client.reconcile_runs("shop", request_id="once")).jobs
+        assert (job.changed_count, job.held_count) == (3, 0)
+    await shop.resume()
+    assert shop.seen() == [("remind", "good", "fails")]
+    await shop.cluster.advance("1h")
+    assert shop.seen() == [("remind", "good", who) for who in sorted(keys)]
+    assert {call.who: call.context.idempotency_key for call in shop.calls} == keys
+    assert [call.context.attempt for call in shop.calls] == [2, 1, 1]
+    assert not any(call.context.checkpoint for call in shop.calls)
+
+
+async def test_the_parts_of_a_started_run_are_updated_or_cancelled(shop):
+    shop.deploy("bad", report={"parts": 3}, purge={"parts": 3})
+    shop.stop()
+    for job in "report", "purge":
+        await shop.client.trigger(f"shop/{job}", args={"who": "ann"})
+    await shop.cluster.advance(1)
+    shop.deploy("good", code=1, report={"parts": 3})
+    assert "report: would update 4 runs\n" in shop.tocsin("job reconcile shop/ --dry-run")
+    assert "report: updated 4 runs\n" in shop.tocsin("job reconcile shop/")
+    await shop.resume()
+    assert shop.seen() == [("report", "good", "ann")] * 3
+
+
+async def test_the_timers_of_a_removed_job_wait_for_its_corrected_definition(shop):
+    shop.deploy("bad", other={}, remind={})
+    timer = await shop.client.trigger("shop/remind", args={"who": "ann"}, delay=5)
+    shop.stop()
+    await shop.cluster.advance(10)
+    assert timer.name in shop.follow(shop.deploy("good", code=1, other={}), "job reconcile")
+    assert "shop/remind: stays held" in await shop.resume()
+    assert shop.seen() == []
+    shop.deploy("fixed", other={}, remind={})
+    await shop.cluster.advance(1)
+    assert shop.seen() == [("remind", "fixed", "ann")]
+
+
+@pytest.mark.parametrize(
+    ("who", "bad", "good", "reason"),
+    [
+        ("lingers", {}, {}, "it is running"),
+        ("fails", {}, {"max_attempts": 1}, "all the attempts"),
+        ("fails", {}, {"parts": 2}, "parts or hosts"),
+        ("fails", {}, {"params": {"who": {"choices": ["a"], "default": "a"}}}, "does not fit"),
+        ("ann", {"cron": "* * * * * *"}, {"cron": HOURLY}, "not in the job's current schedule"),
+    ],
+)
+async def test_a_run_that_cannot_be_updated_is_held_and_named(shop, who, bad, good, reason):
+    shop.deploy("bad", remind=bad)
+    await shop.client.trigger("shop/remind", args={"who": who})
+    await shop.cluster.advance(1)
+    shop.stop()
+    await shop.cluster.advance(2)
+    shop.deploy("good", remind=good)
+    output = shop.tocsin("job reconcile shop/", code=1)
+    assert reason in output
+    await shop.resume()
+    assert shop.seen() == []
+    shop.follow(output)
+    await shop.client.trigger("shop/remind", delay=1)
+    await shop.cluster.advance(60)
+    assert {call.version for call in shop.calls} == {"good"}
+
+
+async def test_an_earlier_hold_neither_exempts_such_a_run_nor_ends_by_itself(shop):
+    shop.deploy("bad", remind={})
+    shop.tocsin("job pause shop/remind --hold --until 2027-01-01T00:30:30Z")
+    await shop.client.trigger("shop/remind", args={"who": "fails"})
+    await shop.cluster.advance(1)
+    shop.stop()
+    shop.deploy("good", remind={"max_attempts": 1})
+    shop.tocsin("job reconcile shop/remind", code=1)
+    await shop.resume()
+    assert shop.seen() == []
+    assert "with an earlier definition" in shop.tocsin("job resume shop/remind")
+
+
+async def test_a_rollback_says_how_to_hold_a_removed_job_that_a_person_paused(shop):
+    shop.deploy("bad", other={}, purge={})
+    shop.stop()
+    await shop.client.trigger("shop/purge")
+    shop.tocsin("job pause shop/purge")
+    shop.follow(shop.deploy("good", other={}), "job pause")
+    await shop.resume()
+    assert shop.seen() == []
+
+
+async def test_a_wrong_name_is_an_error(shop):
+    shop.deploy("good", other={})
+    assert "no unfinished run" in shop.tocsin("job reconcile shop/")
+    for name, code in ("shp/", 3), ("shop", 3), ("shop/none", 3), ("/", 2), ("'A b/'", 2):
+        shop.tocsin(f"job reconcile {name}", code=code)
