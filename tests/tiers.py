@@ -98,6 +98,7 @@ SLOW_PATHS = (
     "web/test_log_repair.py",
     "web/test_log_transport.py",
     "web/test_logs.py",
+    "web/test_reported_logs.py",
     "web/test_sessions.py",
     "web/test_sign_in.py",
     "web/test_stalls.py",
