@@ -130,15 +130,20 @@ class OwnTimesOnly(Check):
 class CalledAhead(Check):
     """A new leader that has time before the crowd is due uses it to call the crowd's workers."""
 
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._returned = set()  # Shards may spread their leaders later, so only one return counts.
+
     def received(self, worker, frame):
         sim, scenario, team = self.sim, self.sim.scenario, worker.team
         if not (sim.is_varied and frame.HasField("welcome") and worker.had_all_standbys):
             return
         is_needed = len(team.workers) == 1 and team.jobs[0].final_times
         is_affected = frame.welcome.shard == team.shard == scenario.fault_shard
-        if not scenario.leader_fault:
+        if not (scenario.leader_fault and is_affected) or worker.id in self._returned:
             return
-        if is_needed and is_affected and not (worker.plan.fate or frame.welcome.relayed):
+        self._returned.add(worker.id)
+        if is_needed and not (worker.plan.fate or frame.welcome.relayed):
             waited_s = sim.world.now - scenario.fault_time - scenario.election_s
             had_time = scenario.fault_time + scenario.election_s + LATE_S_MAX < DUE
             assert waited_s < LATE_S_MAX or not had_time, f"{worker.id} waited {waited_s:.1f} s"
