@@ -81,16 +81,37 @@ class Bystander(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._overtaken = Counter()  # by the bystander's run, and the try of another run
+        self._suspended_ms = -math.inf
 
     def tick(self):
         life = self.history.jobs.get(BYSTANDER)
-        if life and not life.paused and self.sim.is_calm:
-            late = life.undecided(self.history.now_ms - IDLE_MS_MAX)
+        if self._edits_reach_the_ceiling():
+            self._suspended_ms = self.history.now_ms
+        since_ms = self.history.now_ms - IDLE_MS_MAX
+        if life and not life.paused and self.sim.is_calm and self._suspended_ms < since_ms:
+            late = life.undecided(since_ms)
             assert not late, f"{BYSTANDER} does not fire; {len(self.history.waiting())} runs wait"
+
+    def _edits_reach_the_ceiling(self):
+        """Each edit can add a waiting run, and a few edits are a quarter of these low limits."""
+        limit = self.sim.limits["pending_runs"]
+        if self.history.waiting_count() < 1.25 * limit:
+            return False
+        waiting = self.history.waiting()
+        largest = max(Counter(site.team_of(run.name) for run in waiting).values())
+        counted = self.history.waiting_count() - max(0, largest - limit)
+        outdated = {
+            (run.life, run.shown.version)
+            for run in waiting
+            if run.times and not run.was_assigned and run.definition != run.life.definition
+        }
+        return counted - len(outdated) < 1.25 * limit <= counted
 
     def answered(self, request):
         if request.user.name == site.team_of(BYSTANDER):
             error = request.error
+            if error and error.reason == "QUOTA_EXCEEDED" and self._edits_reach_the_ceiling():
+                return
             assert not error or error.reason == "RUN_NOT_FOUND", f"it was refused: {error}"
 
     def called(self, run, call):
