@@ -8,6 +8,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core import schemas
 from tocsin_node.core.access import NamespacePolicy, Offboarding
 from tocsin_node.core.model import FanOut, Need, Overlap, RetryPolicy, ScopeKind
+from tocsin_node.core.rules.runs import REPLACED
 from tocsin_node.leader import incidents
 from tocsin_node.leader.stalls import expired
 
@@ -400,3 +401,21 @@ def test_a_run_is_overtaken_by_a_success_that_directly_follows_another(t):
     t.at(35, lambda: t.send(A))
     t.until(2 * HOUR)
     assert t.events() == [("blocked", 11 + 3 + 31)]
+
+
+def test_a_triggered_run_that_is_replaced_on_its_host_is_still_due(t):
+    t.done(c.JoinHost("web1", ("default",), "", ()))
+    t.job(A, overlap=Overlap.CANCEL_RUNNING, fan_out=FanOut())
+    parent = t.send(A)
+    t.done(c.AdvanceParent(parent))
+    t.done(c.EndChildren((f"{parent}@web1",), t.state.index, REPLACED))
+    t.until(HOUR)
+    assert t.events() == [("blocked", 31)]
+    assert "replaced before it finished" in t.incidents()[0].message
+
+
+def test_runs_that_are_replaced_in_an_entry_of_their_own_are_still_due(t):
+    t.job(A, overlap=Overlap.CANCEL_RUNNING)
+    t.done(c.CancelRuns(t.request(), (t.send(A),), REPLACED))
+    t.until(HOUR)
+    assert t.events() == [("blocked", 31)]

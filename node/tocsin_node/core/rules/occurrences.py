@@ -51,7 +51,6 @@ _ALLOW, _RUN, _SKIPPED, _COALESCED = Overlap.ALLOW, Outcome.RUN, Outcome.SKIPPED
 _MISFIRE, _SCHEDULE = Cause.MISFIRE, Cause.SCHEDULE
 _BEHIND_REASONS = {Outcome.MISSED: "misfire", Outcome.SKIPPED: "pause"}
 USED_UP = "max_runs"  # the ledger's reason for times after the last allowed run
-REPLACED = "a newer run of its job is due"  # why `cancel_running` cancels a run
 # Under `queue_all`, once a job has this many waiting runs, the newest covers further occurrences.
 QUEUE_ALL_MAX = 100
 
@@ -292,8 +291,7 @@ def _overlap(state: State, job: Job, own: RunIndex, decision: Decision) -> tuple
         return _COALESCED, waiting
     if policy is Overlap.CANCEL_RUNNING:
         for name in sorted(own.active):
-            outcomes.run_dropped(state, state.runs[name], Loss.REPLACED)
-            runs.cancel(state, state.runs[name], REPLACED)
+            runs.cancel(state, state.runs[name], runs.REPLACED)
     return _RUN, ""
 
 

@@ -49,6 +49,7 @@ CHECKPOINT_BYTES_MAX = 16 * 1024
 DEADLINE = "deadline"  # the ledger's reason for a missed start deadline
 STUCK = "stuck"  # the error kind of an expired attempt whose worker could not stop its handler
 LAPSED = "start deadline passed"
+REPLACED = "a newer run of its job is due"  # why `cancel_running` cancels a run
 
 _Stages = tuple[RunProgress, RunProgress]  # new and old; keeping the old prevents reuse of its id
 
@@ -376,6 +377,8 @@ def cancel(state: State, run: Run, reason: str) -> None:
     """Cancels a run. A leased run ends when its lease does, and any other ends at once."""
     if run.cancel_requested:
         return
+    if reason == REPLACED:
+        outcomes.run_dropped(state, run, Loss.REPLACED)
     close_ranges(state, run)
     run = changed(run, cancel_requested=True, reason=reason, revision=state.index)
     if run.state is RunState.LEASED and run.stage.family is not None:
