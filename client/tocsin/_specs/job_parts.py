@@ -46,7 +46,10 @@ def after_edit(old: Job, new: Job, *, names_parts: bool) -> Job:
     Args:
         names_parts: whether the edit sets or unsets `parts` itself.
     """
-    if not names_parts and lists_in_payload(old) != lists_in_payload(new):
+    is_added = lists_in_payload(new) and not lists_in_payload(old)
+    # A job that gets another kind of work keeps its listed parts.
+    is_removed = lists_in_payload(old) and not lists_in_payload(new) and old.handler == new.handler
+    if not names_parts and (is_added or is_removed):
         new = replace(new, parts=0)
     elif lists_in_payload(old) and lists_in_payload(new) and not new.is_listed:
         key = PAYLOAD_KEYS[new.handler]

@@ -137,7 +137,7 @@ def _call(handler: Handler, context: Context, payload: bytes) -> object:
     assert handler.parts is not None, "`listing_of` checked it"
     call = call_arguments(handler.name, handler.function, context, payload, raw=handler.raw)
     keywords = received_by(handler.function, call.keywords)
-    bound = signature_of(handler.function).bind(*call.args, **keywords)
+    bound = signature_of(call.func).bind(*call.args, **keywords)
     bound.apply_defaults()
     offered = bound.arguments | keywords
 
