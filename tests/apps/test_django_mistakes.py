@@ -309,3 +309,45 @@ def test_a_sync_and_a_worker_name_declarations_that_they_do_not_load(run, tmp_pa
         "shop.tasks declares digest (line 4)",
         "shop.views declares poll (line 2)",
     ]
+
+
+def test_a_queryset_lists_parts_from_plain_and_async_functions(run, tmp_path):
+    settings = tmp_path / "settings.py"
+    settings.write_text(settings.read_text().replace(":memory:", "shop.db"))
+    (tmp_path / "shop/models.py").write_text(
+        "from django.db import models\nclass Customer(models.Model): ..."
+    )
+    printed = run("""
+        django.setup()
+        from django.core.management import call_command
+        from shop.models import Customer
+        from tocsin.django import worker
+        call_command("migrate", run_syncdb=True, verbosity=0)
+        Customer.objects.create(id=7)
+        billed = []
+
+        def ids():
+            return Customer.objects.values_list("id", flat=True)
+
+        async def ids_async():
+            return ids()
+
+        @worker.job(parts=ids)
+        async def first(ctx):
+            billed.append(ctx.part)
+
+        @worker.job(parts=ids_async, after=[first])
+        def second(ctx):
+            billed.append(ctx.part)
+
+        async def main():
+            async with Cluster.embedded() as cluster:
+                await cluster.serve(worker)
+                await worker.sync_async()
+                await first.trigger_async()
+                await cluster.advance("5s")
+
+        asyncio.run(main())
+        print(billed)
+    """)
+    assert printed == "['7', '7']\n"

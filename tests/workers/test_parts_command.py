@@ -1,0 +1,107 @@
+"""`parts_command`, with real shells and the programs that people list with."""
+
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.async_waiting import until
+from tests.support.listings import run_once
+from tests.support.postgres import running_postgres
+from tocsin.workers.shell import create_shell_worker
+
+pytestmark = pytest.mark.slow
+
+
+async def run(parts_command, *, secrets_dir=None, **keys):
+    worker = create_shell_worker(secrets_dir=secrets_dir)
+    keys.setdefault("command", 'printf %s "$TOCSIN_PART"')
+    return await run_once(worker, parts_command=parts_command, **keys)
+
+
+def billed(done):
+    assert done.parent.state == "SUCCEEDED", done.listing.attempts
+    return [run.result_json["output"] for run in done.parts.values()]
+
+
+@pytest.mark.parametrize(
+    "printed",
+    [
+        b"007\nAcme",
+        b"\xef\xbb\xbf007\r\n\xef\xbb\xbfAcme\r\n",
+        b"\n   007 \t\n\n Acme\xc2\xa0\n007\n\n",
+        b"007\rAcme\r",
+        "007\r\nAcme\r\n".encode("utf-16"),
+    ],
+)
+async def test_line_ends_padding_and_stderr_do_not_matter(printed, tmp_path):
+    (tmp_path / "ids").write_bytes(printed)
+    done = await run('echo connecting >&2; cat "$FILE"', cwd=str(tmp_path), env={"FILE": "ids"})
+    assert billed(done) == ["007", "Acme"]
+
+
+async def test_no_output_is_an_empty_list():
+    assert billed(await run("true")) == []
+
+
+async def test_each_command_has_its_own_interpreter():
+    script = f"#!{sys.executable}\nprint(6 * 7, end='')"
+    assert billed(await run(script)) == ["42"]
+    assert billed(await run("echo a", command=script)) == ["42"]
+
+
+async def test_psql():
+    with running_postgres() as server:
+        psql = f"psql -X -h {server.folder} -U tocsin postgres"
+        query = "-c 'SELECT generate_series(9, 10) AS id'"
+        assert billed(await run(f"{psql} -At {query}")) == ["9", "10"]
+        assert billed(await run(f"{psql} -t {query}")) == ["9", "10"]
+        table = (await run(f"{psql} {query}")).error
+        halfway = (await run(f"{psql} -At {query} -c 'SELECT 1 / 0' | sort")).error
+    assert table.message.startswith("item 2, '----'")
+    assert "psql -At" in table.message
+    assert halfway.kind == "exit-code-1"
+    assert "division by zero" in halfway.message
+
+
+@pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed")
+async def test_jq():
+    jq = """echo '[{"id": "a"}, {"id": 2}]' | jq"""
+    assert billed(await run(f"{jq} -r '.[].id'")) == ["a", "2"]
+    assert "jq -r" in (await run(f"{jq} '.[].id'")).error.message
+    assert "item 1 is null" in (await run(f"{jq} -r '.[].ID'")).error.message
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["echo 'no connection'; exit 3", "(echo a; exit 3) | sort", "echo a\n(exit 3)\necho b"],
+)
+async def test_a_command_that_fails_halfway_starts_nothing_and_is_retried(command):
+    done = await run(command)
+    assert (done.error.kind, len(done.listing.attempts)) == ("exit-code-3", 2)
+
+
+@pytest.mark.parametrize(
+    ("program", "message"),
+    [
+        ("seq 1 inf", "item 10001, '10001', exceeds"),
+        (f"yes {'a' * 100}", "more than 4 MiB"),
+        ("cat /dev/zero", "item 1, "),
+    ],
+)
+async def test_an_endless_command_is_killed(program, message, tmp_path):
+    done = await run(f"echo $$ > pid; exec {program}", cwd=str(tmp_path))
+    assert (done.error.kind, len(done.listing.attempts)) == ("parts-invalid", 1)
+    assert message in done.error.message
+    process = Path("/proc", (tmp_path / "pid").read_text().strip())
+    await until(lambda: not process.exists(), "the command has ended")
+
+
+@pytest.mark.parametrize("command", ["echo $KEY", "echo key: $KEY", "echo $KEY; false"])
+async def test_a_secret_is_neither_a_name_nor_in_an_error(command, tmp_path):
+    (tmp_path / "default").mkdir()
+    (tmp_path / "default/key").write_text("hunter2")
+    done = await run(command, secrets_dir=tmp_path, secret_env={"KEY": "key"})
+    assert done.error.kind in ("parts-invalid", "exit-code-1")
+    assert "hunter2" not in repr(done)
