@@ -18,6 +18,7 @@ NOTES = {
     PauseCause.SYNC: "removed from the application's code; a later sync deletes it",
     PauseCause.PRUNE: "removed from the job files; a later prune deletes it",
 }
+RETURNED_NOTE = "defined again, with runs of an earlier definition; tocsin job reconcile names them"
 
 
 def is_paused_by_a_person(job: Job) -> bool:
@@ -27,7 +28,7 @@ def is_paused_by_a_person(job: Job) -> bool:
 
 def is_retired(job: Job, *causes: PauseCause) -> bool:
     """Whether the job is paused only because a deploy removed it. Failures may also hold it."""
-    return job.paused_by in causes and not job.held
+    return job.paused_by in causes and (job.held_for_removal or not job.held)
 
 
 def remove(client: Client, job: Job, cause: PauseCause) -> Job | None:
@@ -50,7 +51,15 @@ def remove(client: Client, job: Job, cause: PauseCause) -> Job | None:
 
 def reinstate(client: Client, name: str, *causes: PauseCause) -> Job | None:
     """Resumes a job that is defined again, unless a person has paused it since the plan."""
-    return client.resume_job(name) if is_retired(client.get_job(name), *causes) else None
+    job = client.get_job(name)
+    if not is_retired(job, *causes):
+        return None
+    if job.held_for_removal:
+        # Its timers must take the new definition before they start. The new pause ends its removal.
+        client.pause_job(name, RETURNED_NOTE, hold=True)
+        if any(each.held_count for each in client.reconcile_runs(name).jobs):
+            return None
+    return client.resume_job(name)
 
 
 def timers_among(losses: Losses) -> str:
@@ -61,8 +70,11 @@ def timers_among(losses: Losses) -> str:
 def kept_line(job: Job) -> str:
     note = f" ({job.pause_note})" if job.pause_note else ""
     timers = suffix(Losses(timer_count=job.deferred_run_count))
+    hold = ""
+    if job.active_run_count and not job.held:
+        hold = f"its waiting runs still start, unless you run: tocsin job pause {job.name} --hold; "
     return (
-        f"{job.name} is no longer defined, but is kept because a person paused it{note}; "
+        f"{job.name} is no longer defined, but is kept because a person paused it{note}; {hold}"
         f"to remove it and its history{timers}, run: tocsin job delete {job.name}"
         + " --cancel-running"
         * bool(job.active_run_count)
