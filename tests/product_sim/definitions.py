@@ -14,6 +14,8 @@ from tocsin.types import After, Job, MisfirePolicy, Need, OverlapPolicy, Param, 
 from tocsin_node.schedule import jitter_ms
 
 OWNERS = ({"owner": "pay"}, {"owner": "shop"})
+LISTING = "_list"
+LISTED_NAMES = ("x", "X", "0", "1", "c-7")  # that a listing can return
 DAY_MS = 86_400_000
 ATTEMPTS_MAX = 3
 EXCLUDED_EVERY = 4  # the calendar excludes each second that is a multiple of this
@@ -185,6 +187,12 @@ def across_teams(sim, job):
 def parts(sim, job):
     split = {"parts": sim.rng.choice((2, 3, ("x", "y"))), "each_host": False, "host_wait": None}
     return split | _shared_by_children(sim)
+
+
+def listed_parts(sim, job):
+    """Takes the place of `parts` in some swarm seeds."""
+    fixed = parts(sim, job)
+    return fixed if sim.rng.random() < 0.15 else fixed | {"parts": (LISTING,)}
 
 
 def each_host(sim, job):

@@ -1,6 +1,6 @@
 """What the oracle knows of jobs and runs. Times are UTC milliseconds."""
 
-from tests.product_sim.definitions import due_ms, is_left_out, nominal_times
+from tests.product_sim.definitions import LISTING, due_ms, is_left_out, nominal_times
 
 ENDS = ("SUCCEEDED", "FAILED", "CANCELLED")
 
@@ -105,6 +105,10 @@ class Run:
     @property
     def is_parent(self):
         return self.parent is None and bool(self.definition.parts or self.definition.each_host)
+
+    @property
+    def is_listing(self):
+        return self.shown.part_name == LISTING
 
     @property
     def only(self):

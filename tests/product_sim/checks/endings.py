@@ -48,6 +48,8 @@ class Successes(Check):
     def ended(self, run):
         if run.state != "SUCCEEDED":
             return
+        if run.is_listing or (run.is_parent and run.definition.is_listed):
+            return  # `ListedParts` judges these.
         self._succeeded.add((run.root, run.shown.part_name))
         if not run.is_parent:
             results = {call.token: call.result for call in run.calls}
@@ -78,6 +80,10 @@ class Failures(Check):
         if run.is_parent:
             failed = [child for child in run.children if child.state == "FAILED"]
             assert failed, f"{run} failed, but none of its children did"
+        elif kind == "parts-over-quota":
+            assert self.sim.limits_payloads, f"no quota applies to {run}"
+        elif kind == "parts-invalid":
+            assert run.is_listing, f"{run} has no list"
         elif kind == "host-absent":
             is_served = run.shown.part_name in site.hosts_of(run.definition.queue)
             assert not (is_served and self.sim.is_calm), f"the host of {run} is not absent"
@@ -147,7 +153,8 @@ class Cancellations(Check):
             return False
         asked = self.history.asked(run.name, "resume_job")
         is_asked = any(each.skip and each.name == run.life.name for each in asked)
-        return is_asked and not run.is_running
+        is_listing = any(each.is_listing and each.is_running for each in run.children)
+        return is_asked and (is_listing or not run.is_running)
 
     def _is_backfill_over(self, run, before):
         if run.root.cause != "BACKFILL" or run.is_running:

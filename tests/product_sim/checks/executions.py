@@ -2,10 +2,13 @@
 
 from tests.product_sim import site
 from tests.product_sim.checks.check import Check
+from tests.product_sim.definitions import LISTED_NAMES
 from tests.product_sim.model import ms
 
 
 def part_names(job):
+    if job.is_listed:
+        return LISTED_NAMES
     return [str(each) for each in (range(job.parts) if isinstance(job.parts, int) else job.parts)]
 
 
@@ -60,7 +63,7 @@ class Executions(Check):
             assert got == expected, f"{run} ran with {name} {got}, not {expected}"
         if job.each_host:
             assert context.host == call.worker.host, f"{run} ran on {call.worker.host}"
-        else:
+        elif not job.is_listed:  # `ListedParts` knows each run's names.
             assert context.part in (part_names(job) or [""]), f"{run} ran as part {context.part!r}"
         assert call.worker.host in site.hosts_of(job.queue), f"{run} ran in another queue"
         owner = self._owners.setdefault(context.idempotency_key, root)

@@ -44,6 +44,7 @@ class Sharing(Check):
             request.method == "trigger"
             and request.error
             and request.error.reason == "QUOTA_EXCEEDED"
+            and not (self.sim.limits_payloads and "payload" in str(request.error))
         ):
             team = site.team_of(request.name)
             assert (team, request) in self._was_full, f"{team} was refused, but there was room"

@@ -32,7 +32,8 @@ class Handlers(Check):
             assert count == len(times), f"{run} counts {count} times in {run.times}"
 
     def ended(self, run, _):
-        if run.state == "SUCCEEDED":
+        # swarm/lists.py judges a run that lists its parts.
+        if run.state == "SUCCEEDED" and not self.sim.jobs[run.life.name].is_listed:
             parts = self.sim.jobs[run.life.name].parts or 1
             assert len(run.done_parts) == parts, f"{run} succeeded, but its handlers did not"
 

@@ -75,6 +75,13 @@ async def lower_quota(sim, job):
     await _change_policy(sim, team, site.queues_of(team), max_pending_runs=sim.rng.choice((1, 3)))
 
 
+async def fill_payload_quota(sim, job):
+    """Leaves room for a short list of parts at most."""
+    team = site.team_of(job)
+    most = sim.replicas.state_of(team).usage.payloads[team] + sim.rng.choice((1, 4))
+    await _change_policy(sim, team, site.queues_of(team), max_payload_bytes=most)
+
+
 @uses("", "other_queue")
 async def withdraw_queue(sim, job):
     team = site.team_of(job)

@@ -1,12 +1,14 @@
 """Swarm seeds of the 400-day histories: few kinds of incident, few slots, and changing options."""
 
 import copy
+import pickle
 import random
 from dataclasses import replace
 from unittest import mock
 
 from tests.product_sim import definitions, snoozes
 from tests.product_sim.long import actions, cluster, history, simulation
+from tests.product_sim.swarm.lists import Lists
 from tests.product_sim.swarm.on_call import QUEUE, OnCall, Scale
 from tests.product_sim.swarm.oracles import IDLE_MS_MAX, would_grant
 from tests.support.bounds import lowered
@@ -14,8 +16,11 @@ from tests.support.bounds import lowered
 
 def play(seed, *, verbose=False):
     with lowered(random.Random(seed).choice((simulation.BOUNDS, simulation.OTHER_BOUNDS))):
-        sim = Simulation(seed, simulation.CHECKS + simulation.VIEWS, verbose)
-        with mock.patch.object(cluster, "TeamWorker", sim.snoozes.worker_type(cluster.TeamWorker)):
+        sim = Simulation(seed, (*simulation.CHECKS, *simulation.VIEWS, ListedParts), verbose)
+        with (
+            mock.patch.object(cluster, "TeamWorker", sim.snoozes.worker_type(cluster.TeamWorker)),
+            sim.lists.in_workers(lambda context: context.job in sim.failure_rates),
+        ):
             return sim.play()
 
 
@@ -35,20 +40,45 @@ def change_option(sim, job):
 
 
 class History(history.History):
-    """A restore also takes the due work and the open incidents back to the backup."""
+    """A restore also takes the lists, the due work and the open incidents back to the backup."""
 
     def backup(self):
         on_call = self._sim.on_call
-        return *super().backup(), copy.deepcopy((on_call.work, on_call.excuses, on_call.open))
+        parents = pickle.dumps(self._sim.lists.parents)
+        return (
+            *super().backup(),
+            parents,
+            copy.deepcopy((on_call.work, on_call.excuses, on_call.open)),
+        )
 
     def restore(self, backup):
         super().restore(backup)
+        self._sim.lists.parents = pickle.loads(backup[-2])  # noqa: S301 -- its own
         on_call = self._sim.on_call
         on_call.work, on_call.excuses, on_call.open = backup[-1]
 
     def _apply(self, entry):
         super()._apply(entry)
         self._sim.on_call.applied(self.state)
+        for name, record in self._stored:
+            if record is not None and name.count("/") == 2:
+                self._sim.check("stored", record)
+
+
+class ListedParts:
+    """Passes a history to the oracle."""
+
+    def __init__(self, sim):
+        self._sim = sim
+
+    def stored(self, record):
+        self._sim.lists.stored(record)
+
+    def called(self, run, context):
+        self._sim.lists.called(context)
+
+    def reviewed(self):
+        self._sim.lists.recount(self._sim.history.state)
 
 
 class Simulation(simulation.Simulation):
@@ -67,6 +97,13 @@ class Simulation(simulation.Simulation):
         ]
         self.stages[1][change_option] = 4
         self.on_call = OnCall(self, Scale(), lambda _: self.history.state)
+        self.lists = Lists(self.seed)
+        self._draw_listed_jobs()
+
+    def _draw_listed_jobs(self):
+        rng = random.Random(f"listed jobs {self.seed}")
+        for name in rng.sample(list(self.jobs), rng.choice((0, 2, 4))):
+            self.jobs[name] = replace(self.jobs[name], parts=(definitions.LISTING,))
 
     def start(self):
         super().start()

@@ -8,6 +8,7 @@ import asyncio
 import base64
 import contextlib
 import random
+import re
 from unittest import mock
 
 from tests.product_sim.swarm.twins import Variation
@@ -22,6 +23,7 @@ from tocsin_node.service.workers import _logs as reported
 
 STORED_WITHIN = 60  # seconds after the last fault
 RETURNS_WITHIN = 15  # seconds for a worker to find a new leader
+LISTING_NOTE = re.compile(rb"\[tocsin: listed [^\n]+\]\n")  # the worker adds it to a listing's log
 PADDINGS = (0, 0, 0, 0, 0, 3_000, 6_000, 20_000)  # bytes; around the limits of each path
 
 
@@ -82,6 +84,8 @@ class Logs:
             sim.run_for(0.5)
         for key, held in self._stored.items():
             written = self._written.get(key, b"")
+            if key[0].endswith("@_list") and LISTING_NOTE.fullmatch(held, len(written)):
+                written += held[len(written) :]
             if not written.startswith(held) or self._final_sizes.get(key) not in (
                 None,
                 len(written),

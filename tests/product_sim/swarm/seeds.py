@@ -17,6 +17,7 @@ from tests.product_sim.swarm import (
     busy_workers,
     connections,
     handlers,
+    listed_parts,
     long,
     oracles,
     run_logs,
@@ -86,6 +87,8 @@ def play(seed, *, verbose=False):
     if seed % 16 == 2:  # A full restart may cost the leases that stalled connections must keep.
         kind = busy_workers.in_some_seeds(Restarted, seed)
     kind = run_logs.in_some_seeds(kind, seed)
+    if not issubclass(kind, Watched):  # It gives each job one fate.
+        kind = listed_parts.in_some_seeds(kind, seed)
     with ExitStack() as stack:
         if is_paced:
             # The checks allow no time for a slower pace.

@@ -1,0 +1,49 @@
+"""Swarm seeds find a run that takes the wrong list of parts, or miscounts its listing."""
+
+import pytest
+
+from tests.mutation.mutant import Mutation, assert_caught
+from tests.product_sim.swarm import listed_parts, seeds
+from tests.scheduler_sim.simulation import Violation
+from tocsin_node.core.rules import runs
+from tocsin_node.core.rules.fan_out import children, listings
+
+
+def search():
+    for seed in filter(listed_parts.is_drawn, range(2_000)):
+        try:
+            seeds.play(seed)
+        except Violation as violation:
+            print(violation)
+            if " ListedParts: " in str(violation):
+                raise
+
+
+MUTATIONS = (
+    Mutation(
+        "a retry lists again",
+        children.for_retry,
+        "not family.count:",
+        "not family.count or family.has_list:",
+        noticed_by=search,
+    ),
+    Mutation(
+        "the listing counts as a successful part",
+        listings.accepted,
+        "has_list=True,",
+        "has_list=True, succeeded=1,",
+        noticed_by=search,
+    ),
+    Mutation(
+        "a list is accepted with the token of an ended lease",
+        runs.succeed_all,
+        "not checks.has_token(before.lease, token)",
+        "(parts is None and not checks.has_token(before.lease, token))",
+        noticed_by=search,
+    ),
+)
+
+
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
+def test_the_bug_is_caught(mutation, caplog):
+    assert_caught(mutation, caplog, failures=Violation)

@@ -1,0 +1,122 @@
+"""Swarm seeds whose jobs list their parts, with late lists, full quotas and older workers."""
+
+import asyncio
+import random
+from unittest import mock
+
+from tests.product_sim import definitions, site
+from tests.product_sim.actions import runs
+from tests.product_sim.checks.check import Check
+from tests.product_sim.swarm import actions, handlers
+from tests.product_sim.swarm.lists import Lists
+from tocsin.worker._identity import Identity
+
+SHARE = 0.15  # of the seeds
+
+
+def is_drawn(seed):
+    return random.Random(f"listed parts {seed}").random() < SHARE
+
+
+def in_some_seeds(kind, seed):
+    if not is_drawn(seed):
+        return kind
+    checks = ListedParts, *kind.usual_checks
+    return type(kind.__name__, (Listing, kind), {"usual_checks": checks})
+
+
+class Listing:
+    """A mixin for `Swarm`."""
+
+    def __init__(self, seed, checks, verbose):
+        super().__init__(seed, checks, verbose)
+        rng = random.Random(f"listing {seed}")
+        self.lists = Lists(seed)
+        self.features = list(dict.fromkeys([*self.features, "parts"]))
+        self.actions += rng.sample((*runs.ACTIONS, *[actions.fill_payload_quota] * 3), 3)
+        self.limits_payloads = actions.fill_payload_quota in self.actions
+        self.rolled_back_until = 0.0
+        self.is_older = {}  # by worker id
+        self.late_until = 0.0
+        self._lists_late = bool(self.faults) and rng.random() < 0.5
+        if self._lists_late:  # Another worker then lists again before the first one reports.
+            self.hosts["alpha2"] = ("alpha",)
+        if self.faults and rng.random() < 0.5:
+            self.faults = [*self.faults, roll_back_worker]
+
+    def behaviour_for(self, context):
+        if self._lists_late and self.faulty and context.part == definitions.LISTING:
+            if self.world.now < self.late_until:
+                return await_late_report
+            return self.rng.choice((report_late, handlers.succeed))
+        return super().behaviour_for(context)
+
+    def play(self, script=None):
+        usual_hello = Identity.hello
+
+        def hello(identity, *args, **kwargs):
+            frame = usual_hello(identity, *args, **kwargs)
+            is_rolled_back = self.world.now < self.rolled_back_until
+            if self.is_older.setdefault(identity.worker_id, is_rolled_back):
+                frame.features.remove("listed-parts")
+            return frame
+
+        with (
+            mock.patch.dict(definitions.FEATURES_BY_NAME, parts=definitions.listed_parts),
+            mock.patch.object(Identity, "hello", hello),
+            self.lists.in_workers(lambda _: self.faulty),
+        ):
+            return super().play(script)
+
+
+async def report_late(sim, worker, context):
+    """The worker freezes once it has the list, for longer than the lease."""
+    seconds = sim.lasting(sim.rng.uniform(4, 7))
+    sim.late_until = sim.world.now + seconds
+    sim._disturbed_time = max(sim._disturbed_time, sim.late_until)
+    worker.session_loop.freeze_for(seconds)
+
+
+async def await_late_report(sim, worker, context):
+    await asyncio.sleep(sim.late_until + 0.5 - sim.world.now)
+
+
+def roll_back_worker(sim):
+    """For some seconds, new workers have a release from before listed parts."""
+
+    def upgrade():
+        for worker in list(sim.workers):
+            if sim.is_older.get(worker.id):
+                worker.kill(silent=False)
+
+    if sim.workers:
+        seconds = sim.lasting(sim.rng.uniform(2, 5))
+        sim.rolled_back_until = max(sim.rolled_back_until, sim.world.now + seconds)
+        sim.rng.choice(sim.workers).kill(silent=False)
+        sim.later(seconds, upgrade)
+
+
+class ListedParts(Check):
+    """Passes a history to the oracle."""
+
+    def created(self, run, *_):
+        self.sim.lists.stored(run.shown)
+
+    requeued = retried = updated = replaced = cancelled = superseded = ended = created
+
+    def assigned(self, run):
+        self.created(run)
+        if run.definition.is_listed and (lease := run.shown.lease):
+            assert not self.sim.is_older[lease.worker_id], f"an older worker got {run}"
+
+    def called(self, run, call):
+        if call.definition.is_listed:
+            self.sim.lists.called(call.context)
+
+    def tick(self):
+        sim = self.sim
+        sim._disturbed_time = max(sim._disturbed_time, sim.rolled_back_until, sim.late_until)
+
+    def healed(self):
+        for team in site.TEAMS:
+            self.sim.lists.recount(self.sim.replicas.state_of(team))
