@@ -37,6 +37,7 @@ class Plan:
     handlers: list[str] = field(default_factory=lambda: ["noop"])
     traits: list[str] = field(default_factory=list)
     leader: str = ""  # if set, scripted sessions with this node replace the worker library
+    listed_count: int = 0  # adds the handler "listed", whose runs list this many parts
     probes: bool = (
         False  # adds the probe handler, and the tick handler, whose calls are not counted
     )
@@ -93,6 +94,9 @@ def _run_worker(worker: Worker, plan: Plan, note: Note) -> None:
     if plan.probes:
         worker.add_handler(PROBE_HANDLER, probe)
         worker.add_handler(TICK_HANDLER, tick)
+    if plan.listed_count:
+        names = [f"customer-{number}" for number in range(plan.listed_count)]
+        worker.add_handler("listed", handle_async, parts=lambda: names)
     for name in plan.handlers:
         worker.add_handler(name, handle if "sync" in plan.traits else handle_async)
     worker.run()
