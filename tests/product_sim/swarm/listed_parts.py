@@ -38,9 +38,10 @@ class Listing:
         self.rolled_back_until = 0.0
         self.is_older = {}  # by worker id
         self.late_until = 0.0
-        self._lists_late = bool(self.faults) and rng.random() < 0.5
+        self._lists_late = rng.random() < 0.25
         if self._lists_late:  # Another worker then lists again before the first one reports.
             self.hosts["alpha2"] = ("alpha",)
+            self.features.append("retries")
         if self.faults and rng.random() < 0.5:
             self.faults = [*self.faults, roll_back_worker]
 
