@@ -60,6 +60,18 @@ def test_a_parent_points_to_its_children(tocsin, client):
     assert filters == [f"parent={parent.name} state=FAILED"]
 
 
+async def test_a_run_shows_that_it_is_listing_and_why_that_waits(team):
+    team.tocsin("job apply -f -", "{job: a, handler: absent, parts: {listed: true}}")
+    team.tocsin("job trigger a --request-id all")
+    await team.cluster.advance(60)
+    shown = team.tocsin("run get a/manual-all").stdout
+    assert "its listing waits: no worker offers handler 'absent'" in shown
+    assert "not listed; see tocsin run get default/a/manual-all@_list" in shown
+    assert "PENDING" in team.tocsin("run get default/a/manual-all@_list").stdout
+    assert "LEASED (listing)" in team.tocsin("run list a").stdout
+    assert json.loads(team.tocsin("run get a/manual-all -o json").stdout)["children"]["listing"]
+
+
 async def test_a_job_stops_at_a_failure_and_one_part_is_tried(team):
     team.tocsin("job apply -f -", "{job: a, handler: work, parts: 3, stop_on_failure: true}")
     assert "stop_on_failure: true" in team.tocsin("job export a").stdout

@@ -18,6 +18,7 @@ from tocsin._convert.job import from_job
 from tocsin._specs.job_words import document_of
 from tocsin._specs.subscription_words import event_names
 from tocsin.types import OverlapPolicy
+from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.notify_payload import NotifyPayload, Webhook
 from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.web.pages import job_form, subscription_form
@@ -121,6 +122,16 @@ AWKWARD = [
     shell("\n a\n", env={"A": "1\n2\n\n"}),
     {"parts": ["2024"], "max_parallel": 1},
     {"each_host": True},
+    {"parts": ["_list"], "tolerate": 3},
+    shell("bill", parts_command="./customers | sort") | {"parts": ["_list"], "max_parallel": 2},
+    shell("bill", parts_command="a\nb\n") | {"parts": ["_list"]},
+    {
+        "handler": "http",
+        "payload": HttpPayload(
+            url="https://a.example/", parts_url="https://a.example/x"
+        ).to_json_bytes(),
+        "parts": ["_list"],
+    },
     {"params": [Param("a", default=""), Param("b"), Param("c", default="007"), Param("d", "date")]},
     {"params": [Param("a", default=False), Param("b", default=1.0, minimum=0, maximum=1e16)]},
     {"params": [Param("a", default="null", choices=["null", "true", "1.10"])]},

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from tocsin._display import escape, last_line
+from tocsin._parts import LISTING
 from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
 from tocsin.cli._attempts import FailedAttempts, begins, snoozes
@@ -72,6 +73,7 @@ def print_run(run: Run) -> None:
                 "state",
                 run.state
                 + " (snoozed)" * run.snoozed
+                + " (listing)" * is_listing(run)
                 + ", cancel requested" * (run.cancel_requested and not run.superseded),
             ),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
@@ -114,6 +116,10 @@ def print_run(run: Run) -> None:
         print_attempts(run.attempts)
 
 
+def is_listing(run: Run) -> bool:
+    return run.state is RunState.LEASED and run.children is not None and run.children.listing
+
+
 def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     if run.part is not None:
         place = f"{run.part.name} ({run.part.index + 1} of {run.part.count})"
@@ -124,9 +130,13 @@ def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
         f"{found.count}: {found.succeeded_count} succeeded, {found.failed_count} failed, "
         f"{found.cancelled_count} cancelled"
     )
+    children = f"{counts}; see tocsin run list --parent {run.name}"
+    if found.listing:
+        hint = f"; see tocsin run get {run.name}@{LISTING}" if found.start_time else ""
+        children = f"not listed{hint}"
     more = found.failed_count - len(found.failed)
     fields: list[tuple[str, str | list[str]]] = [
-        ("children", f"{counts}; see tocsin run list --parent {run.name}"),
+        ("children", children),
         (
             "failed",
             ", ".join(found.failed) + (f" and {more} more" if more and found.failed else ""),

@@ -47,7 +47,15 @@ from tocsin.cli._reach import note_reach
 from tocsin.cli._run_changes import BACKOFF_HINT, counted_runs, including, show_results, sweep
 from tocsin.cli._run_export import export
 from tocsin.cli._run_reschedule import reschedule
-from tocsin.cli._runs import READ_WITHIN_S, exit_code, output_of, print_run, took, wait_for
+from tocsin.cli._runs import (
+    READ_WITHIN_S,
+    exit_code,
+    is_listing,
+    output_of,
+    print_run,
+    took,
+    wait_for,
+)
 from tocsin.cli._values import DURATION, KEY, key_option
 from tocsin.errors import ApiError, NotAllowed, NotFound
 from tocsin.types import ArchiveReach, Run, RunCause, RunState
@@ -204,6 +212,7 @@ def list_(
                 lambda run: (
                     run.state
                     + " (snoozed)" * run.snoozed
+                    + " (listing)" * is_listing(run)
                     + " (partial)" * bool(run.only)
                     + " (archived)" * run.archived
                 ),

@@ -10,7 +10,8 @@ from tocsin.v1 import run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Run, RunState, namespace_of
+from tocsin_node.core.model import CHILD_MARK, LISTING, Run, RunState, namespace_of
+from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.planning.causes import Sees
@@ -188,12 +189,20 @@ class RunReads(ServiceBase):
         self.refuse_undone(0)
         return context.caller.narrow(parent), wanted, page
 
+    def _why_unlisted(self, parent: Run, sees: Sees | None) -> str:
+        """Explains why a started parent's listing waits; "" if it does not."""
+        listing = self._replica.state.runs.get(parent.name + CHILD_MARK + LISTING)
+        why = "" if listing is None else self._dispatcher.explain(listing, sees)
+        return f"its listing waits: {why}" if why else ""
+
     def shown(self, run: Run, sees: Sees | None = None) -> run_pb2.Run:
         """Converts a run, adding why it waits and its progress, which only the leader knows."""
         waits_for = self._dispatcher.explain(run, sees) if run.state in _WAITING else ""
         progress = 0.0
         if run.state is RunState.LEASED:
             progress = self._dispatcher.progress.get(run.name, 0.0)
+            if run.is_parent and listings.lacks_list(run) and not run.cancel_requested:
+                waits_for = self._why_unlisted(run, sees)
         proto = _convert.run(self._replica.state, run, waits_for=waits_for, progress=progress)
         if run.state is RunState.PENDING and run.origin.is_deferred:
             proto.deferred = run.ready_time_ms > self._replica.clock.now_ms()

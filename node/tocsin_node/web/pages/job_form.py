@@ -31,6 +31,7 @@ _CHOICES: dict[str, dict[str, tuple[str, ...]]] = {
     "what": {"command": ("command",), "handler": ("handler",), "url": ("url",)},
 }
 _CHILD_LIMITS = ("max_parallel", "tolerate")
+_LISTING_KEYS = {"command": "parts_command", "url": "parts_url"}  # by the choice of "what"
 _PARAM_TEXTS = ("name", "default", "choices", "minimum", "maximum", "description")
 
 
@@ -83,7 +84,12 @@ def _show_params(rest: dict[str, Any], form: dict[str, str]) -> None:
 
 
 def _show_children(rest: dict[str, Any], form: dict[str, str]) -> None:
-    if parts := rest.get("parts"):
+    if isinstance(rest.get("parts"), dict) or rest.keys() & _LISTING_KEYS.values():
+        form["split"] = "listed"
+        rest.pop("parts", None)
+        if key := _LISTING_KEYS.get(form["what"]):
+            move(rest, form, key)
+    elif parts := rest.get("parts"):
         text = str(parts) if isinstance(parts, int) else ", ".join(parts)
         if isinstance(parts, list) and text.lstrip("-").isdecimal():
             return  # one name that would be read as a count
@@ -164,6 +170,10 @@ def _take_params(draft: Draft) -> None:
 def _take_children(draft: Draft) -> None:
     if draft.text("split") == "parts":
         draft.take("parts", required=True)
+    elif draft.text("split") == "listed":
+        draft.document["parts"] = {"listed": True}
+        if key := _LISTING_KEYS.get(draft.text("what")):
+            draft.take(key, required=key not in draft.text("more"))
     elif draft.text("split") == "each_host":
         draft.document["each_host"] = draft.text("each_host") or "true"
         draft.take("host_wait")
