@@ -44,6 +44,7 @@ from tocsin_node.leader.loop import RETRY_MS, SLEEP_MS_MAX, LeaderLoop
 from tocsin_node.planning.causes import Causes, Sees, within_namespace
 from tocsin_node.raft.errors import DiskFull, RaftError
 from tocsin_node.replica import PROPOSE_TIMEOUT_S, Changes, Replica
+from tocsin_node.runtime.gathering import GATHER_MS
 from tocsin_node.runtime.slicing import SharedSlice, TimeSlice
 
 # Most batches of grants that are proposed but not yet applied. Several batches may end up in one
@@ -291,6 +292,9 @@ class Dispatcher(LeaderLoop):
             if placement.has_work():
                 await time_slice.pause()
                 return
+        if self._replica.gathering.is_crowded and self.standbys.has_backlog():
+            # Called workers return one by one, and each grant would take a log entry.
+            await asyncio.sleep(GATHER_MS / 1_000)
         await time_slice.pause_if_expired()  # `wait` does not yield if `_wake` is set
         await self._wake.wait(self._sleep_ms())
 

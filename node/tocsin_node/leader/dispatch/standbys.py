@@ -25,7 +25,8 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 
 CALLS_MAX = 160  # unanswered at once; fewer than the sessions that admission lets open together
-CALLS_TOGETHER = 16  # so that their sessions share leadership checks and log entries
+CALLS_TOGETHER = 32  # so that their sessions share leadership checks and log entries
+CALL_ROUND_TRIPS = 3  # the call, the new stream and the leadership check
 STEP_MS = 100
 SPARE_CALLS = 8  # in each step, to workers that are not needed yet
 SPARE_BUSY_MAX = 0.5  # a busier event loop has no time for those
@@ -89,7 +90,7 @@ class Standbys(LeaderLoop):
         self._needed_by_queues = Counter[tuple[str, ...]]()
         self._order = itertools.count()
         self._spare_ms = 0
-        self._window: Window[Standby] = Window(CALLS_MAX)
+        self._window: Window[Standby] = Window(CALLS_MAX, round_trips=CALL_ROUND_TRIPS)
         self._due_soon: deque[str] = deque()  # instance ids, to call after the needed workers
         self._paces = paces
         paces.on_scan = self._take_due_times

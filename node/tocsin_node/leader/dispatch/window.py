@@ -29,12 +29,16 @@ _Key = TypeVar("_Key")
 class Window(Generic[_Key]):
     """Turns that await an answer. Times are on the monotonic clock.
 
+    Args:
+        round_trips: how many one turn takes. It multiplies the least size and the measured time.
+
     Attributes:
         turns: when each began or was last answered, oldest first.
         overdue: the same for those that no longer count. Their answers still show the delay.
     """
 
-    def __init__(self, size_max: int) -> None:
+    def __init__(self, size_max: int, *, round_trips: int = 1) -> None:
+        self._round_trips = round_trips
         self.turns: OrderedDict[_Key, int] = OrderedDict()
         self.overdue: OrderedDict[_Key, int] = OrderedDict()
         self._ended_ms: deque[int] = deque(maxlen=size_max)
@@ -43,7 +47,7 @@ class Window(Generic[_Key]):
 
     def room(self) -> int:
         """How many more turns may begin, as of the last `expire`."""
-        return max(0, max(SIZE_MIN, len(self._ended_ms)) - len(self.turns))
+        return max(0, max(SIZE_MIN * self._round_trips, len(self._ended_ms)) - len(self.turns))
 
     def is_empty(self) -> bool:
         return not (self.turns or self.overdue)
@@ -62,7 +66,7 @@ class Window(Generic[_Key]):
             self._ended_ms.append(now_ms)
 
     def expire(self, now_ms: int) -> None:
-        while self._ended_ms and self._ended_ms[0] <= now_ms - MEASURED_MS:
+        while self._ended_ms and self._ended_ms[0] <= now_ms - MEASURED_MS * self._round_trips:
             self._ended_ms.popleft()
         while self.turns:
             key, began_ms = next(iter(self.turns.items()))

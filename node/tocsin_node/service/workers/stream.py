@@ -482,6 +482,8 @@ class SessionStream:
         host_refusal = ""
         if session.host:
             host_refusal = await _hosts.join(service.replica, session, caller.name)
+        if service.dispatcher.standbys.has_backlog():
+            await service.replica.gathering.wait()  # so that more sessions share the check
         await service.leases.confirm()
         await service.time_slice.admit()
         if not service.leads() or self._ended:
