@@ -248,6 +248,25 @@ def test_a_new_leader_calls_the_workers_that_are_due_soon_without_spare_time(mon
         play(1, script=script, checks=[each for each in CHECKS if each is not NothingIsLeftOver])
 
 
+def test_a_backlog_of_calls_is_served_without_spare_time(monkeypatch):
+    def script(sim):
+        sim.behaviours = lasting(0)
+        teams = [f"t{number}" for number in range(12)]
+        for team in teams:
+            WorkerProcess(sim, (team,), slots=1)
+            create(sim, team, team)
+        sim.run_for(35)
+        fail_over(sim, silent=False)
+        call(sim, sim.client.trigger_many([f"default/{team}" for team in teams]))
+        assert sim.run_until(sim.cluster.leader.group.dispatcher.standbys.has_backlog, 0.2)
+        assert sim.run_until(lambda: len(sim.history.starts) == len(teams), 0.6)
+
+    monkeypatch.setattr(standbys, "SPARE_BUSY_MAX", 0)
+    monkeypatch.setattr(standbys, "CALLS_TOGETHER", 2)
+    with paced(interval_s=3, return_s=5), crowded(1):
+        play(1, script=script, checks=[each for each in CHECKS if each is not NothingIsLeftOver])
+
+
 def test_runs_go_to_the_least_loaded_worker_even_if_it_rests():
     def script(sim):
         sim.behaviours = lasting(5)
