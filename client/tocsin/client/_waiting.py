@@ -15,7 +15,7 @@ from typing import Protocol
 
 from tocsin._display import render
 from tocsin._transport.channel import Router
-from tocsin.client import _blocked_loop
+from tocsin.client import _blocked_loop, _wait_reasons
 from tocsin.errors import (
     DeadlineExceeded,
     NotFound,
@@ -45,7 +45,7 @@ _EVICTED = (
 Progress = Callable[[Run], None] | None
 
 
-class Source(_blocked_loop.Source, Protocol):
+class Source(_blocked_loop.Source, _wait_reasons.Source, Protocol):
     """The client methods that waiting needs. All are reads."""
 
     _pool: Router
@@ -140,10 +140,14 @@ class _JobWait:
         self._poll_at = self._watched_at + POLL_FIRST_S
 
     def start(self, group: asyncio.TaskGroup) -> None:
-        self._tasks = [group.create_task(work()) for work in (self._watch, self._poll, self._check)]
+        works = self._watch, self._poll, self._check, self._explain
+        self._tasks = [group.create_task(work()) for work in works]
         if workers := _blocked_loop.blocked_workers():
             guard = _blocked_loop.guard(self._source, workers, self._job, self._unfinished)
             self._tasks.append(group.create_task(guard))
+
+    async def _explain(self) -> None:
+        await _wait_reasons.report(self._source, self._job, self._unfinished)
 
     def _unfinished(self) -> list[Run]:
         return [self._known[name] for name in sorted(self._waited)]

@@ -1,0 +1,68 @@
+"""Logs why an awaited run does not start, if someone has to act first."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from tocsin._display import escape
+from tocsin.errors import ApiError
+from tocsin.types import Job, Run, RunState
+
+FIRST_CHECK_S = 3.0
+CHECK_EVERY_S = 15.0
+
+log = logging.getLogger("tocsin.client")
+
+
+class Source(Protocol):
+    async def get_job(self, name: str) -> Job: ...
+
+
+@dataclass
+class _Reporter:
+    """Shared by a client's concurrent waits for one job, so that only one asks and logs."""
+
+    next_check: float = 0.0  # by the event loop's clock
+    logged: set[tuple[str, str]] = field(default_factory=set)  # kinds and subjects of stalls
+
+
+_reporters: weakref.WeakValueDictionary[tuple[int, str], _Reporter] = weakref.WeakValueDictionary()
+
+
+async def report(source: Source, job: str, awaited: Callable[[], list[Run]]) -> None:
+    """Logs each cause that blocks the job once, until it is cancelled."""
+    await asyncio.sleep(FIRST_CHECK_S)
+    loop = asyncio.get_running_loop()
+    reporter = _reporters.setdefault((id(source), job), _Reporter())
+    while True:
+        run = next(filter(_may_be_blocked, awaited()), None)
+        if run is not None and loop.time() >= reporter.next_check:
+            reporter.next_check = loop.time() + CHECK_EVERY_S
+            await _check(source, run, reporter)
+        await asyncio.sleep(CHECK_EVERY_S)
+
+
+def _may_be_blocked(run: Run) -> bool:
+    return run.state is not RunState.LEASED or run.children is not None
+
+
+async def _check(source: Source, run: Run, reporter: _Reporter) -> None:
+    try:
+        job = await source.get_job(run.job)
+    except ApiError:
+        return  # The wait does not depend on this.
+    stalls = {(each.kind, each.subject): each for each in job.stalls if each.run_count}
+    for key, stall in stalls.items():
+        if key not in reporter.logged:
+            log.warning(
+                "still waiting for %s: %s; to fix: %s",
+                run.name,
+                escape(stall.message),
+                escape(stall.fix),
+            )
+    reporter.logged = set(stalls)
