@@ -55,6 +55,7 @@ class Terminals(ExitStack):
         self.environment = {k: v for k, v in os.environ.items() if not k.startswith("TOCSIN_")}
         self.environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         self.environment["no_proxy"] = "127.0.0.1"
+        self.processes = {}  # by command
         self.outputs = {}  # each command's output file, and its size before the current block
 
     def follow(self, script):
@@ -77,11 +78,16 @@ class Terminals(ExitStack):
                     stderr=output,
                 )
             self.callback(stop, process)
+            self.processes[line] = process
             code = re.search(r"# exits (\d+)", line)
             expected = int(code[1]) if code else 0
             if not KEEPS_RUNNING.search(line) and process.wait(TIMEOUT_S) != expected:
                 return False
         return True
+
+    def stop_command(self, start):
+        (process,) = (each for line, each in self.processes.items() if line.startswith(start))
+        stop(process)
 
     def printed(self):
         """What all programs have printed since the current block began, the oldest one's first."""
@@ -127,6 +133,8 @@ def test_the_tutorial_prints_what_it_shows(tmp_path):
             else:
                 if "cluster init" in block.text:
                     terminals.close()  # "stop the worker and tocsin dev"
+                if "notification test" in block.text:
+                    terminals.stop_command("tocsin worker all --queue")
                 script = re.sub(r"localhost:\d+", free_address, block.text)
                 if "kill -9 PID" in script:
                     script = script.replace("PID", str(leader_pid(tmp_path)))

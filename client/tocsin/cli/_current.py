@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from urllib.parse import urlsplit
 
-from tocsin._transport.addresses import split_address
+from tocsin._transport.addresses import is_loopback, split_address
 from tocsin._transport.channel import Nodes, Router, quiet_poller
 from tocsin._transport.credentials import Credentials
 from tocsin.v1 import cluster_pb2
@@ -37,6 +37,14 @@ class Current:
     def lists_nodes(self, old: Credentials) -> bool:
         """Whether the endpoints are nodes, rather than load balancers or forwarded ports."""
         return bool(old.endpoints.keys() & {*self.endpoints, *self.removed})
+
+    def is_forwarded(self, used: Credentials) -> bool:
+        """Whether the endpoints are ports of this machine, but not the nodes' own."""
+        if not all(map(is_loopback, used.endpoints.values())):
+            return False
+        local = filter(is_loopback, self.endpoints.values())
+        ports = {split_address(each)[1] for each in local}
+        return ports.isdisjoint(split_address(each)[1] for each in used.endpoints.values())
 
     def with_members(self, old: Credentials, *, keep_addresses: bool) -> Credentials:
         """Drops former members and adds new ones. The web URLs of other hosts are kept.

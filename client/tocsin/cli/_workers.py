@@ -48,8 +48,23 @@ def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
     if job.handler in _BUILT_IN:
         command, queue = _BUILT_IN[job.handler]
         command += options if job.queue == queue else f"{options} --queue {job.queue}"
-        missing += f"; start one: {command}"
+        needs = " with a worker's credential" if _lacks_role(client, job.queue) else ""
+        missing += f"; start one{needs}: {command}"
     return missing
+
+
+def may_serve(roles: Iterable[str], queue: str) -> bool:
+    return not {"admin", "worker:*", f"worker:{queue}"}.isdisjoint(roles)
+
+
+def _lacks_role(client: Client, queue: str) -> bool:
+    """Whether the cluster would refuse a worker that has the caller's own credential."""
+    try:
+        with client._optional():
+            roles = client.whoami().principal.roles
+    except ApiError:
+        return False
+    return bool(roles) and not may_serve(roles, queue)
 
 
 def workers_for(client: Client, queue: str) -> str:

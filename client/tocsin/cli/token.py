@@ -323,7 +323,7 @@ def issue(
         files = {path: each for path, each in files.items() if path not in kept}
         policy = replace(policy, tokens=[each.token for each in files.values()])
         client.apply_access(policy, merge=True, validate_only=True)
-        own = replace(shareable(settings), issuers=())
+        own = replace(shareable(settings, warns=not bare), issuers=())
         try:
             for path, issued in files.items():
                 whole = credentials.dumps(replace(own, token=issued.secret))
@@ -372,13 +372,19 @@ def _already_issued(client: Client, files: Mapping[Path, IssuedToken]) -> dict[P
     return found
 
 
-def shareable(settings: Settings) -> credentials.Credentials:
+def shareable(settings: Settings, *, warns: bool = True) -> credentials.Credentials:
     """The caller's credentials, with the endpoints that it used and without former members."""
     nodes = resolve(settings.target, settings.credentials)
     assert nodes.credentials is not None, "only a secured cluster accepts tokens"
     current, own = _current.ask(nodes, settings.timeout_s), nodes.credentials.current()
     web = current.with_members(own, keep_addresses=True).web
     used = replace(own, endpoints=dict(nodes), shards={})
+    if warns and current.is_forwarded(used):
+        _output.note(
+            f"warning: the credentials name only {', '.join(used.endpoints.values())}, which works "
+            "only on this machine. Elsewhere, as in a pod, name the cluster's Service or its "
+            f"members: export TOCSIN_ENDPOINTS={','.join(current.endpoints.values())}"
+        )
     return replace(current.with_members(used, keep_addresses=True), web=web)
 
 

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
 
+from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
+from tocsin.cli import _output
 from tocsin.cli._worker_options import MEMBERS, encodable, run_worker, worker_options
+from tocsin.cli._workers import may_serve
+from tocsin.errors import ApiError, NotAllowed
 
 if TYPE_CHECKING:
     from tocsin.worker import Worker
 
 _SECRET_OPTIONS = "secrets_dir", "destinations_dir", "secrets", "client_cert"
+_ASK_S = 5.0  # how long the start waits to learn the credential's roles
 _COMMANDS: dict[str, click.Command] = {}  # by kind
 
 
@@ -26,7 +32,7 @@ _COMMANDS: dict[str, click.Command] = {}  # by kind
     metavar="NAME",
     callback=encodable,
     help="Take notifications from this queue.  [repeatable; default: notifications, but those of "
-    "--queue beside commands on a secured cluster]",
+    "--queue if the credential lacks that queue, or beside commands on a secured cluster]",
 )
 @click.option("--for-dev", is_flag=True, hidden=True)  # `tocsin dev`, where one user owns all jobs
 @click.pass_context
@@ -60,8 +66,15 @@ def all_(context: click.Context, /, kinds: Sequence[str], for_dev: bool, **optio
             shell = members[0] if "shell" in commands and not for_dev else None
             queues = _notify_queues(options["notify_queue"], shell)
         context.invoke(command, **own | {"queues": queues})
+        if kind == "notify" and not options["notify_queue"]:
+            _use_permitted_queues(members[-1], options["queues"] or ["default"])
         members[-1].worker_id += f"-{kind}"
-    run_worker(WorkerGroup(context.meta.pop(MEMBERS)))
+    try:
+        run_worker(WorkerGroup(context.meta.pop(MEMBERS)))
+    except NotAllowed as error:
+        if "notify" in commands and error.reason == "PERMISSION_DENIED":
+            _output.note("note: --queue is for jobs, and --notify-queue for notifications")
+        raise
 
 
 def _check_secrets(kinds: list[str], options: Mapping[str, Any], flags: Mapping[str, str]) -> None:
@@ -89,6 +102,27 @@ def _notify_queues(given: Sequence[str], shell: Worker | None) -> Sequence[str]:
             f"notify --queue {further[0]}` with its own credential, as another user"
         )
     return given or shell.queues
+
+
+def _use_permitted_queues(sender: Worker, queues: Sequence[str]) -> None:
+    """A team's credential lacks the shared queue, and its subscriptions use the team's own."""
+    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
+    from tocsin.client import Client  # noqa: PLC0415
+
+    if set(sender.queues) == set(queues):
+        return
+    path = sender.credentials or os.environ.get(CREDENTIALS_VARIABLE)
+    if path and not os.path.isfile(path):
+        return  # A pipe can be read only once.
+    if resolve(sender.endpoints, sender.credentials).credentials is None:
+        return
+    try:
+        with Client(sender.endpoints, credentials=sender.credentials, timeout=_ASK_S) as client:
+            roles = client.whoami().principal.roles
+    except ApiError:
+        return  # A worker must be able to start while the cluster is down.
+    if not may_serve(roles, "notifications"):
+        sender.queues = tuple(queues)
 
 
 def add_kinds(*commands: click.Command) -> None:

@@ -71,11 +71,19 @@ class Diagnosis:
 
     Args:
         sees: Returns whether the caller may view a job. Results name only jobs that it may view.
+        is_admin: Whether advice can name an admin's command as the caller's own.
     """
 
     def __init__(
-        self, state: State, now_ms: int, serving: Serving, sees: Callable[[str], bool]
+        self,
+        state: State,
+        now_ms: int,
+        serving: Serving,
+        sees: Callable[[str], bool],
+        *,
+        is_admin: bool = True,
     ) -> None:
+        self._is_admin = is_admin
         self._state, self._now_ms, self._serving = state, now_ms, serving
         self._unserved: dict[Route, Stall | None] = {}
         self._upstream = BlockedJobs(Causes(state), sees)
@@ -248,7 +256,9 @@ class Diagnosis:
     def _paused(self, kind: ScopeKind, name: str) -> Stall | None:
         gates = self._state.gates
         gate = gates.get((kind, namespace_of(name))) if gates else None
-        return kinds.of_gate(gate) if gate is not None and gate.paused else None
+        if gate is None or not gate.paused:
+            return None
+        return kinds.of_gate(gate, is_admin=self._is_admin)
 
     def _waiting(self, job: Job, current: Route) -> dict[Route, _Waiting]:
         """Groups a job's waiting runs by route: their queue, handler and required worker features.

@@ -147,13 +147,17 @@ def own_cause(job: str) -> str:
     return f"{HELD_UP.name} {job}"
 
 
-def of_gate(gate: ScopeLimits) -> Stall:
-    """The stall of a paused queue or namespace."""
+def of_gate(gate: ScopeLimits, *, is_admin: bool = True) -> Stall:
+    """The stall of a paused queue or namespace. Only an admin can end an admin's pause."""
+    ask = "" if is_admin else "ask an admin to run: "
     if gate.kind is not ScopeKind.QUEUE:
         resume = NAMESPACE_PAUSED.fix.format(subject=gate.name)
-        fix = "; ".join(resume + " --team" * each.by_team for each in gate.separate)
+        fix = "; ".join(
+            f"{resume} --team" if each.by_team else ask + resume for each in gate.pauses
+        )
         message = limits.shut_words(gate)
         return Stall(NAMESPACE_PAUSED, gate.name, message, fix=fix, fixes_subject=True)
     is_restored = pause_causes.with_cause(gate).cause is PauseCause.RESTORE
-    fix = "tocsin cluster resume" if is_restored else ""
+    resume = "tocsin cluster resume" if is_restored else QUEUE_PAUSED.fix.format(subject=gate.name)
+    fix = ask + resume
     return Stall(QUEUE_PAUSED, gate.name, limits.shut_words(gate), fix=fix, fixes_subject=True)

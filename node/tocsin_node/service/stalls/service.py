@@ -66,7 +66,9 @@ class Stalls(ServiceBase):
 
     def diagnosis(self, caller: Caller) -> Diagnosis:
         replica = self._replica
-        return Diagnosis(replica.state, replica.clock.now_ms(), self._serving, caller.sees)
+        now_ms = replica.clock.now_ms()
+        is_admin = caller.has(Role.ADMIN)
+        return Diagnosis(replica.state, now_ms, self._serving, caller.sees, is_admin=is_admin)
 
     async def series(self) -> list[Metric]:
         state, now_ms = self._replica.state, self._replica.clock.now_ms()

@@ -17,6 +17,7 @@ from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
 from tocsin_node.leader.stalls.suspects import NAMES_PER_STEP, Seen, suspects, suspects_among
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
+from tocsin_node.service.access.caller import Role
 from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.stalls.messages import put_fix, stall_proto
 
@@ -64,7 +65,10 @@ class StallScan:
     def __init__(self, state: State, now_ms: int, serving: Serving, scope: JobScope) -> None:
         self._state, self._scope = state, scope
         self._caller, self._covers = scope.caller, scope.covers
-        self._diagnosis = Diagnosis(state, now_ms, serving, scope.caller.sees_counts)
+        self._is_admin = scope.caller.has(Role.ADMIN)
+        self._diagnosis = Diagnosis(
+            state, now_ms, serving, scope.caller.sees_counts, is_admin=self._is_admin
+        )
         self._groups: dict[tuple[str, str], Group] = {}
         self._response = job_pb2.ListStallsResponse()
         put_time(self._response.scan_time, now_ms)
@@ -143,7 +147,7 @@ class StallScan:
             else:
                 shown = self._covers(gate.name)
             if gate.paused and shown:
-                self._group(kinds.of_gate(gate), "")
+                self._group(kinds.of_gate(gate, is_admin=self._is_admin), "")
             yield
 
     def _add(self, job: str, stall: Stall, job_count: int = 1) -> None:
