@@ -8,6 +8,41 @@ from datetime import datetime, timedelta
 
 
 @dataclass(frozen=True, kw_only=True)
+class Caveat:
+    """One reason why a job will not run, or one setting that has no effect.
+
+    Attributes:
+        kind: `paused`, `no_time`, `queue_paused`, `namespace_paused`, `upstream` or `no_effect`.
+        message: The explanation, with any command that helps.
+        stops: The job will not run as it otherwise would.
+        expected: The definition asks for this, as with a job that is created paused.
+    """
+
+    kind: str
+    message: str
+    stops: bool = False
+    expected: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class Outlook:
+    """What a job does after an edit, unless something else changes. It does not consider workers.
+
+    Attributes:
+        next_run_time: When its next run is due, including jitter, unless a caveat stops it.
+        caveats: Why it will not run, and which settings have no effect.
+    """
+
+    next_run_time: datetime | None = None
+    caveats: tuple[Caveat, ...] = ()
+
+    @property
+    def will_run(self) -> bool:
+        """Whether no caveat stops the job."""
+        return not any(each.stops for each in self.caveats)
+
+
+@dataclass(frozen=True, kw_only=True)
 class Stall:
     """A cause that keeps a job from running until someone acts.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 
 from tocsin._losses import Losses, suffix
 
@@ -23,8 +24,10 @@ class SyncReport:
             sync deletes them.
         kept: Jobs that are no longer declared, but that a person paused. No sync deletes them.
         diff: The changed settings and times, as `tocsin job diff` prints them.
-        warnings: Options that probably do not have the intended effect, and waiting runs or
-            other jobs that the new code cannot take.
+        warnings: Jobs that will not run, options that probably do not have the intended effect,
+            and waiting runs or other jobs that the new code cannot take.
+        notes: Jobs that will not run because their definitions say so.
+        next_runs: When the created and updated jobs are next due, for up to 50 of them.
         renames: For each likely rename, a line with the options that keep the old job.
         moved: The number of waiting runs that `move_runs` moved, by job.
         losses: What goes with each job in `deleted`, and is at stake for each in `paused`.
@@ -44,6 +47,8 @@ class SyncReport:
     kept: tuple[str, ...] = ()
     renames: tuple[str, ...] = ()
     losses: Mapping[str, Losses] = field(default_factory=dict)
+    notes: tuple[str, ...] = ()
+    next_runs: Mapping[str, datetime] = field(default_factory=dict, compare=False)
 
     def __str__(self) -> str:
         lines, lost = [*self.diff], defaultdict(Losses, self.losses)
@@ -56,7 +61,7 @@ class SyncReport:
             if name not in self.kept
         ]
         lines += [f"~ {name}: waiting runs moved: {count}" for name, count in self.moved.items()]
-        lines += [f"note: {rename}" for rename in self.renames]
+        lines += [f"note: {note}" for note in (*self.renames, *self.notes)]
         lines += [f"warning: {warning}" for warning in self.warnings]
         kinds = ("created", "updated", "resumed", "deleted", "paused", "kept", "unchanged")
         counts = [f"{len(names)} {kind}" for kind in kinds if (names := getattr(self, kind))]

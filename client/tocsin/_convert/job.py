@@ -27,7 +27,7 @@ from tocsin._convert.reader import read, read_optional
 from tocsin._convert.run import status_reason
 from tocsin._items import items
 from tocsin.calendar import OnExcluded
-from tocsin.diagnostics import Stall
+from tocsin.diagnostics import Outlook, Stall
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
     After,
@@ -359,7 +359,12 @@ def _pause_cause(message: job_pb2.Job) -> PauseCause | None:
 
 
 def from_update(message: job_pb2.UpdateJobResponse) -> Applied:
-    return Applied(job=from_job(message.job), created=message.created, changed=message.changed)
+    return Applied(
+        job=from_job(message.job),
+        created=message.created,
+        changed=message.changed,
+        outlook=read_optional(Outlook, message, "outlook"),
+    )
 
 
 def from_job_change(message: job_pb2.JobChange) -> JobChange:

@@ -52,8 +52,12 @@ def _setting_lines(key: str, before: str | None, after: str | None) -> list[str]
     return [f"  {mark} {key}: {text}" for mark, text in marked if text is not None]
 
 
-def change_of(client: Client, written: Job, applied: Applied) -> Change:
-    """Compares a validated job with the stored one. A new job lists no defaults."""
+def change_of(client: Client, written: Job, applied: Applied, *, fires: bool = True) -> Change:
+    """Compares a validated job with the stored one. A new job lists no defaults.
+
+    Args:
+        fires: Whether the job's times get runs after the change.
+    """
     before = None if applied.created else stored_job(client, applied.job.name)
     old = before or Job(name=applied.job.name, handler="")
     new = applied.job if before is not None else written
@@ -62,10 +66,9 @@ def change_of(client: Client, written: Job, applied: Applied) -> Change:
         for field in fields(Job)
         if field.name in DEFINED_ATTRIBUTES and getattr(old, field.name) != getattr(new, field.name)
     }
-    (before_times, before_end), (after_times, after_end) = (
-        _times(client, before, is_stored=True),
-        _times(client, applied.job, is_stored=before is not None),
-    )
+    stays_paused = old.paused and not fires  # A pause that continues changes no time.
+    before_times, before_end = _times(client, None if stays_paused else before, before)
+    after_times, after_end = _times(client, applied.job if fires else None, before)
     # Compare only the period that both lists cover.
     end = min(before_end, after_end)
     times = (
@@ -118,11 +121,11 @@ def stored_job(client: Client, name: str) -> Job | None:
         return None
 
 
-def _times(client: Client, job: Job | None, *, is_stored: bool) -> tuple[list[datetime], datetime]:
+def _times(client: Client, job: Job | None, stored: Job | None) -> tuple[list[datetime], datetime]:
     """A job's next due times, and the time up to which that list is complete.
 
     Args:
-        is_stored: whether a job of that name exists, perhaps with other schedules.
+        stored: the existing job of that name, perhaps with other schedules.
     """
     if job is None or not job.schedules:
         return [], NEVER
@@ -131,8 +134,11 @@ def _times(client: Client, job: Job | None, *, is_stored: bool) -> tuple[list[da
         count=TIMES,
         exclusions=job.exclusions,
         on_excluded=job.on_excluded,
-        job=job.name if is_stored else "",
+        job=job.name if stored else "",
     )
     end = shown.fires[-1].time if len(shown.fires) == TIMES else NEVER
     times = [fire.moved_to_time or fire.time for fire in shown.fires if not fire.skipped]
+    runs_left = max(0, job.max_runs - (stored.occurrence_run_count if stored else 0))
+    if job.max_runs and runs_left <= len(times):
+        return times[:runs_left], NEVER
     return times, end

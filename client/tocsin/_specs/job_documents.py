@@ -468,7 +468,7 @@ class _Reader:
             except ValueError as error:
                 self.fault(join(path, key), str(error))
         for key, value in tree.items():
-            if value is None or (value in ("", []) and key in _SCHEDULE_KEYS):
+            if value is None or (value in ("", []) and key in _SCHEDULE_KEYS and not options[key]):
                 self.warn(join(path, key), NO_VALUE)
         if tree.get("parts") in ("listed", "list", "true"):
             fix = "for a list that each run makes, write {listed: true}"

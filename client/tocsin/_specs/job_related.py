@@ -40,5 +40,10 @@ class Related:
 
 def _outline(job: Job) -> Job:
     return Job(
-        name=job.name, handler="related", schedules=job.schedules, needs=job.needs, after=job.after
+        name=job.name,
+        handler="related",
+        schedules=job.schedules,
+        needs=job.needs,
+        after=job.after,
+        start_paused=job.start_paused,
     )

@@ -19,6 +19,7 @@ from tocsin._specs.job_code import Declaration, check_arguments
 from tocsin._specs.job_diff import Change, change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
 from tocsin._specs.job_others import OtherJobs
+from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_stranded import Review, review_edits
@@ -61,6 +62,7 @@ class _Plan:
     changes: Sequence[Change]
     lost: Mapping[str, Losses]
     ambiguous: Sequence[str]  # warnings about the names in `after`
+    outlooks: Outlooks
 
     def busy(self) -> list[str]:
         """The declared jobs that have unfinished runs."""
@@ -92,6 +94,7 @@ def sync(
     allow_empty: bool,
     move_runs: bool = False,
     keep_paused_times: bool = False,
+    strict: bool = False,
 ) -> SyncReport:
     """See `Worker.sync`."""
     plan = _plan(
@@ -102,6 +105,8 @@ def sync(
         allow_empty=allow_empty,
         keep_paused_times=keep_paused_times,
     )
+    if strict and (objections := plan.outlooks.objections()):
+        raise SyncError(objections)
     if dry_run:
         outcome = _predict(plan)
     else:
@@ -111,7 +116,9 @@ def sync(
     unfit = _unfit_warnings(client, plan, outcome, handled, handlers=handlers, queues=queues)
     if not dry_run:
         unfit += removal_warnings(client, (plan.owned[name] for name in outcome.paused))
-    return _report(plan, outcome, review, unfit, dry_run=dry_run)
+    report = _report(plan, outcome, review, unfit, dry_run=dry_run)
+    changed = (each for each in plan.documents if each.name in plan.changed)
+    return replace(report, next_runs=plan.outlooks.next_runs(client, changed, dry_run=dry_run))
 
 
 def _plan(
@@ -147,6 +154,8 @@ def _plan(
 
     pairs = zip(documents, answers, strict=True)
     differing = [(document, answer) for document, answer in pairs if _differs(answer)]
+    outlooks = Outlooks(answers)
+    outlooks.resume(name for name, job in owned.items() if is_retired(job, *_DEPLOYS))
     return _Plan(
         app=app,
         declarations=declarations,
@@ -156,9 +165,13 @@ def _plan(
         owned=owned,
         obsolete=obsolete,
         changed={document.name: answer for document, answer in differing},
-        changes=[change_of(client, document.job, answer) for document, answer in differing],
+        changes=[
+            change_of(client, document.job, answer, fires=outlooks.fires(document.name))
+            for document, answer in differing
+        ],
         lost=losses.of_jobs(client, obsolete, keep=True),
         ambiguous=ambiguous,
+        outlooks=outlooks,
     )
 
 
@@ -261,9 +274,11 @@ def _report(
         diff=tuple(line for change in plan.changes for line in change.lines()),
         moved=review.moved,
         renames=tuple(rename_hints(renamed, list(created.values()))),
+        notes=tuple(plan.outlooks.notes()),
         warnings=(
             *(text for each in plan.declarations for text in each.warnings),
             *plan.ambiguous,
+            *plan.outlooks.warnings(),
             *map(kept_line, kept.values()),
             *review.warnings,
             *unfit,

@@ -31,6 +31,8 @@ _TYPED = (
     r"|kubernetes\.(?!.*(name|\.value|\b(args|command|values)\[\d+\])$"
     r"|.*(labels|annotations|nodeSelector)\.)"
 )
+# The values of environment variables, which are often empty on purpose.
+_MAY_BE_EMPTY = r"(?i)env[.\[]|kubernetes\..*\benv\[\d+\]\.value$"
 # The paths that a shell may expand, or that only people read.
 _MAY_HAVE_DOLLAR = (
     r"(?i)((parts.)?command|(params\..*)?description|kubernetes.*\.(command|args)\[\d+\])$"
@@ -88,6 +90,10 @@ class Variables:
             if name not in self.used and (found := re.search(_OF_WORKER, value)):
                 message = f"the variable {name} contains {found[0]}, which a worker may replace"
                 job.warnings.append(Fault(path, message, line))
+            if not value.strip() and not re.match(_MAY_BE_EMPTY, path):
+                empty = Fault(path, f"the variable {name} is empty; give it a value", line)
+                if empty not in job.warnings[-FAULTS_MAX:]:
+                    job.warnings.append(empty)
             self.used.add(name)
             self._inserted_chars += len(value)
             if self._inserted_chars <= INSERTED_CHARS_MAX:

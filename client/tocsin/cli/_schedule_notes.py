@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import cache
 from typing import TYPE_CHECKING
 
+from tocsin._specs.job_documents import full_name
 from tocsin._specs.job_stranded import grouped
 from tocsin.cli import _output
 from tocsin.errors import ApiError
@@ -18,24 +19,32 @@ if TYPE_CHECKING:
 DESCRIBED_MAX = 50  # jobs; warnings cover all of them
 
 
-def note_schedules(client: Client, jobs: Iterable[Job]) -> None:
+def note_schedules(client: Client, jobs: Iterable[Job], stopped: Container[str] = ()) -> None:
     """Never fails, because the jobs may already be stored."""
     try:
-        print_notes(lambda schedule: client.preview([schedule], count=1), jobs)
+        print_notes(lambda schedule: client.preview([schedule], count=1), jobs, stopped)
     except ApiError as error:
         _output.note(f"warning: cannot describe the schedules: {error}")
 
 
-def print_notes(preview: Callable[[Schedule], Preview], jobs: Iterable[Job]) -> None:
-    """Prints each distinct warning once, with the jobs that it applies to."""
+def print_notes(
+    preview: Callable[[Schedule], Preview], jobs: Iterable[Job], stopped: Container[str] = ()
+) -> None:
+    """Prints each distinct warning once, with the jobs that it applies to.
+
+    Args:
+        stopped: The full names of jobs that will not run, although their definitions have times.
+    """
     preview = cache(preview)
     warnings: list[tuple[str, list[str]]] = []
     count = 0
     for count, job in enumerate((job for job in jobs if job.schedules), start=1):
         found = _policy_warnings(job)
+        is_stopped = job.paused or full_name(job.name) in stopped
+        verb = "is defined to run" if is_stopped else "runs"
         for schedule in job.schedules:
             if count <= DESCRIBED_MAX:
-                _output.note(f"{job.name} runs {preview(schedule).descriptions[0]}")
+                _output.note(f"{job.name} {verb} {preview(schedule).descriptions[0]}")
             if isinstance(schedule, Cron):
                 found += preview(schedule).warnings
         warnings.append((job.name, found))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from tocsin._loading import LoadError, check_reference, load_worker
+from tocsin._loading import LoadError, check_reference, import_failure, load_worker
 from tocsin.cli import _complete
 from tocsin.cli._grants import grant
 from tocsin.cli._numbers import Whole
@@ -22,6 +22,7 @@ from tocsin.cli._worker_options import (
     secrets_dir_option,
     serving_options,
 )
+from tocsin.errors import TocsinError
 
 if TYPE_CHECKING:
     from tocsin.worker import Worker
@@ -129,6 +130,13 @@ def _check(worker: Worker, reference: str) -> None:
     """Reports as user errors what `Worker.run` would raise as programming errors."""
     from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
 
+    try:
+        worker._flask.load()
+    except TocsinError:
+        raise
+    except Exception as error:
+        traceback.print_exception(error)
+        raise import_failure("the Flask application", error) from error
     if not worker._handlers:
         raise LoadError(f"{reference} has no handlers: import the modules that declare them")
     resolve(worker.endpoints, worker.credentials)

@@ -11,7 +11,7 @@ from tocsin import _parts, _values
 from tocsin._items import items
 from tocsin._needs import Need
 from tocsin.calendar import OnExcluded
-from tocsin.diagnostics import Stall
+from tocsin.diagnostics import Outlook, Stall
 from tocsin.params import Param
 from tocsin.schedule import Schedule
 from tocsin.types._enums import (
@@ -507,12 +507,14 @@ class Applied:
         created: The job did not exist before.
         changed: False if the stored definition was identical.
         differences: The old and new value of each field that changed. Only `update_job` sets it.
+        outlook: Whether and when the job runs next. None if the cluster cannot say.
     """
 
     job: Job
     created: bool
     changed: bool
     differences: Mapping[str, tuple[Any, Any]] = field(default_factory=dict)
+    outlook: Outlook | None = field(default=None, compare=False)
 
 
 def with_overlap_for_needs(job: Job) -> Job:

@@ -2029,8 +2029,9 @@ class UpdateJobRequest(_message.Message):
 
     @_builtins.property
     def related(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
-        """Up to 32 definitions that are about to be stored. They affect only `Job.warnings`, which assumes
-        their schedules, `needs` and `after` instead of the stored ones, or of those in `job`.
+        """Up to 32 definitions that are about to be stored. They affect only `Job.warnings` and the
+        outlook, which assume their schedules, `needs` and `after` instead of the stored ones, or of those
+        in `job`.
         """
 
     def __init__(
@@ -2058,6 +2059,7 @@ class UpdateJobResponse(_message.Message):
     JOB_FIELD_NUMBER: _builtins.int
     CREATED_FIELD_NUMBER: _builtins.int
     CHANGED_FIELD_NUMBER: _builtins.int
+    OUTLOOK_FIELD_NUMBER: _builtins.int
     created: _builtins.bool
     """The job did not exist before."""
     changed: _builtins.bool
@@ -2066,20 +2068,95 @@ class UpdateJobResponse(_message.Message):
     def job(self) -> Global___Job:
         """The current state of the job."""
 
+    @_builtins.property
+    def outlook(self) -> Global___Outlook:
+        """What the job does next, or with `validate_only` would do. Unset if the leader cannot plan the
+        job, or is older than release 0.8.0.
+        """
+
     def __init__(
         self,
         *,
         job: Global___Job | None = ...,
         created: _builtins.bool = ...,
         changed: _builtins.bool = ...,
+        outlook: Global___Outlook | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "outlook", b"outlook"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "created", b"created", "job", b"job"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "created", b"created", "job", b"job", "outlook", b"outlook"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UpdateJobResponse: _TypeAlias = UpdateJobResponse  # noqa: Y015
+
+@_typing.final
+class Outlook(_message.Message):
+    """What a job does after an edit, unless something else changes. It does not consider workers."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NEXT_RUN_TIME_FIELD_NUMBER: _builtins.int
+    CAVEATS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def next_run_time(self) -> _timestamp_pb2.Timestamp:
+        """When its next run is due, including jitter, unless a caveat stops it. Unset if it has no further
+        time, or its `fixed_delay` waits for a run to end.
+        """
+
+    @_builtins.property
+    def caveats(self) -> _containers.RepeatedCompositeFieldContainer[Global___Caveat]:
+        """Why it will not run, and which settings have no effect."""
+
+    def __init__(
+        self,
+        *,
+        next_run_time: _timestamp_pb2.Timestamp | None = ...,
+        caveats: _abc.Iterable[Global___Caveat] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["next_run_time", b"next_run_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caveats", b"caveats", "next_run_time", b"next_run_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Outlook: _TypeAlias = Outlook  # noqa: Y015
+
+@_typing.final
+class Caveat(_message.Message):
+    """One reason why a job will not run, or one setting that has no effect."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    STOPS_FIELD_NUMBER: _builtins.int
+    EXPECTED_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """`paused`, `no_time`, `queue_paused`, `namespace_paused`, `upstream` or `no_effect`. Later
+    releases may add kinds.
+    """
+    message: _builtins.str
+    """The explanation, with any command that helps."""
+    stops: _builtins.bool
+    """The job will not run as it otherwise would."""
+    expected: _builtins.bool
+    """The definition asks for this, as with a job that is created paused."""
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        message: _builtins.str = ...,
+        stops: _builtins.bool = ...,
+        expected: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "kind", b"kind", "message", b"message", "stops", b"stops"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Caveat: _TypeAlias = Caveat  # noqa: Y015
 
 @_typing.final
 class GetJobRequest(_message.Message):

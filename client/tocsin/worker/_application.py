@@ -23,7 +23,7 @@ from tocsin.client._handlers import DEFAULT_QUEUE, declare
 from tocsin.client._portal import BorrowedPortal
 from tocsin.errors import SyncError
 from tocsin.sync_report import SyncReport
-from tocsin.worker import _declared, _decorators
+from tocsin.worker import _declared, _decorators, _flask
 from tocsin.worker._attempt import Retry
 from tocsin.worker._declared import JobFunction
 
@@ -83,6 +83,7 @@ class Application:
         self._modules: set[str] = set()  # names of the modules that declared jobs
         self._declaration_errors: list[str] = []
         self._definitions: list[_decorators.Definition] = []
+        self._flask = _flask.Source()
         self._own_client: Client | None = None
         self._client_lock = threading.Lock()
 
@@ -143,6 +144,7 @@ class Application:
         allow_empty: bool = False,
         move_runs: bool = False,
         keep_paused_times: bool = False,
+        strict: bool = False,
     ) -> SyncReport:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
 
@@ -162,6 +164,8 @@ class Application:
                 handler no worker serves.
             keep_paused_times: When changing a paused job, leave the times that have come due to its
                 resume. Otherwise they are skipped, and a warning names the repair that runs them.
+            strict: Change nothing and raise `SyncError` if a job will not run, a change has no
+                effect, or a declaration has a warning.
 
         Raises:
             SyncError: The worker has no `app`, an import failed, a job was refused, or the worker
@@ -179,13 +183,18 @@ class Application:
 
         if self.app is None:
             raise SyncError(['name the application that owns these jobs: Worker(app="shop")'])
+        unloaded = self._load_for_sync()
         # A module that declared jobs but is not in `sys.modules` failed to import: Python removes
         # it even if the program caught the error.
         failed = sorted(self._modules - sys.modules.keys())
         errors = self._declaration_errors + [f"importing {name} failed" for name in failed]
+        declarations = list(self._declarations.values())
+        mistakes = [*unloaded, *self._code_warnings()]
+        if strict:
+            errors += mistakes
+            errors += (text for each in declarations for text in each.warnings)
         if errors:
             raise SyncError(errors)
-        declarations = list(self._declarations.values())
         with contextlib.ExitStack() as stack:
             client = client or self._own_client or stack.enter_context(self._new_client())
             report = job_sync.sync(
@@ -194,7 +203,8 @@ class Application:
                 declarations,
                 handlers=self._handlers,
                 queues=self.queues,
-                prune=prune,
+                prune=prune and not unloaded,
+                strict=strict,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
                 move_runs=move_runs,
@@ -206,7 +216,7 @@ class Application:
                 *report.warnings,
                 *self._queue_warnings(),
                 *self._zone_warnings(),
-                *self._code_warnings(),
+                *mistakes,
             ),
         )
 
@@ -219,6 +229,7 @@ class Application:
         allow_empty: bool = False,
         move_runs: bool = False,
         keep_paused_times: bool = False,
+        strict: bool = False,
     ) -> SyncReport:
         """Like `sync`, without blocking the event loop."""
         if isinstance(client, AsyncClient):
@@ -233,7 +244,19 @@ class Application:
             allow_empty=allow_empty,
             move_runs=move_runs,
             keep_paused_times=keep_paused_times,
+            strict=strict,
         )
+
+    def _load_for_sync(self) -> list[str]:
+        """Calls a Flask factory, whose imports can declare jobs. Returns a warning if it fails."""
+        try:
+            self._flask.load()
+        except (Exception, SystemExit) as error:
+            return [
+                "the Flask factory failed, so the jobs that it imports may be missing, and no job "
+                f"is removed: {type(error).__name__}: {error}"
+            ]
+        return []
 
     def _code_warnings(self) -> list[str]:
         """Mistakes that both a sync and a starting worker report."""

@@ -6,6 +6,7 @@ each other's changes. Flask is used only if the program has imported it.
 
 import contextvars
 import importlib
+import inspect
 import logging
 import sys
 from dataclasses import dataclass
@@ -13,6 +14,7 @@ from types import ModuleType
 from typing import Any
 
 from tocsin.context import Context
+from tocsin.errors import ConfigError
 from tocsin.worker._hooks import Hooks
 from tocsin.worker._process import is_importable
 
@@ -38,11 +40,49 @@ class _Push:
         return self.in_child or (_Push, (None,))
 
 
-def hooks(source: Any, *, has_processes: bool) -> Hooks:
-    """The hooks for an application or a factory. For None, those for the caller's application."""
-    if source is not None:
-        in_child = _for_child(source) if has_processes else None
-        return Hooks((_Push(_application(source), in_child),), (_pop,))
+class Source:
+    """The application or factory that `use_flask` was given, if any."""
+
+    def __init__(self, given: Any = None) -> None:
+        self.given = given
+        self._is_loaded = given is None or hasattr(given, "app_context")
+        self._unused: Any = None  # the application that `load` built
+
+    def load(self) -> None:
+        """Calls a factory once, so that the modules that it imports declare their jobs."""
+        if self._is_loaded:
+            return
+        self._is_loaded = True  # The factory itself may sync.
+        try:
+            _require_no_arguments(self.given)
+            self._unused = _application(self.given)
+        except BaseException:
+            self._is_loaded = False
+            raise
+
+    def take(self) -> Any:
+        """The application for one start of the worker."""
+        app, self._unused = self._unused, None
+        return app or _application(self.given)
+
+
+def _require_no_arguments(factory: Any) -> None:
+    try:
+        inspect.signature(factory, follow_wrapped=False).bind()
+    except TypeError as error:
+        raise ConfigError(
+            f"use_flask calls its factory without arguments ({error}); pass the application, or a "
+            "function that calls the factory with its arguments"
+        ) from None
+    except ValueError:
+        return  # It has no signature to check.
+
+
+def hooks(source: Source, *, has_processes: bool) -> Hooks:
+    """The hooks for the given application or factory, or else for the caller's application."""
+    if source.given is not None:
+        in_child = _for_child(source.given) if has_processes else None
+        return Hooks((_Push(source.take(), in_child),), (_pop,))
     if (inherited := _current()) is None:
         return Hooks()
     if held := _contents(inherited):

@@ -193,7 +193,6 @@ class Worker(Application):
         self.max_memory = max_memory
         self.secrets_dir = secrets_dir
         self._hooks = Hooks()
-        self._flask: object = None
         super().__init__(app, namespace=namespace, tz=tz, queue=queue, job_defaults=job_defaults)
         self.endpoints = endpoints
         self.credentials = credentials
@@ -392,12 +391,13 @@ class Worker(Application):
         """Runs each attempt and its hooks in a new application context of Flask 2.2 or later.
 
         Args:
-            app: The application, or a factory without arguments, which the worker calls when it
-                starts. With `executor="process"`, either must be at the top level of a module.
+            app: The application, or a factory without arguments, which a sync or a starting worker
+                calls. With `executor="process"`, either must be at the top level of a module.
         """
         if not callable(app):
             raise TypeError(f"expected a Flask application or its factory, got {app!r}")
-        self._flask = getattr(app, "_get_current_object", lambda: app)()  # `current_app` is a proxy
+        given = getattr(app, "_get_current_object", lambda: app)()  # `current_app` is a proxy
+        self._flask = _flask.Source(given)
 
     def _check_hook(self, function: _Function, *parameters: str) -> None:
         if self._session is not None:
@@ -549,6 +549,7 @@ class Worker(Application):
     def _check_startable(self) -> None:
         if self._session is not None:
             raise RuntimeError("this worker is already running")
+        self._flask.load()
         if not self._handlers:
             raise RuntimeError("this worker has no handlers: add one before starting it")
         if _process.importing.is_set():

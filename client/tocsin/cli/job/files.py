@@ -6,21 +6,19 @@ import functools
 import json
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from tocsin._imports import kubernetes_origin
 from tocsin._imports.job_files import instant_text
 from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
 from tocsin._input.variables import read_variables
 from tocsin._losses import Losses, losses_json, suffix
-from tocsin._owner_labels import APP_LABEL, from_file
+from tocsin._owner_labels import from_file
 from tocsin._specs.job_apply import (
     CHUNK,
     INVALID_OR_DENIED,
@@ -38,7 +36,7 @@ from tocsin._specs.job_documents import (
     cycles,
     read_what_is_good,
 )
-from tocsin._specs.job_owners import edit_warnings
+from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_stranded import is_edit
 from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_variables import Variables
@@ -58,9 +56,9 @@ from tocsin.cli._options import (
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._workers import missing_workers
-from tocsin.cli.job import _prune
+from tocsin.cli.job import _conflicts, _outlook, _prune
 from tocsin.cli.job.history import as_of_option, jobs_as_of
-from tocsin.errors import ApiError, NotAllowed, NotFound, TocsinError
+from tocsin.errors import ApiError, NotAllowed, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
 
@@ -82,6 +80,8 @@ class _Plan:
     results: list[JobResult] = field(default_factory=list)  # of validating each document
     edits: list[Applied] = field(default_factory=list)  # the answers that need a review
     obsolete: Sequence[Job] = ()
+    returning: Sequence[str] = ()  # the jobs that only an earlier prune has paused
+    outlooks: Outlooks = field(default_factory=Outlooks)
 
 
 @dataclass
@@ -133,6 +133,7 @@ def files_option(function: Function) -> Function:
 @_prune.scope_options
 @_stranded.move_option
 @_stranded.keep_option
+@_outlook.strict_option
 @click.option("-y", "--yes", is_flag=True, help="Prune without asking for confirmation.")
 @global_options
 @pass_settings
@@ -152,6 +153,7 @@ def apply(
     labels: Mapping[str, str],
     all_owners: bool,
     yes: bool,
+    strict: bool,
     move_runs: bool,
     keep_paused_times: bool,
 ) -> None:
@@ -184,13 +186,16 @@ def apply(
         all_owners=all_owners,
         has_variables=bool(var or var_file),
     )
-    documents = read_jobs(settings, files, var, var_file).good
+    read = read_jobs(settings, files, var, var_file)
+    documents = read.good
     if namespace and (var or var_file or not prune):
         _prune.require_namespace(documents, namespace)
     _note_folders(documents)
     began = datetime.now(UTC)
     with settings.client() as client:
         plan = _plan_edits(client, documents, keep=keep_paused_times)
+        if strict and _all_ok(plan.results):
+            _outlook.enforce(plan.outlooks, read.warnings)
         if prune and _all_ok(plan.results):
             plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
         warnings = _plan_warnings(client, plan, dry_run=dry_run)
@@ -199,7 +204,7 @@ def apply(
             _follow_up(client, plan, outcome, warnings, dry_run=dry_run, move=move_runs)
         else:
             outcome = _Outcome(plan.results, is_abandoned=True)
-    _show_outcome(settings, outcome, dry_run=dry_run, prune=prune)
+    _show_outcome(settings, outcome, plan.outlooks, dry_run=dry_run, prune=prune)
     _note_outcome(documents, outcome, began)
     if not _all_ok(outcome.results + outcome.pruned):
         ctx.exit(1)
@@ -216,16 +221,19 @@ def _plan_edits(client: Client, documents: Sequence[Document], *, keep: bool) ->
         plan.results.append(result_of(document, answer))
         if not isinstance(answer, Applied):
             continue
+        plan.outlooks.add(answer)
         if is_edit(answer) or answer.job.warnings or _prune.is_pruned(answer.job):
             plan.edits.append(answer)
+    plan.returning = _prune.returning(client, plan.edits)
+    plan.outlooks.resume(plan.returning)
     return plan
 
 
 def _plan_warnings(client: Client, plan: _Plan, *, dry_run: bool) -> list[str]:
     """Call it before storing, because it reads the jobs that the files replace."""
-    warnings = _replaced_by_imports(client, plan.edits)
-    warnings += _owned_by_code(client, plan.edits)
-    warnings += _cron_job_conflicts(client, plan.documents, plan.obsolete)
+    warnings = _conflicts.replaced_by_imports(client, plan.edits)
+    warnings += _conflicts.owned_by_code(client, plan.edits)
+    warnings += _conflicts.of_cron_jobs(client, plan.documents, plan.obsolete)
     if dry_run:  # Otherwise the confirmation shows these.
         emptied = _prune.scope_warnings(plan.documents, plan.obsolete)
         warnings += [f"warning: {text}" for text in emptied]
@@ -259,18 +267,24 @@ def _follow_up(
 ) -> None:
     """Resumes the jobs that return after a prune, reviews stranded runs, and prints warnings."""
     pairs = zip(plan.documents, outcome.results, strict=True)
-    changed = [document.job for document, result in pairs if result.changed]
-    note_schedules(client, changed)
+    changed = [document for document, result in pairs if result.changed]
+    jobs = [document.job for document in changed]
+    note_schedules(client, jobs, plan.outlooks.stopped())
     accepted = {result.name for result in outcome.results if result.ok}
     edits = [each for each in plan.edits if each.job.name in accepted]
-    for name in _prune.resume(client, _prune.returning(client, edits), dry_run=dry_run):
+    returning = [name for name in plan.returning if name in accepted]
+    for name in _prune.resume(client, returning, dry_run=dry_run):
         outcome.verbs[name] = "resume"
+    _outlook.note_next_runs(plan.outlooks.next_runs(client, changed, dry_run=dry_run))
+    _outlook.note_caveats(plan.outlooks)
     _stranded.note_stranded(client, edits, move=move, dry_run=dry_run)
-    for warning in warnings + missing_workers(client, changed):
+    for warning in warnings + missing_workers(client, jobs):
         _output.note(warning)
 
 
-def _show_outcome(settings: Settings, outcome: _Outcome, *, dry_run: bool, prune: bool) -> None:
+def _show_outcome(
+    settings: Settings, outcome: _Outcome, outlooks: Outlooks, *, dry_run: bool, prune: bool
+) -> None:
     verbs, lost = outcome.verbs, outcome.lost
     rows = outcome.results + outcome.pruned
     if outcome.is_abandoned:
@@ -289,6 +303,7 @@ def _show_outcome(settings: Settings, outcome: _Outcome, *, dry_run: bool, prune
             "reason": result.reason,
             "message": result.message,
             **_verbs_json(verbs.get(result.name), lost.get(result.name), prune=prune),
+            **(_outlook.json_of(outlooks, result.name) if result.ok else {}),
         },
         name=lambda result: result.name,
         empty="no jobs",
@@ -315,6 +330,7 @@ def _note_outcome(documents: Sequence[Document], outcome: _Outcome, began: datet
 )
 @_prune.scope_options
 @_stranded.keep_option
+@_outlook.strict_option
 @global_options
 @pass_settings
 @click.pass_context
@@ -331,6 +347,7 @@ def diff(
     namespace: str,
     labels: Mapping[str, str],
     all_owners: bool,
+    strict: bool,
     keep_paused_times: bool,
 ) -> None:
     """Show what `tocsin job apply` would change, including upcoming occurrences.
@@ -363,8 +380,10 @@ def diff(
             raise BadInput(BadDocuments(faults).format_message())
         edits = [each for each in answers if isinstance(each, Applied)]
         verbs = dict.fromkeys(_prune.returning(client, edits), "resume")
+        outlooks = Outlooks(edits)
+        outlooks.resume(verbs)
         changes = [
-            change_of(client, document.job, answer)
+            change_of(client, document.job, answer, fires=outlooks.fires(document.name))
             for document, answer in zip(read.good, edits, strict=True)
             if answer.changed or answer.created or answer.job.name in verbs
         ]
@@ -377,10 +396,10 @@ def diff(
             verbs[job.name] = "pause" if job.active_run_count else "delete"
             changes.append(Change(job.name, False, {}, {}, ((), ())))
             lines.append(f"- {job.name}{_prune.caveat(job, lost[job.name])}")
-        conflicts = _cron_job_conflicts(client, read.good, obsolete)
+        conflicts = _conflicts.of_cron_jobs(client, read.good, obsolete)
         conflicts += [f"warning: {text}" for text in _prune.scope_warnings(read.good, obsolete)]
         _stranded.note_stranded(client, edits, move=False, dry_run=True)
-        for warning in _replaced_by_imports(client, edits) + conflicts:
+        for warning in _conflicts.replaced_by_imports(client, edits) + conflicts:
             _output.note(warning)
     if settings.output in ("json", "yaml"):
         _output.show_list(
@@ -390,6 +409,7 @@ def diff(
             to_json=lambda each: (
                 _change_json(each)
                 | _verbs_json(verbs.get(each.name), lost.get(each.name), prune=prune)
+                | _outlook.json_of(outlooks, each.name)
             ),
             name=lambda change: change.name,
             empty="no changes",
@@ -404,6 +424,9 @@ def diff(
             _output.note("no changes")
     created = {change.name for change in changes if change.created}
     note_past((document for document in read.good if document.name in created), datetime.now(UTC))
+    if strict:
+        _outlook.enforce(outlooks, read.warnings)
+    _outlook.note_caveats(outlooks)
     if changes:
         ctx.exit(CHANGES_FOUND)
 
@@ -566,7 +589,7 @@ def note_past(new: Iterable[Document], now: datetime) -> None:
     names = [
         document.name
         for document in new
-        if not document.job.exclusions
+        if not (document.job.exclusions or document.job.start_paused)
         and any(isinstance(each, At) and each.time <= now for each in document.job.schedules)
     ]
     if names:
@@ -591,51 +614,6 @@ def _warn_of_late_handover(new: Sequence[Document], now: datetime) -> None:
             "scheduler is still running, stop it now. If nothing has run since then, "
             f"`tocsin job backfill JOB {backfill}` runs the times that were missed."
         )
-
-
-def _replaced_by_imports(client: Client, answers: Iterable[Applied]) -> list[str]:
-    """A warning for each imported job that has the name of a stored job from elsewhere."""
-    warnings = []
-    for answer in answers:
-        name, source = answer.job.name, answer.job.labels.get(IMPORT_LABEL)
-        if source and answer.changed and not answer.created:
-            with suppress(NotFound):  # deleted since it was validated
-                if client.get_job(name).labels.get(IMPORT_LABEL) != source:
-                    warnings.append(
-                        f"warning: the stored job {name} was not imported from {source}, and this "
-                        "file replaces it; to keep both, import with --prefix"
-                    )
-    return warnings
-
-
-def _cron_job_conflicts(
-    client: Client, documents: Sequence[Document], pruned: Sequence[Job] = ()
-) -> list[str]:
-    """A warning for each CronJob with two jobs, and each job that changes its CronJob."""
-    if not any(kubernetes_origin.origin_of(document.job) for document in documents):
-        return []
-    warnings: list[str] = []
-    stored: dict[str, Job] = {}
-    try:
-        imported = client.list_jobs(filter=f"label.{IMPORT_LABEL}={kubernetes_origin.SOURCE}")
-        stored = {job.name: job for job in imported}
-    except TocsinError as error:
-        warnings.append(f"could not look for other jobs of the same CronJobs: {error}")
-    for job in pruned:
-        stored.pop(job.name, None)
-    warnings += kubernetes_origin.conflicts({each.name: each.job for each in documents}, stored)
-    return [f"warning: {warning}" for warning in warnings]
-
-
-def _owned_by_code(client: Client, answers: Iterable[Applied]) -> list[str]:
-    """A warning for each changed job that an application declares."""
-    warnings: list[str] = []
-    for answer in answers:
-        # Other jobs are not read, to save calls: a declared handler is APP.FUNCTION by default.
-        if answer.changed and (APP_LABEL in answer.job.labels or "." in answer.job.handler):
-            with suppress(NotFound):  # deleted since it was validated
-                warnings += edit_warnings(client.get_job(answer.job.name), answer.job)
-    return [f"warning: {warning}" for warning in warnings]
 
 
 def _lines(change: Change, resumed: Container[str]) -> Iterator[str]:

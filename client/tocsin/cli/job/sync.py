@@ -14,7 +14,9 @@ from tocsin._loading import load_worker
 from tocsin._losses import losses_json
 from tocsin._specs.job_words import dumped
 from tocsin.cli import _output, _stranded
+from tocsin.cli._json import instant_json
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.cli.job import _outlook
 from tocsin.errors import SyncError
 
 if TYPE_CHECKING:
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
 @click.option("--allow-empty", is_flag=True, help="Remove all jobs if the worker declares none.")
 @_stranded.move_option
 @_stranded.keep_option
+@_outlook.strict_option
 @global_options
 @pass_settings
 def sync(
@@ -41,6 +44,7 @@ def sync(
     allow_empty: bool,
     move_runs: bool,
     keep_paused_times: bool,
+    strict: bool,
 ) -> None:
     """Import a worker, and make its application's jobs match its @worker.job functions.
 
@@ -58,7 +62,7 @@ def sync(
     """
     with contextlib.redirect_stdout(sys.stderr):  # keeps the application's prints out of the output
         worker = load_worker(reference)
-    with _client(settings, worker) as client:
+    with _client(settings, worker) as client, contextlib.redirect_stdout(sys.stderr):
         try:
             report = worker.sync(
                 client,
@@ -67,6 +71,7 @@ def sync(
                 allow_empty=allow_empty,
                 move_runs=move_runs,
                 keep_paused_times=keep_paused_times,
+                strict=strict,
             )
         except SyncError as error:
             for refusal in error.refusals:
@@ -88,6 +93,8 @@ def sync(
             "diff": list(report.diff),
             "renames": list(report.renames),
             "warnings": list(report.warnings),
+            "notes": list(report.notes),
+            "nextRuns": {name: instant_json(time) for name, time in report.next_runs.items()},
         }
         if settings.output == "json":
             click.echo(json.dumps(document, indent=2))
@@ -100,6 +107,7 @@ def sync(
         for warning in report.warnings:
             _output.note(f"warning: {warning}")
     else:
+        _outlook.note_next_runs(report.next_runs)
         for line in str(report).split("\n"):
             click.echo(_output.safe(line))
 

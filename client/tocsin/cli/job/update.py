@@ -14,6 +14,7 @@ import click
 from tocsin._specs.job_builder import interval_warnings
 from tocsin._specs.job_diff import difference_lines
 from tocsin._specs.job_fields import FIELDS
+from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_params import option_warnings
 from tocsin._specs.job_patch import Patch
@@ -25,6 +26,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._values import usage_errors
+from tocsin.cli.job import _outlook
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job.files import exported, read_jobs, require_payload
 from tocsin.errors import InvalidArgument
@@ -150,5 +152,7 @@ def _store(
     _output.show_object(settings, lambda: as_json(applied.job), name=old.name, text=show)
     for warning in edit_warnings(old, applied.job) if applied.changed else ():
         _output.note(f"warning: {warning}")
-    note_schedules(client, [applied.job])
+    outlooks = Outlooks([applied])
+    note_schedules(client, [applied.job], outlooks.stopped())
+    _outlook.note_caveats(outlooks)
     _stranded.note_stranded(client, [applied], move=move, dry_run=dry_run)

@@ -8,6 +8,7 @@ service/base.py implements this loop.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import cast
 
@@ -35,7 +36,7 @@ from tocsin_node.leader.zones import ZoneKeeper
 from tocsin_node.planning import pause_causes, planner
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
-from tocsin_node.schedule import jitter_ms
+from tocsin_node.schedule import BadSchedule, jitter_ms
 from tocsin_node.service import _convert, status
 from tocsin_node.service.access.caller import ANONYMOUS, Role
 from tocsin_node.service.base import REPLANS_MAX, Known, ServiceBase
@@ -43,6 +44,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import _apply, _paused_edits, _pauses, _restored
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 from tocsin_node.service.jobs._lookup import job_not_found, require_job
+from tocsin_node.service.jobs.outlook import Prediction
 from tocsin_node.service.jobs.review import Review, read_related
 from tocsin_node.service.stalls.messages import stall_proto
 from tocsin_node.service.stalls.service import Stalls
@@ -136,6 +138,7 @@ class JobWrites(ServiceBase):
                 "set the value that you want"
             )
         skips: list[str] = []
+        before = stored
 
         def decide() -> Command | Known:
             skips.clear()
@@ -186,6 +189,15 @@ class JobWrites(ServiceBase):
             stalls = self._stalls.diagnosis(context.caller).of(stored, spec)
             response.job.stalls.extend(stall_proto(stall, name) for stall in stalls)
         response.job.warnings.extend(warnings + skips)
+        state, now_ms = self._replica.state, self._replica.clock.now_ms()
+        prediction = Prediction(state, related, context.caller, now_ms, before)
+        with suppress(BadSchedule, RequestError):  # An edit does not depend on its outlook.
+            if request.validate_only and response.changed:
+                self._planning_ms(spec)
+                planned = self._resolved(spec, before.template if before else None)
+                response.outlook.CopyFrom(prediction.of_proposed(name, planned))
+            elif stored is not None:
+                response.outlook.CopyFrom(prediction.of_stored(stored))
         return response
 
     def _review(self, related: Mapping[str, JobSpec], context: CallContext) -> Review:
