@@ -26,6 +26,7 @@ class Timers(Check):
         self._named = {}  # by open cancellation: the newest runs of its keys
         self._withdrawn = set()  # the runs whose keys were cancelled
         self._ended = set()
+        self._hidden = set()  # before this entry, whose later commands may reinstate them
         sim.timer_counts = self._counts = Counter()
 
     def sent(self, request):
@@ -40,12 +41,16 @@ class Timers(Check):
             self._allowed[request] = set()
             self._note_answers()
 
+    def entry_applied(self):
+        self._hidden = set(filter(self.sim.is_hidden, self._replaceable.values()))
+
     def created(self, run):
         if place := _place(run):
             old = self._replaceable.get(place)
             if old and not self.sim.is_earlier(old):
                 # access.md: a hidden run is cancelled, so that the new input is not hidden too.
-                assert self.sim.is_hidden(old), f"{run} did not replace the waiting run"
+                was_hidden = old in self._hidden or self.sim.is_hidden(old)
+                assert was_hidden, f"{run} did not replace the waiting run"
                 old.is_superseded = True
             self._counts["superseded"] += place in self._newest
             self._newest[place] = self._replaceable[place] = run
