@@ -26,7 +26,7 @@ DIST := dist
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo up dist test test-slow test-newest test-system test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
-        docs docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
+        check-javascript docs docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -40,10 +40,11 @@ up: $(RUNTIME) ## start all nodes of cluster.yaml on this machine; Ctrl-C stops 
 	$(BIN)/tocsin up -c cluster.yaml
 
 # A packaged chart is a tar file, so this needs no Helm.
-dist: $(RUNTIME) ## build the wheel, the source archive and the Helm chart into dist/
+dist: $(RUNTIME) ## build the wheel, the source archive, the Helm chart and the npm package into dist/
 	$(BIN)/python -m hatchling build --directory '$(DIST)'
 	tar -czf '$(DIST)'/tocsin-$$(sed -n 's/^version: //p' deploy/helm/tocsin/Chart.yaml).tgz --exclude=__pycache__ \
 	  -C deploy/helm $(addprefix tocsin/,Chart.yaml values.yaml values.schema.json files templates)
+	scripts/pack_javascript.sh '$(DIST)'
 
 test: .venv/.installed ## run the quick tests of every package; ARGS='-k lease' passes options to pytest
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
@@ -106,6 +107,14 @@ check-imports: .venv/.installed
 check-types: .venv/.installed
 	$(BIN)/mypy
 	MYPYPATH=examples $(BIN)/mypy examples
+
+# Not part of `check`, which needs no Node.js.
+check-javascript: .tools/interop/.installed .tools/biome/.installed ## format, lint and types of the JavaScript worker; ARGS=--write fixes; needs npm
+	cd examples/javascript/tocsin-worker && '$(CURDIR)'/.tools/biome/node_modules/.bin/biome check --error-on-warnings $(ARGS)
+	rm -rf build/proto-types
+	.tools/interop/node_modules/.bin/proto-loader-gen-types --keepCase --longs=String --enums=String --defaults --oneofs \
+	  -I proto --grpcLib=@grpc/grpc-js --outDir=build/proto-types tocsin/v1/worker.proto
+	.tools/typescript/node_modules/.bin/tsc --project examples/javascript/tocsin-worker
 
 # Fails if the committed stubs differ from those generated from proto/.
 check-stubs: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
@@ -223,6 +232,13 @@ $(BIN)/pip:
 	cp $^ $(@D)
 	if command -v npm >/dev/null; then npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund \
 	  || echo "npm could not install them: the test in another language is skipped" >&2; fi
+	@touch $@
+
+.tools/biome/.installed: scripts/biome/package.json scripts/biome/package-lock.json
+	rm -rf $(@D)
+	mkdir -p $(@D)
+	cp $^ $(@D)
+	npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund
 	@touch $@
 
 .tools/browser/.installed: .venv/.installed $(addprefix tests/browser/,package.json package-lock.json requirements.lock)

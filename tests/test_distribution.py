@@ -1,6 +1,8 @@
 """What `make dist` packs. tests/kubernetes/test_dist.py installs the results."""
 
+import json
 import shutil
+import tomllib
 
 from tests.support.project import ROOT, archived, files
 
@@ -26,6 +28,15 @@ def test_the_source_archive_has_nothing_of_a_cluster_that_was_made_in_the_checko
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
     assert archived(tmp_path) == own
+
+
+def test_the_npm_package_has_the_projects_version_and_the_tested_dependencies():
+    folder = ROOT / "examples/javascript"
+    package = json.loads((folder / "tocsin-worker/package.json").read_text())
+    example = json.loads((folder / "package.json").read_text())
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert package["version"] == project["version"]
+    assert package["dependencies"] == example["dependencies"]
 
 
 def test_the_chart_has_its_own_copy_of_the_alert_rules():

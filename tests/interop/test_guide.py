@@ -1,4 +1,4 @@
-"""Follows the page for other languages, in a folder that has only the examples and the protos."""
+"""Follows the pages for JavaScript and other languages, outside the checkout."""
 
 import os
 import shutil
@@ -7,39 +7,51 @@ import subprocess
 import pytest
 
 from tests.docs.pages import blocks
-from tests.interop.test_javascript import EXAMPLE, PACKAGES, ROOT, TOOLS, pytestmark  # noqa: F401
+from tests.support.javascript import EXAMPLE, PACKAGES, ROOT, TOOLS, needs_node, pack, unpack
 from tests.support.web_cluster import web_cluster
 from tocsin._transport.cluster_file import endpoints
 from tocsin_node.runtime.ports import free_ports
 
-PAGE = blocks("docs/guide/other-languages.md")
+pytestmark = needs_node
+
 # The Makefile has installed the locked packages, and a protoc.
 PRELUDE = """
 set -o pipefail
 trap 'kill $(jobs -p); wait' EXIT
-npm() { mkdir -p node_modules; ln -sf "$PACKAGES/@grpc" "$TOOLS/tsx" node_modules; }
-npx() { [ "$1" != --yes ] || shift; PATH="$PACKAGES/.bin:$TOOLS/.bin:$PATH" "$@"; }
+npx() { while [[ $1 = --* ]]; do shift; done; PATH="$PACKAGES/.bin:$TOOLS/.bin:$PATH" "$@"; }
 protoc() { "$PACKAGES/../../grpcio-tools/bin/python" -m grpc_tools.protoc "$@"; }
 """
 
 
-def texts(language):
-    return [each.text for each in PAGE if each.language == language]
+def texts(language, page="other-languages"):
+    return [each.text for each in blocks(f"docs/guide/{page}.md") if each.language == language]
 
 
 @pytest.mark.parametrize("kind", ["module", pytest.param("commonjs", marks=pytest.mark.repeats)])
-async def test_the_commands_print_what_the_page_shows(tmp_path, kind):
-    (project := tmp_path / "my-app").mkdir()
+async def test_the_first_typescript_job_prints_what_the_page_shows(tmp_path, kind):
+    project = tmp_path / "my-app"
+    pack(tmp_path / "dist")
+    unpack(project)  # test_package.py installs it with npm.
     (project / "package.json").write_text(f'{{"type": "{kind}"}}')
+    (project / "jobs.ts").write_text(texts("ts", "javascript")[0])
+    script = "make() { :; }; npm() { :; }\n" + "".join(texts("sh", "javascript"))
+    shown = "127.0.0.1:7102,127.0.0.1:7202,127.0.0.1:7302"
+    assert shown in script
+    async with web_cluster(tmp_path) as web:
+        script = script.replace(shown, dict(endpoints(str(web.config.path)).api)["n1"])
+        code, output, errors = await web.shell(PRELUDE + script)
+    assert code == 0, errors.decode()
+    assert output.decode().endswith(texts("text", "javascript")[0])
+    assert "Hello, Ada" in output.decode()
+
+
+async def test_the_commands_print_what_the_page_shows(tmp_path):
     for folder in "examples/javascript", "proto":
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=lambda *_: ["node_modules"])
     async with web_cluster(tmp_path) as web:
         node, (port,), script = web.config.node("n1"), free_ports(1), "".join(texts("sh"))
         for shown, actual in {
             "http://127.0.0.1:7104": node.web_url,
-            "127.0.0.1:7102,127.0.0.1:7202,127.0.0.1:7302": dict(
-                endpoints(str(web.config.path)).api
-            )["n1"],
             "127.0.0.1:8080": f"127.0.0.1:{port}",
         }.items():
             assert shown in script
@@ -47,9 +59,9 @@ async def test_the_commands_print_what_the_page_shows(tmp_path, kind):
         variables = {"PORT": str(port), "PACKAGES": str(PACKAGES), "TOOLS": str(TOOLS)}
         code, output, errors = await web.shell(PRELUDE + script, within=240, **variables)
     assert (code, output.decode()) == (0, "".join(texts("text"))), errors.decode()
-    assert b"google/rpc/status.proto" in (project / "tocsin.binpb").read_bytes()
-    assert (project / "types/tocsin/v1/JobService.ts").exists()
-    assert "TriggerJobRequest" in (project / "tocsin.d.ts").read_text()
+    assert b"google/rpc/status.proto" in (tmp_path / "tocsin.binpb").read_bytes()
+    assert (tmp_path / "types/tocsin/v1/JobService.ts").exists()
+    assert "TriggerJobRequest" in (tmp_path / "tocsin.d.ts").read_text()
 
 
 def test_the_dependencies_take_under_20_mb():
@@ -57,8 +69,8 @@ def test_the_dependencies_take_under_20_mb():
 
 
 def test_the_page_shows_the_code_of_the_example():
-    for text, name in zip(texts("js"), ("service.mjs", "handlers.mjs"), strict=True):
-        assert text in (EXAMPLE / name).read_text()
+    (text,) = texts("js")
+    assert text in (EXAMPLE / "service.mjs").read_text()
 
 
 @pytest.mark.parametrize(

@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import contextlib
-import json
 import os
-import shutil
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
 
 import grpc
 import pytest
@@ -19,22 +15,23 @@ from google.protobuf import json_format
 
 from tests.docs.pages import block
 from tests.support.cluster import running
+from tests.support.javascript import (
+    EXAMPLE,
+    PACKAGES,
+    PATIENCE_S,
+    ROOT,
+    example_worker,
+    needs_node,
+    program,
+)
+from tests.support.released import V0_7, extract
 from tocsin import Job, RetryPolicy
 from tocsin._transport.cluster_file import endpoints
 from tocsin.v1 import worker_pb2, worker_pb2_grpc
 
 HERE = Path(__file__).parent
-ROOT = HERE.parents[1]
-PACKAGES = ROOT / ".tools" / "interop" / "node_modules"
-TOOLS = ROOT / ".tools" / "typescript" / "node_modules"
-EXAMPLE = ROOT / "examples" / "javascript"
-PATIENCE_S = 90
 
-pytestmark = pytest.mark.skipif(
-    shutil.which("node") is None or not (PACKAGES.exists() and TOOLS.exists()),
-    reason="the client in another language was not tried: it needs Node.js, and npm that can "
-    "install examples/javascript/package.json; `make test-slow` says why it could not",
-)
+pytestmark = needs_node
 
 
 def test_the_manual_shows_the_code_that_is_tested() -> None:
@@ -52,9 +49,9 @@ async def test_a_javascript_client_follows_the_leader_and_misses_no_run(
             addresses = dict(endpoints(str(cluster.scratch.config)).api)
             folders = f"{ROOT / 'proto'},{HERE}"
             env = cluster.scratch.client_environment()
-            process = await _start(env, HERE / "client.js", ",".join(addresses.values()), folders)
-            try:
-                lines = _lines(process)
+            env["NODE_PATH"] = str(PACKAGES)
+            command = HERE / "client.js", ",".join(addresses.values()), folders
+            async with program(env, *command) as (process, lines):
                 assert (await anext(lines))["leader"] == addresses[leader]
                 assert (await anext(lines))["created"] == "default/from-javascript"
                 seen = await _runs(lines, 3)
@@ -69,21 +66,27 @@ async def test_a_javascript_client_follows_the_leader_and_misses_no_run(
                 last = [line async for line in lines][-1]
                 assert last == {"deleted": "default/from-javascript"}
                 assert await process.wait() == 0
-            finally:
-                if process.returncode is None:
-                    process.kill()
-                await process.wait()
     times = sorted({_time(name) for name in seen})
     assert times == [times[0] + timedelta(seconds=n) for n in range(len(times))], seen
 
 
 async def test_a_javascript_worker_runs_jobs_through_a_failover_and_drains(tmp_path):
+    await _run_jobs_through_a_failover(tmp_path, EXAMPLE)
+
+
+async def test_a_copy_of_the_released_example_still_works(tmp_path):
+    extract(tmp_path, V0_7.commit, folders=("examples/javascript", "proto"))
+    await _run_jobs_through_a_failover(tmp_path / "cluster", tmp_path / "examples/javascript")
+
+
+async def _run_jobs_through_a_failover(tmp_path, example):
     with running(tmp_path, 3, secured=True) as cluster:
         addresses = dict(endpoints(str(cluster.scratch.config)).api).values()
+        env = cluster.scratch.client_environment()
         async with (
             asyncio.timeout(PATIENCE_S),
             cluster.client() as client,
-            _worker(addresses, cluster.scratch.client_environment()) as (process, lines),
+            example_worker(addresses, env, folder=example) as (process, lines),
         ):
             leader = await cluster.leader(client)
             retry = RetryPolicy(max_attempts=2, initial_backoff=timedelta(milliseconds=1))
@@ -164,9 +167,9 @@ async def test_a_javascript_worker_starts_only_confirmed_leases_and_stops_expire
     try:
         async with (
             asyncio.timeout(PATIENCE_S),
-            _worker([address], {"PATH": os.environ["PATH"]}) as (_, lines),
+            example_worker([address], {"PATH": os.environ["PATH"]}) as (_, lines),
         ):
-            await leader.receive("hello")
+            assert (await leader.receive("hello")).features == ["params"]
             leader.send(welcome={"heartbeat_interval": "1s", "incarnation": "first"})
             leader.send(assignments={"seq": 1, "items": [item | {"lease": x} for x in (a, b)]})
             leader.send(heartbeat_ack={"seq": (await leader.receive("heartbeat")).seq, "lost": [a]})
@@ -184,35 +187,6 @@ async def test_a_javascript_worker_starts_only_confirmed_leases_and_stops_expire
             assert ([lease.run for lease in hello.held], hello.incarnation) == (["a", "b"], "first")
     finally:
         await server.stop(None)
-
-
-@contextlib.asynccontextmanager
-async def _worker(addresses, env, *options):
-    process = await _start(
-        env, EXAMPLE / "worker.cjs", "--endpoints", ",".join(addresses), *options
-    )
-    try:
-        yield process, _lines(process)
-    finally:
-        if process.returncode is None:
-            process.kill()
-        await process.communicate()
-
-
-async def _start(env: dict[str, str], *arguments: Any) -> asyncio.subprocess.Process:
-    return await asyncio.create_subprocess_exec(
-        "node",
-        *arguments,
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-        env=env | {"NODE_PATH": str(PACKAGES)},
-    )
-
-
-async def _lines(process: asyncio.subprocess.Process) -> AsyncIterator[dict[str, str]]:
-    assert process.stdout is not None
-    while line := await process.stdout.readline():
-        yield json.loads(line)
 
 
 async def _runs(lines: AsyncIterator[dict[str, str]], count: int) -> list[str]:

@@ -2,19 +2,20 @@
 
 import json
 import re
-import shutil
 import subprocess
 
 import jsonschema
 
 from tests.docs.pages import WRITTEN, block
-from tests.interop.test_javascript import EXAMPLE, ROOT, TOOLS, pytestmark  # noqa: F401
+from tests.support.javascript import ROOT, SOURCE, TOOLS, needs_node, unpack
 from tocsin.v1 import worker_pb2
 from tocsin_node.web import openapi
 
+pytestmark = needs_node
+
 PROGRAM = """
 import type { components, operations } from './tocsin.js';
-import type { Context } from './worker.cjs';
+import type { Context } from 'tocsin-worker';
 type Body<M extends keyof operations> =
   NonNullable<operations[M]['requestBody']>['content']['application/json'];
 type Schemas = components['schemas'];
@@ -63,10 +64,10 @@ def test_the_manuals_requests_and_handler_compile(tmp_path):
         "package.json": '{"type": "module"}',
         "openapi.json": json.dumps(openapi.document()),
         "calls.ts": PROGRAM + "\n".join(calls),
-        "jobs.ts": re.split("END'?\n", block("guide/other-languages.md", "cat > jobs.ts"))[1],
+        "jobs.ts": block("guide/javascript.md", "// jobs.ts"),
     }.items():
         (tmp_path / name).write_text(text)
-    shutil.copy(EXAMPLE / "worker.d.cts", tmp_path)
+    unpack(tmp_path)
     for command in (
         "openapi-typescript openapi.json -o tocsin.d.ts",
         "tsc --strict --noEmit --skipDefaultLibCheck --module nodenext calls.ts jobs.ts",
@@ -76,6 +77,7 @@ def test_the_manuals_requests_and_handler_compile(tmp_path):
 
 
 def test_a_context_declares_only_fields_of_an_assignment():
-    declared = set(re.findall(r"(?m)^  (\w+):", (EXAMPLE / "worker.d.cts").read_text()))
+    context = (SOURCE / "types.d.ts").read_text().partition("interface Context")[2]
+    declared = set(re.findall(r"(?m)^  (\w+):", context))
     fields = set(worker_pb2.Assignments.Item.DESCRIPTOR.fields_by_name)
-    assert declared - fields == {"signal", "seconds", "nanos"}
+    assert declared - fields == {"signal", "log", "seconds", "nanos"}

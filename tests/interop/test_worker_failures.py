@@ -9,11 +9,13 @@ from datetime import timedelta
 import grpc
 import pytest
 
-from tests.interop.test_javascript import PATIENCE_S, _worker, pytestmark  # noqa: F401
 from tests.support.async_waiting import until
+from tests.support.javascript import PATIENCE_S, example_worker, needs_node
 from tests.support.web_cluster import web_cluster
 from tocsin import RetryPolicy
 from tocsin._transport.cluster_file import endpoints
+
+pytestmark = needs_node
 
 HANDLERS = r"""
 function connect() { return Object.assign(new Error('refused'), { password: 'hunter2' }); }
@@ -69,7 +71,7 @@ async def serving(folder, *options):
     async with asyncio.timeout(PATIENCE_S), web_cluster(folder, web=False) as cluster:
         addresses = dict(endpoints(str(cluster.config.path)).api).values()
         env = {"PATH": os.environ["PATH"]}
-        async with _worker(addresses, env, "--handlers", handlers, *options) as worker:
+        async with example_worker(addresses, env, "--handlers", handlers, *options) as worker:
             yield Site(cluster.client, *worker)
 
 
@@ -117,7 +119,7 @@ async def test_a_refused_worker_prints_the_reason_without_a_stack(capfd):
     address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
     await server.start()
     try:
-        async with _worker([address], {"PATH": os.environ["PATH"]}) as (process, _):
+        async with example_worker([address], {"PATH": os.environ["PATH"]}) as (process, _):
             assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 1
     finally:
         await server.stop(None)

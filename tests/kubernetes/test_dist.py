@@ -39,7 +39,8 @@ def run(*command, cwd):
 def dist(tmp_path_factory):
     folder = tmp_path_factory.mktemp("dist")
     run("make", "dist", "--old-file=.venv/.installed", f"DIST={folder}", cwd=ROOT)
-    return {each.suffix: each for each in folder.iterdir()}
+    (package,) = folder.glob("tocsin-worker-*.tgz")  # tests/interop/test_package.py installs it.
+    return {each.suffix: each for each in folder.iterdir() if each != package}
 
 
 def test_the_wheel_runs_a_job_in_a_new_environment(dist, tmp_path):

@@ -65,14 +65,14 @@ def newest_release_in_ci(releases=RELEASES, *, also=()):
     return pytest.mark.parametrize("release", cases, ids=str)
 
 
-def extract(folder: Path, commit: str) -> dict[str, str]:
+def extract(folder: Path, commit: str, folders=("client", "node")) -> dict[str, str]:
     """Unpacks a commit's source and returns the environment variables that make Python import it.
 
     Skips the test if the commit is unavailable, or fails it under CI=true.
     """
     try:
         archive = subprocess.run(
-            ["git", "archive", commit, "client", "node"], cwd=ROOT, capture_output=True, check=True
+            ["git", "archive", commit, *folders], cwd=ROOT, capture_output=True, check=True
         )
     except (FileNotFoundError, subprocess.CalledProcessError):
         stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip

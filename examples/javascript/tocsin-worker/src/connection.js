@@ -1,0 +1,92 @@
+// A gRPC connection to one node, and the calls that a worker makes on it.
+'use strict';
+
+const fs = require('node:fs');
+const path = require('node:path');
+const grpc = require('@grpc/grpc-js');
+const loader = require('@grpc/proto-loader');
+
+/** @import { Chunk } from './run-log.js' */
+/** @import { Config } from './options.js' */
+/** @import { ProtoGrpcType } from '#proto/../../worker' */
+
+const CALL_TIMEOUT_MS = 5000;
+
+/** @param {string} folder */
+function loadApi(folder) {
+  const file = 'tocsin/v1/worker.proto';
+  if (!fs.existsSync(path.join(folder, file))) throw new Error(`${folder} lacks ${file}`);
+  const options = { keepCase: true, longs: String, enums: String, defaults: true, oneofs: true, includeDirs: [folder] };
+  /** @type {unknown} */
+  const loaded = grpc.loadPackageDefinition(loader.loadSync(file, options));
+  return /** @type {ProtoGrpcType} */ (loaded).tocsin.v1;
+}
+
+class Connection {
+  #credentials;
+  #workers;
+  #logs;
+
+  /**
+   * @param {string} address
+   * @param {Config} config
+   */
+  constructor(address, { api, credentials }) {
+    const file = credentials?.read();
+    const security = file ? grpc.credentials.createSsl(Buffer.from(file.ca)) : grpc.credentials.createInsecure();
+    /** @type {grpc.ChannelOptions} */
+    const options = {
+      'grpc.enable_http_proxy': 0, // A web proxy in the environment is meant for the handlers.
+      'grpc.use_local_subchannel_pool': 1, // The shared pool would reuse a connection that has gone silent.
+    };
+    if (file) {
+      options['grpc.ssl_target_name_override'] = file.serverName;
+      options['grpc.default_authority'] = file.serverName;
+    }
+    this.#credentials = credentials;
+    this.#workers = new api.WorkerService(address, security, options);
+    this.#logs = new api.LogService(address, security, { channelOverride: this.#workers.getChannel() });
+  }
+
+  openSession() {
+    return this.#workers.Session(this.#metadata());
+  }
+
+  /**
+   * @param {Chunk[]} chunks
+   * @returns {Promise<boolean[]>} Whether each chunk was stored.
+   */
+  appendLogs(chunks) {
+    return new Promise((resolve, reject) => {
+      this.#logs.AppendLogs({ chunks }, this.#metadata(), timeLimit(), (error, response) => {
+        if (response) resolve(response.stored);
+        else reject(error);
+      });
+    });
+  }
+
+  /** @returns {Promise<string[]>} The web URLs that store logs. A cluster may have none. */
+  logStores() {
+    return new Promise((resolve, reject) => {
+      this.#logs.LocateLog({ stale_ok: true }, this.#metadata(), timeLimit(), (error, response) => {
+        if (response) resolve(Object.values(response.stores));
+        else if (error?.code === grpc.status.UNIMPLEMENTED) resolve([]);
+        else reject(error);
+      });
+    });
+  }
+
+  close() {
+    this.#workers.close();
+  }
+
+  #metadata() {
+    const metadata = new grpc.Metadata();
+    if (this.#credentials) metadata.set('authorization', `Bearer ${this.#credentials.read().token}`);
+    return metadata;
+  }
+}
+
+const timeLimit = () => ({ deadline: Date.now() + CALL_TIMEOUT_MS });
+
+module.exports = { Connection, loadApi };

@@ -1,0 +1,84 @@
+// Turns what a handler returns or throws into the fields of a report.
+'use strict';
+
+const { inspect } = require('node:util');
+
+/** @typedef {import('#proto/Completions')._tocsin_v1_Completions_Item} Outcome */
+
+const RESULT_BYTES_MAX = 4_000_000; // a frame over 4 MiB would end every stream that resends it
+const CAUSES_MAX = 8;
+
+/**
+ * The handler has done its work, so a result that cannot be stored must not cause a retry.
+ * @type {(value: unknown) => Outcome}
+ */
+function success(value) {
+  try {
+    const json = JSON.stringify(value ?? null);
+    if (json === undefined) throw new TypeError(`got a value of type ${typeof value}`);
+    const result = Buffer.from(json);
+    if (result.length <= RESULT_BYTES_MAX) return { result };
+    const message = `the handler succeeded, but its result has ${result.length} bytes`;
+    return { error: { kind: 'result-too-large', message } };
+  } catch (error) {
+    const message = `the handler succeeded, but its result is not JSON: ${describe(error).message}`;
+    return { error: { kind: 'result-invalid', message } };
+  }
+}
+
+/** @type {(kind: string, message: string) => Outcome} */
+function failure(kind, message) {
+  return { error: { kind, message }, retryable: true };
+}
+
+/**
+ * Describes a thrown value and its causes. An error's other properties are left out, because those of
+ * an HTTP client's error can hold credentials.
+ * @param {any} thrown
+ */
+function describe(thrown) {
+  try {
+    const chain = withCauses(thrown);
+    const messages = chain.map((each) => text(each?.message ?? each));
+    const stacks = chain.map((each, at) => shortStack(text(each?.stack ?? messages[at]), messages[at]));
+    return {
+      kind: clip(text(thrown?.name ?? 'Error'), 128),
+      message: clip(messages.filter(Boolean).join(': '), 4096),
+      traceback: stacks.join('\nCaused by: '),
+    };
+  } catch {
+    return { kind: 'Error', message: 'the thrown value cannot be read', traceback: '' };
+  }
+}
+
+/** @param {any} thrown */
+function withCauses(thrown) {
+  const chain = new Set([thrown]);
+  for (const each of chain) {
+    const causes = [each?.cause, ...(each instanceof AggregateError ? each.errors : [])];
+    for (const cause of causes) {
+      if (cause != null && chain.size < CAUSES_MAX) chain.add(cause);
+    }
+  }
+  return [...chain];
+}
+
+/**
+ * Shortens the message first, so that a long one leaves room for the frames.
+ * @type {(stack: string, message: string) => string}
+ */
+function shortStack(stack, message) {
+  const shortened = stack.replace(message, () => clip(message, 1024));
+  return clip(shortened, 6144);
+}
+
+/** @param {unknown} value */
+const text = (value) => (typeof value === 'string' ? value : inspect(value, { depth: 0 }));
+
+/**
+ * Also makes the string valid UTF-8.
+ * @type {(string: string, bytes: number) => string}
+ */
+const clip = (string, bytes) => Buffer.from(string).toString('utf8', 0, bytes);
+
+module.exports = { describe, failure, success };

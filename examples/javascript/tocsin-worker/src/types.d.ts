@@ -1,0 +1,73 @@
+/**
+ * Starts a worker in this process. It installs no signal handler, and never exits the process.
+ *
+ * @throws If an option or the credential file is invalid.
+ */
+export function startWorker(options: WorkerOptions): RunningWorker;
+
+export interface WorkerOptions {
+  /** The functions that jobs can name, 1 to 1,000. Values that are not functions are ignored. */
+  // biome-ignore lint/suspicious/noExplicitAny: each handler declares its own input
+  handlers: Record<string, Handler<any> | object | string | number | boolean>;
+  /** API addresses as `host:port`. Default: `$TOCSIN_ENDPOINTS`, or those of the credential file. */
+  endpoints?: string[];
+  /** The path of a credential file, which may be replaced at any time. Default: `$TOCSIN_CREDENTIALS`. */
+  credentials?: string;
+  /** The queues to serve, 1 to 1,000. Default: `['default']`. */
+  queues?: string[];
+  /** Attempts to run at once, 1 to 10,000. Default: 4. */
+  slots?: number;
+  /** The worker drains and fails when this many slots are stuck. Default: all. */
+  maxStuck?: number;
+  /** How long `stop` lets handlers run, up to 30 days. Default: `$TOCSIN_DRAIN_TIMEOUT`, or no limit. */
+  drainTimeoutMs?: number;
+  /** Wraps `process.stdout` and `process.stderr`, to copy what a handler prints to its run's log. Default: false. */
+  captureOutput?: boolean;
+  /** Gets the events that the command prints. Default: warnings and errors go to `process.emitWarning`. */
+  onEvent?: (event: WorkerEvent) => void;
+}
+
+export interface RunningWorker {
+  /** Resolves after a drain. Rejects if the cluster refuses the worker, or `maxStuck` slots are stuck. */
+  readonly done: Promise<void>;
+  /** Takes no more runs, and resolves when the worker has ended for any reason. */
+  stop(options?: { drainTimeoutMs?: number }): Promise<void>;
+}
+
+/** Its first key is its kind, such as `leader`, `started`, `succeeded`, `failed`, `warning` or `error`. */
+export type WorkerEvent = Record<string, string | number | null | undefined>;
+
+/** `input` holds the run's arguments and parameters. The result is stored as JSON. */
+export type Handler<Input = Record<string, unknown>> = (input: Input, context: Context) => unknown;
+
+/** The main fields of `Assignments.Item` in worker.proto, a signal and a log. 64-bit integers are strings. */
+export interface Context {
+  /** Aborted by a cancellation, a timeout, a lost lease or a drain's deadline. */
+  signal: AbortSignal;
+  /** Adds a line to the run's log, formatted as by `console.log`. */
+  log: (...values: unknown[]) => void;
+  /** `attempt` counts from 1. A later attempt has a higher token; compare tokens with `BigInt`. */
+  lease: { run: string; attempt: number; fencing_token: string };
+  /** The same for all attempts of the run. */
+  idempotency_key: string;
+  handler: string;
+  queue: string;
+  max_attempts: number;
+  /** The instant that the schedule names, or null for a triggered run. */
+  nominal_time: Timestamp | null;
+  due_time: Timestamp;
+  /** The first and last nominal times that the run covers, or null for a triggered run. */
+  covers_from_time: Timestamp | null;
+  covers_to_time: Timestamp | null;
+  /** The run that started this one through `after`, or empty. */
+  upstream_run: string;
+  /** W3C trace context of the run's trigger, or empty. */
+  traceparent: string;
+  tracestate: string;
+}
+
+/** The time since the Unix epoch. */
+export interface Timestamp {
+  seconds: string;
+  nanos: number;
+}

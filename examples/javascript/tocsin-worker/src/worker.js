@@ -1,0 +1,277 @@
+// Keeps a session with the leader, and applies its frames to the leases until the worker is drained.
+// It follows docs/reference/worker-protocol.md. Only command.js handles signals or exits the process.
+'use strict';
+
+const { randomUUID } = require('node:crypto');
+const os = require('node:os');
+const { setTimeout: sleep } = require('node:timers/promises');
+const { version } = require('../package.json');
+const { currentAttempt } = require('./attempt.js');
+const { captureOutput } = require('./capture.js');
+const { now, toMillis } = require('./clock.js');
+const { Connection } = require('./connection.js');
+const { Dialer } = require('./dialer.js');
+const { Leases } = require('./leases.js');
+const { describe, failure } = require('./outcomes.js');
+const { Session } = require('./session.js');
+const { Uploader } = require('./uploader.js');
+
+/** @import { Attempt } from './attempt.js' */
+/** @import { Config } from './options.js' */
+/** @import { Assignments__Output as Assignments } from '#proto/Assignments' */
+/** @import { CompletionAcks__Output as CompletionAcks } from '#proto/CompletionAcks' */
+/** @import { Drain__Output as Drain } from '#proto/Drain' */
+/** @import { HeartbeatAck__Output as HeartbeatAck } from '#proto/HeartbeatAck' */
+/** @import { SessionResponse__Output as Frame } from '#proto/SessionResponse' */
+/** @import { Welcome__Output as Welcome } from '#proto/Welcome' */
+
+const TICK_MS = 50;
+const END_AFTER_DEADLINE_MS = 5000; // for handlers, reports and logs, after a drain's deadline
+const FLUSH_MS = 10_000; // for logs, after a drain's last report
+
+class Worker {
+  #config;
+  #dialer;
+  #uploader;
+  #leases = new Leases({
+    execute: (attempt) => this.#execute(attempt),
+    onFinished: (attempt) => this.#onFinished(attempt),
+    onStuck: (attempt) => this.#onStuck(attempt),
+  });
+  #instanceId = randomUUID();
+  #incarnation = '';
+  /** @type {Session | null} The latest stream. */
+  #dialed = null;
+  /** @type {Session | null} That stream, while the leader serves it. */
+  #session = null;
+  #drainReason = '';
+  #drainDeadline = Infinity;
+  #endDeadline = Infinity;
+  #isEnding = false;
+  /** @type {Error | null} Why the worker drains itself. */
+  #failure = null;
+
+  /** @param {Config} config */
+  constructor(config) {
+    this.#config = config;
+    this.#dialer = new Dialer(config);
+    this.#uploader = new Uploader(config);
+  }
+
+  /** Serves until the worker is drained. Rejects if it is refused or has failed. */
+  async run() {
+    const ticker = setInterval(() => this.#tick(), TICK_MS);
+    const endCapture = this.#config.captureOutput ? captureOutput(() => this.#currentLog()) : null;
+    try {
+      while (!this.#isEnding) await this.#connect();
+      if (this.#failure) throw this.#failure;
+    } catch (error) {
+      this.#config.emit({ error: describe(error).message });
+      throw error;
+    } finally {
+      this.#isEnding = true;
+      clearInterval(ticker);
+      this.#leases.abandon();
+      this.#uploader.close();
+      endCapture?.();
+    }
+  }
+
+  /** @param {string} reason */
+  drain(reason, withinMs = Infinity) {
+    if (this.#isEnding) return;
+    if (!this.#drainReason) {
+      this.#drainReason = reason;
+      this.#config.emit({ draining: reason });
+    }
+    this.#drainDeadline = Math.min(this.#drainDeadline, now() + withinMs);
+    this.#endDeadline = Math.min(this.#endDeadline, this.#drainDeadline + END_AFTER_DEADLINE_MS);
+    this.#session?.sendDrain(this.#drainReason, this.#drainDeadline);
+    this.#leases.drain();
+  }
+
+  /**
+   * Fails the attempt that left a rejection unhandled, and lets the others finish.
+   * @param {unknown} reason
+   */
+  onUnhandledRejection(reason) {
+    const attempt = currentAttempt.getStore();
+    const error = describe(reason);
+    this.#config.emit({ unhandled: attempt?.lease.run ?? null, ...error });
+    if (attempt) attempt.unhandled ??= { reason };
+    this.#leases.stop(attempt, failure(error.kind, error.message));
+    this.#fail('unhandled promise rejection', this.#config.drainTimeoutMs);
+  }
+
+  /** @param {string} reason */
+  #fail(reason, withinMs = Infinity) {
+    this.#failure ??= new Error(reason);
+    this.drain(reason, withinMs);
+  }
+
+  async #connect() {
+    const session = new Session(new Connection(this.#dialer.nextAddress(), this.#config));
+    this.#dialed = session;
+    const ending = await session.run(this.#hello(), (frame) => this.#receive(session, frame));
+    this.#session = null;
+    if (this.#isEnding) return;
+    const pauseMs = this.#dialer.ended(ending);
+    // While a lease lasts, a credential file that arrives late can still save its attempt.
+    if (ending.error && this.#dialer.isRefused && !this.#leases.hasLiveLease()) throw ending.error;
+    await sleep(pauseMs);
+  }
+
+  #hello() {
+    return {
+      worker_id: `${os.hostname()}-${process.pid}`,
+      instance_id: this.#instanceId,
+      sdk: `tocsin-javascript/${version}`,
+      queues: this.#config.queues,
+      handlers: Object.keys(this.#config.handlers),
+      features: ['params'],
+      slots: this.#config.slots,
+      held: this.#leases.held().map(({ lease }) => lease),
+      incarnation: this.#incarnation,
+    };
+  }
+
+  // Frames from the leader
+
+  /** @type {(session: Session, frame: Frame) => void} */
+  #receive(session, frame) {
+    if (frame.welcome) this.#onWelcome(session, frame.welcome);
+    else if (frame.assignments) this.#onAssignments(session, frame.assignments);
+    else if (frame.heartbeat_ack) this.#onHeartbeatAck(session, frame.heartbeat_ack);
+    else if (frame.completion_acks) this.#onCompletionAcks(frame.completion_acks);
+    else if (frame.cancel) this.#leases.stop(this.#leases.find(frame.cancel.lease), { cancelled: true });
+    else if (frame.drain) this.#onDrain(frame.drain);
+  }
+
+  /** @type {(session: Session, frame: Welcome) => void} */
+  #onWelcome(session, frame) {
+    const leases = this.#leases;
+    if (frame.incarnation !== this.#incarnation) {
+      leases.abandon();
+      this.#uploader.dropAll('the cluster was restored or recreated');
+      this.#incarnation = frame.incarnation;
+    }
+    session.heartbeatIntervalMs = toMillis(frame.heartbeat_interval);
+    this.#session = session;
+    this.#dialer.welcomed();
+    this.#config.emit({ leader: frame.node_id });
+    for (const attempt of leases.held()) {
+      if (attempt.report) session.sendReport(attempt);
+    }
+    if (this.#drainReason) session.sendDrain(this.#drainReason, this.#drainDeadline);
+    for (const lease of frame.lost) leases.lose(leases.find(lease));
+    for (const { lease } of frame.kept) leases.renew(leases.find(lease), session.helloAt);
+    this.#sendHeartbeat();
+    this.#sendCredit();
+  }
+
+  /** @type {(session: Session, frame: Assignments) => void} */
+  #onAssignments(session, frame) {
+    for (const item of frame.items) this.#leases.add(item);
+    session.assignSeq = frame.seq;
+    this.#sendHeartbeat(); // The handlers start when this is acknowledged.
+    this.#sendCredit();
+  }
+
+  /** @type {(session: Session, frame: HeartbeatAck) => void} */
+  #onHeartbeatAck(session, frame) {
+    const leases = this.#leases;
+    for (const lease of frame.lost) leases.lose(leases.find(lease));
+    for (const { lease } of frame.cancels) leases.stop(leases.find(lease), { cancelled: true });
+    const heartbeat = session.takeHeartbeat(frame.seq);
+    if (!heartbeat) return;
+    for (const attempt of heartbeat.attempts) leases.renew(attempt, heartbeat.sentAt);
+  }
+
+  /** @param {CompletionAcks} frame */
+  #onCompletionAcks(frame) {
+    for (const { lease, outcome } of frame.items) {
+      this.#leases.forget(lease);
+      if (!outcome.endsWith('APPLIED')) this.#config.emit({ discarded: lease?.run, outcome });
+    }
+  }
+
+  /** @param {Drain} frame */
+  #onDrain({ reason, deadline }) {
+    this.drain(reason || 'requested by an operator', deadline ? toMillis(deadline) : Infinity);
+  }
+
+  // Attempts
+
+  /** @param {Attempt} attempt */
+  async #execute(attempt) {
+    const { emit, handlers } = this.#config;
+    const { run, attempt: number } = attempt.lease;
+    emit({ started: run, attempt: number });
+    const log = this.#uploader.open(attempt.lease);
+    const outcome = await attempt.execute(handlers[attempt.assignment.handler], log);
+    log.end({ failed: !outcome.result });
+    if (outcome.error) {
+      const { kind, message } = outcome.error;
+      emit({ failed: run, attempt: number, kind, message, traceback: outcome.details?.traceback });
+    } else {
+      emit({ [outcome.cancelled ? 'cancelled' : 'succeeded']: run, attempt: number });
+    }
+    return outcome;
+  }
+
+  /** The log of the calling code's attempt, unless that belongs to another worker in this process. */
+  #currentLog() {
+    const attempt = currentAttempt.getStore();
+    return attempt && this.#leases.isRunning(attempt) ? attempt.log : null;
+  }
+
+  /** @param {Attempt} attempt */
+  #onFinished(attempt) {
+    const isAbandoned = this.#leases.find(attempt.lease) !== attempt;
+    if (!isAbandoned) this.#session?.sendReport(attempt);
+    this.#sendCredit();
+  }
+
+  /** @param {Attempt} attempt */
+  #onStuck(attempt) {
+    const { emit, maxStuck, slots } = this.#config;
+    emit({ stuck: attempt.lease.run, message: attempt.stopping().message });
+    attempt.log?.end({ failed: true });
+    const count = this.#leases.stuckCount();
+    if (!this.#drainReason && count >= maxStuck) this.#fail(`${count} of ${slots} slots are stuck`);
+  }
+
+  #sendCredit() {
+    const free = Math.max(0, this.#config.slots - this.#leases.takenSlots());
+    this.#session?.sendCredit(this.#drainReason ? 0 : free);
+  }
+
+  #sendHeartbeat() {
+    this.#session?.sendHeartbeat(this.#leases.held(), this.#leases.stuckCount());
+  }
+
+  // Timers
+
+  #tick() {
+    const session = this.#session;
+    this.#leases.enforceDeadlines({ drainDeadline: this.#drainDeadline, isConnected: session !== null });
+    if (session) {
+      const thirds = this.#leases.held().map((each) => each.leaseDurationMs / 3);
+      if (now() - session.heartbeatAt >= Math.min(session.heartbeatIntervalMs, ...thirds)) this.#sendHeartbeat();
+    }
+    this.#uploader.tick(session?.connection);
+    this.#endIfDrained();
+  }
+
+  #endIfDrained() {
+    const isDrained = this.#leases.isDrained();
+    if (isDrained) this.#endDeadline = Math.min(this.#endDeadline, now() + FLUSH_MS);
+    const isOverdue = now() >= this.#endDeadline;
+    this.#isEnding ||= isOverdue || (isDrained && this.#uploader.isIdle());
+    if (!this.#isEnding) return;
+    if (this.#session && !isOverdue) this.#session.end();
+    else this.#dialed?.cancel();
+  }
+}
+
+module.exports = { Worker };
