@@ -115,6 +115,14 @@ async def test_a_worker_leaves_the_process_alone(tmp_path):
         assert (await waiting.wait()).attempts[0].error.kind == "draining"
 
 
+async def test_the_hint_for_a_missing_log_names_the_option(tmp_path):
+    async with serving(tmp_path) as service:
+        await (await service.start("count", lines=0)).wait(check=True)
+        code, output, errors = await service.web.shell("tocsin logs count")
+    assert (code, output) == (0, b"")
+    assert b"captureOutput" in errors
+
+
 async def test_a_log_has_captured_output_and_errors_but_no_token(tmp_path):
     async with serving(tmp_path, secured=True, captureOutput=True) as service:
         said = await service.start("say", text=f"token {service.issued.secret}")

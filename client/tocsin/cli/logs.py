@@ -104,8 +104,13 @@ def _print(chunks: Iterable[LogChunk]) -> None:
             _output.note(f"no log is available for this attempt{instead}")
             if not chunk.data:
                 _output.note(
-                    "a Python handler's log holds what it prints and its `logging` records at the "
-                    "enabled levels, unless its worker has capture_logging=False"
+                    "the attempt printed nothing, its log has expired, or its worker sent none:\n"
+                    "  Python: sends printed text and `logging` records at the enabled levels, "
+                    "unless capture_logging=False\n"
+                    "  JavaScript: tocsin-worker sends `context.log` lines, and printed text if it "
+                    "captures output (captureOutput); a copied worker.cjs sends nothing\n"
+                    "  other languages: the worker must upload logs, as the worker protocol "
+                    "describes"
                 )
         if sys.stdout.isatty():
             text = renderer.feed(decoder.decode(bytes(chunk)))
