@@ -85,7 +85,7 @@ def test_an_edit_counts_the_waiting_runs_that_keep_the_old_definition(tocsin):
     assert warning.startswith("3 waiting runs keep an earlier definition")
     assert tocsin.client.move_runs("a") == 0
 
-    assert tocsin(warning.rpartition("tocsin ")[2] + " --no-wait").exit_code == 0
+    assert tocsin(warning.rpartition("tocsin ")[2]).exit_code == 0
     tocsin.client.resume_queue("default")
     tocsin.advance(5)
     assert [run.state.name for run in tocsin.client.list_runs("default/a")] == ["SUCCEEDED"] * 3

@@ -70,6 +70,7 @@ class Life:
     is_after: bool = False
     paused: bool = False
     first_ms: int = 0  # its first creation, if it came back from a backup
+    returned_ms: int = 0  # its creation, if a job of its name was deleted before
     times: dict = field(default_factory=dict)
     versions: dict = field(default_factory=dict)  # when each was stored
     triggers_ms: list = field(default_factory=list)  # due times of runs with no scheduled time
@@ -209,6 +210,8 @@ class History:
             return
         if name not in self.jobs:
             life = Life(name, job.uid, job.mark_time_ms, job.mark_time_ms, bool(job.template.after))
+            if name in self._lives:
+                life.returned_ms = life.create_ms
             self.jobs[name] = self._lives[name] = life
             if request := self.asked("restore_job"):
                 life.first_ms = schedules.ms(request.anchor_time)

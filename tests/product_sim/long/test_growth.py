@@ -21,6 +21,7 @@ SLACK = dict.fromkeys(
         "store.due.STALE_MIN",
         "store.interning.SHARED_MAX",
         "store.ranking._STALE_SPARE",
+        "store.removed.REMOVED_MAX",
         "store.pauses_and_deadlines.STALE_MIN",
     ),
     4,

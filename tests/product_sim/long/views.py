@@ -67,6 +67,9 @@ class Grid(View):
                 if not row.scheduled and between(sorted(life.triggers_ms), *period):
                     continue  # the cell also counts runs that followed a trigger
                 times = [life.times[each] for each in between(every, *period)]
+                if cell.state == "deleted":
+                    self._judge_gap(life, cell, times)
+                    continue
                 if not cell.state:
                     # An `after` run appears only at its nominal time, whatever it covers.
                     times = [time for time in times if row.scheduled or not time.is_covered]
@@ -74,6 +77,13 @@ class Grid(View):
                 elif not row.scheduled:
                     times = list(map(_without_merged_runs, times))
                 self._judge_cell(row.job, cell, times)
+
+    def _judge_gap(self, life, cell, times):
+        """undo.md: a time from before the job came back, which hides no failure."""
+        time = life.times.get(ms(cell.time))
+        assert life.returned_ms >= ms(cell.time), f"{life.name} was not deleted at {cell.time}"
+        assert time is None or time.state != "succeeded", f"{time} is shown as a gap"
+        assert all(each.state != "failed" for each in times), f"a gap hides one of {times}"
 
     def _judge_cell(self, job, cell, times):
         good = [time for time in times if time.state == "succeeded" and not time.is_out_of_date]

@@ -22,14 +22,17 @@ def of_stopped_runs(state: State, job: Job, spec: JobSpec) -> list[str]:
     is_paused = any(gate.paused for gate in map(state.gates.get, scopes) if gate is not None)
     if not is_paused or state.schema < ReconcileRuns.schema:
         return []
-    for name in islice(outdated.unfinished(state, job.name), _RUNS_MAX):
+    names = list(islice(outdated.unfinished(state, job.name), _RUNS_MAX))
+    count = 0
+    for name in names:
         run = state.runs[name]
         if run is chains.unstarted(state, job.name) or offboarding.is_earlier(state, run):
             continue
         is_changed = reconciling.differs(state.spec_of(run), spec)
-        if is_changed or outdated.is_off_schedule(run, job, spec):
-            return [
-                "waiting runs keep an earlier definition; before you resume, run: "
-                f"tocsin job reconcile {namespace}/"
-            ]
-    return []
+        count += is_changed or outdated.is_off_schedule(run, job, spec)
+    if not count:
+        return []
+    more = " or more" if len(names) == _RUNS_MAX else ""
+    runs = "1 waiting run keeps" if count == 1 else f"{count}{more} waiting runs keep"
+    fix = f"tocsin job reconcile {namespace}/"
+    return [f"{runs} an earlier definition; before you resume, run: {fix}"]

@@ -1,0 +1,32 @@
+"""What the dashboard shows after a rollback, against a real node."""
+
+import asyncio
+import re
+
+from tests.support.web_steps import page, tocsin, web  # noqa: F401
+from tocsin import Cron, Job
+
+# ruff: noqa: F811
+
+
+async def test_a_paused_namespace_names_the_step_before_its_resume(web):
+    await tocsin(web, "namespace pause red --team")
+    await web.client.trigger("red/extract")
+    assert "job reconcile" not in await page(web, "/usage?namespace=red")
+    await web.client.update_job("red/extract", priority=9)
+    text = await page(web, "/usage?namespace=red")
+    assert "Waiting runs of red/extract" in text
+    await tocsin(web, re.search("tocsin (job reconcile [^<]*)", text)[1])
+    assert "job reconcile" not in await page(web, "/usage?namespace=red")
+
+
+async def test_the_grid_and_its_repair_name_a_gap(web):
+    every_second = [Cron("* * * * * *")]
+    job = Job(name="red/tick", handler="new", queue="red", schedules=every_second)
+    await web.client.create_job(job)
+    assert 'name="keepArchivedRuns"' in await page(web, "/jobs/red/tick/edit")
+    await web.client.delete_job(job.name, cancel_active_runs=True)
+    await asyncio.sleep(1.1)  # One of its times passes.
+    await web.client.create_job(job)
+    assert "tocsin job backfill red/tick" in await page(web, "/grid?job=red/tick")
+    assert "not run while the job was deleted" in await page(web, "/grid?job=red/tick&repair=plan")
