@@ -100,7 +100,12 @@ class Cancellations(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._skipped = set()  # parents, which lose the children that they have yet to create
+        self._pruned = set()  # the jobs that a prune has asked to pause
         self._backfills, self._orphaned = set(), set()  # requests; orphaned if their job is deleted
+
+    def sent(self, request):
+        if request.method == "pause_job" and request.paused_by == "PRUNE":
+            self._pruned.add(request.name)
 
     def deleted(self, life):
         self._orphaned.update(each for each in self._backfills if each.name == life.name)
@@ -117,7 +122,7 @@ class Cancellations(Check):
         if run.root.is_superseded and not run.is_running:
             return
         reasons = self._is_asked, self._is_skipped, self._is_backfill_over, self._is_replaced
-        reasons += (self._is_redone,)
+        reasons += (self._is_redone, self._is_reconciled)
         is_inherited = run.life.deleted or (run.parent and run.parent.shown.cancel_requested)
         is_inherited = is_inherited or (run.parent and run.parent.is_stopped and not run.is_running)
         assert is_inherited or any(each(run, before) for each in reasons), f"nobody cancelled {run}"
@@ -155,6 +160,12 @@ class Cancellations(Check):
         is_asked = any(each.skip and each.name == run.life.name for each in asked)
         is_listing = any(each.is_listing and each.is_running for each in run.children)
         return is_asked and (is_listing or not run.is_running)
+
+    def _is_reconciled(self, run, before):
+        """undo.md: the waiting runs of a removed job, but no timer."""
+        is_removed = run.life.paused and run.life.name in self._pruned
+        is_spared = run.root.shown.origin.is_deferred or run.is_running
+        return is_removed and not is_spared and self.history.asked(run.name, "reconcile_runs")
 
     def _is_backfill_over(self, run, before):
         if run.root.cause != "BACKFILL" or run.is_running:

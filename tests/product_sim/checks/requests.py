@@ -40,7 +40,8 @@ class JobChanges(Check):
         is_braked = life.definition.pause_after_failures and any(
             run.state == "FAILED" and run.shown.end_index == self.history.index for run in life.runs
         )
-        assert is_braked or self._asked(life, "pause_job"), f"nobody paused {life.name}"
+        is_asked = self._asked(life, "pause_job") or self.history.asked(life.name, "reconcile_runs")
+        assert is_braked or is_asked, f"nobody paused {life.name}"
 
     def resumed(self, life):
         has_ended = any(end <= self.history.time_ms for end in life.pause_ends)

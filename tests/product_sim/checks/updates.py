@@ -13,8 +13,12 @@ class Updates(Check):
             }
 
     def updated(self, run, before):
+        if (run.was_assigned or run.parent) and self.history.asked(run.name, "reconcile_runs"):
+            self._reconciled(run, before)
+            return
         asked = self.history.asked(run.name, "update_runs")
-        assert any(each.name == run.life.name for each in asked), f"nobody updated {run}"
+        is_asked = any(each.name == run.life.name for each in asked)
+        assert is_asked or self.history.asked(run.name, "reconcile_runs"), f"nobody updated {run}"
         assert not run.parent, f"{run} was updated without its parent"
         assert not run.was_assigned, f"{run} was updated after it had started"
         assert run.shown.template.description == run.definition.description, f"{run} is outdated"
@@ -23,6 +27,14 @@ class Updates(Check):
         if run.releases >= 4:  # workers.md, "Busy workers": the update ends its backoff.
             expected = "PENDING", self.history.time_ms
         assert (run.state, run.shown.ready_time_ms) == expected, f"{run} is ready at a wrong time"
+
+    def _reconciled(self, run, before):
+        """undo.md: a run that has started keeps its attempts, and the end of its backoff."""
+        assert before.lease is None, f"{run} was updated while it ran"
+        assert _kept(run.shown) == _kept(before), f"an update changed more of {run}"
+        assert run.shown.attempt_count == before.attempt_count, f"{run} has other attempts"
+        if run.releases < 4:
+            assert run.shown.ready_time_ms == before.ready_time_ms, f"{run} has a wrong time"
 
     def answered(self, request):
         """Each run that still waits with its old definition is named, unless it has started."""

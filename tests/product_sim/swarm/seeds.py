@@ -23,6 +23,7 @@ from tests.product_sim.swarm import (
     run_logs,
     sign_on,
     twins,
+    undoing,
     watched,
 )
 from tests.product_sim.swarm.durations import NoEarlyEnd
@@ -108,6 +109,7 @@ def play_with(kind, seed, *, script=None, verbose=False):
         Explained,
         Reported,
         busy_workers.UsedAttempts,
+        undoing.Undone,
     )
     return kind(seed, oracles.with_oracles(usual), verbose).play(script)
 
@@ -130,6 +132,7 @@ class Swarm(simulation.Simulation):
         self._draw_work()
         self._draw_site()
         self._draw_access()
+        self.actions += undoing.in_some_seeds(self.seed)
 
     def _draw_work(self):
         rng = self.rng
