@@ -34,7 +34,7 @@ async def test_a_listed_run_shows_each_stage(page, inspect, monkeypatch):
         await cluster.advance("130m")
         await page.reload()
         await expect(facts).to_contain_text("2 of 3 succeeded")
-        await expect(facts).to_contain_text("bob")
+        await expect(page.locator("#outcome")).to_contain_text("bob")
         await expect(page.locator("main tbody tr").first).to_contain_text("bob")
         await inspect("listed-parent")
         await page.goto(f"{url}/runs/pay/bill/20250301T020000Z")

@@ -10,7 +10,8 @@ from tocsin_node.core.rules.fan_out import children, listings
 
 
 def search():
-    for seed in filter(listed_parts.is_drawn, range(2_000)):
+    """Plays every fourth seed, because those are neither twins nor long histories."""
+    for seed in filter(listed_parts.is_drawn, range(0, 4_000, 4)):
         try:
             seeds.play(seed)
         except Violation as violation:

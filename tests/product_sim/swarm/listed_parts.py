@@ -9,6 +9,7 @@ from tests.product_sim.actions import runs
 from tests.product_sim.checks.check import Check
 from tests.product_sim.swarm import actions, handlers
 from tests.product_sim.swarm.lists import Lists
+from tocsin import Permanent
 from tocsin.worker._identity import Identity
 
 SHARE = 0.15  # of the seeds
@@ -34,6 +35,9 @@ class Listing:
         self.lists = Lists(seed)
         self.features = list(dict.fromkeys([*self.features, "parts"]))
         self.actions += rng.sample((*runs.ACTIONS, *[actions.fill_payload_quota] * 3), 3)
+        if rng.random() < 0.5:
+            self.actions += [runs.retry, runs.retry_all, runs.cancel_and_retry]
+            self.behaviours += [fail_one_part] * len(self.behaviours)
         self.limits_payloads = actions.fill_payload_quota in self.actions
         self.rolled_back_until = 0.0
         self.is_older = {}  # by worker id
@@ -68,6 +72,11 @@ class Listing:
             self.lists.in_workers(lambda _: self.faulty),
         ):
             return super().play(script)
+
+
+async def fail_one_part(sim, worker, context):
+    if context.part_index == 1:
+        raise Permanent("on purpose")
 
 
 async def report_late(sim, worker, context):
