@@ -120,7 +120,7 @@ async def test_the_hint_for_a_missing_log_names_the_option(tmp_path):
         await (await service.start("count", lines=0)).wait(check=True)
         code, output, errors = await service.web.shell("tocsin logs count")
     assert (code, output) == (0, b"")
-    assert b"captureOutput" in errors
+    assert re.search(rb"(?m)^  JavaScript: .*captureOutput", errors)
 
 
 async def test_a_log_has_captured_output_and_errors_but_no_token(tmp_path):

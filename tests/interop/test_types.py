@@ -32,6 +32,10 @@ type Schemas = components['schemas'];
 """
 # The forms that the manual describes in words.
 OTHERS = [
+    ("CreateJob", {"job": "greet", "handler": "greet", "queue": "js", "params": {"name": "world"}}),
+    ("CreateJob", {"job": "double", "handler": "double", "queue": "ts"}),
+    ("TriggerJob", {"name": "greet", "params": {"name": "Ada"}}),
+    ("TriggerJob", {"name": "double", "args": {"n": 21}}),
     ("CreateJob", {"job": {"name": "a", "handler": "h"}}),
     ("CreateJob", {"job": {"job": "a", "handler": "h"}}),
     ("UpdateJob", {"job": "a", "overlap": "allow", "allowMissing": True, "validateOnly": True}),
@@ -46,7 +50,7 @@ def requests():
     found = re.findall(r"api \w+Service/(\w+) '(\{[^']*)'", text)
     found += re.findall(r"`(?:\w+Service/)?([A-Z][a-z]+[A-Z]\w+)` \| `(\{[^`]*)`", text)
     found += [("TriggerJob", body) for body in re.findall(r"(?m)^run '(\{[^']*)'", text)]
-    assert len(found) >= 17
+    assert len(found) >= 13
     return [(method, json.loads(body.replace(", ...", ""))) for method, body in found] + OTHERS
 
 

@@ -26,6 +26,14 @@ if TYPE_CHECKING:
     from tocsin import Client, LogChunk
 
 _JOB_PART = re.compile(r"(?![0-9]{8}T[0-9]{6}Z(~.+)?$).+")
+_NO_LOG_CAUSES = (
+    "the attempt printed nothing, its log has expired, or its worker sent none:",
+    "  Python: sends printed text and `logging` records at the enabled levels, unless "
+    "capture_logging=False",
+    "  JavaScript: tocsin-worker sends `context.log` lines, and printed text if it captures output "
+    "(captureOutput); a copied worker.cjs sends nothing",
+    "  other languages: the worker must upload logs, as the worker protocol describes",
+)
 _ERASE_LINE = "\r\x1b[K"
 
 
@@ -103,15 +111,8 @@ def _print(chunks: Iterable[LogChunk]) -> None:
             instead = "; showing the excerpt from the run's record" if chunk.data else ""
             _output.note(f"no log is available for this attempt{instead}")
             if not chunk.data:
-                _output.note(
-                    "the attempt printed nothing, its log has expired, or its worker sent none:\n"
-                    "  Python: sends printed text and `logging` records at the enabled levels, "
-                    "unless capture_logging=False\n"
-                    "  JavaScript: tocsin-worker sends `context.log` lines, and printed text if it "
-                    "captures output (captureOutput); a copied worker.cjs sends nothing\n"
-                    "  other languages: the worker must upload logs, as the worker protocol "
-                    "describes"
-                )
+                for line in _NO_LOG_CAUSES:
+                    _output.note(line)
         if sys.stdout.isatty():
             text = renderer.feed(decoder.decode(bytes(chunk)))
             click.echo(text.replace("\r", _ERASE_LINE), nl=False)

@@ -8,7 +8,7 @@ export function startWorker(options: WorkerOptions): RunningWorker;
 export interface WorkerOptions {
   /** The functions that jobs can name, 1 to 1,000. Values that are not functions are ignored. */
   // biome-ignore lint/suspicious/noExplicitAny: each handler declares its own input
-  handlers: Record<string, Handler<any> | object | string | number | boolean>;
+  handlers: Record<string, Handler<any> | object | string | number | boolean | null | undefined>;
   /** API addresses as `host:port`. Default: `$TOCSIN_ENDPOINTS`, or those of the credential file. */
   endpoints?: string[];
   /** The path of a credential file, which may be replaced at any time. Default: `$TOCSIN_CREDENTIALS`. */
