@@ -25,7 +25,7 @@ from tocsin._transport.channel import Router
 from tocsin.client import AsyncClient, Client
 from tocsin.client._handlers import parts_function
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
-from tocsin.errors import ControlFlow
+from tocsin.errors import ControlFlow, NotAHandler
 from tocsin.types import Event, Part, Run
 from tocsin.v1 import worker_pb2
 from tocsin.worker import Worker, _listing, _returned
@@ -81,7 +81,7 @@ def run_handler(  # type: ignore[overload-overlap]  # an async function is no pl
     nominal_time: datetime | None = ...,
     stopped: ControlFlow | None = ...,
     run: str = ...,
-    as_part: Part | None = ...,
+    as_part: Part | str | None = ...,
     as_host: str = ...,
     after_snoozes: int = ...,
     arguments: Mapping[str, object] | None = ...,
@@ -103,7 +103,7 @@ def run_handler(
     nominal_time: datetime | None = ...,
     stopped: ControlFlow | None = ...,
     run: str = ...,
-    as_part: Part | None = ...,
+    as_part: Part | str | None = ...,
     as_host: str = ...,
     after_snoozes: int = ...,
     arguments: Mapping[str, object] | None = ...,
@@ -124,7 +124,7 @@ def run_handler(
     nominal_time: datetime | None = None,
     stopped: ControlFlow | None = None,
     run: str = "default/test/manual-1",
-    as_part: Part | None = None,
+    as_part: Part | str | None = None,
     as_host: str = "",
     after_snoozes: int = 0,
     arguments: Mapping[str, object] | None = None,
@@ -139,7 +139,8 @@ def run_handler(
     Args:
         function: The handler, or a function that is declared with `Worker.job`.
         attempt, fencing_token, checkpoint, event, nominal_time, run: Values for the context.
-        as_part: Calls it as this part, such as `Part(name="eu", index=0, count=2)`.
+        as_part: Calls it as this part: a name, or a `Part(name="eu", index=0, count=2)`. Required
+            if the handler has a `parts` function.
         as_host: Calls it as the child of an `each_host` job on this host.
         after_snoozes: The context's `snooze_count`.
         timeout: The attempt timeout for `remaining()` and `deadline`, as a timedelta or in seconds.
@@ -171,6 +172,10 @@ def run_handler(
     if handler is not function:
         given = job_arguments(function, given)
         params = param_values(job_params(function), given, nominal_time)
+    if isinstance(as_part, str):
+        as_part = Part(name=as_part, index=0, count=1)
+    if as_part is None and not as_host and payload is None and _lists_parts(function):
+        raise TypeError(f'{function.__name__} runs once for each part: pass as_part="NAME"')
     part = as_part or Part(name=as_host, index=0, count=1 if as_host else 0)
     context = Context(
         run=run,
@@ -248,7 +253,14 @@ def list_parts(function: Callable[..., Any], /, **options: Any) -> Any:
         >>> list_parts(bill).result
         ['7', '8']
     """
-    return run_handler(function, as_part=Part(name=_parts.LISTING, index=0, count=1), **options)
+    return run_handler(function, as_part=_parts.LISTING, **options)
+
+
+def _lists_parts(function: Callable[..., Any]) -> bool:
+    try:
+        return parts_function(function) is not None
+    except NotAHandler:
+        return False
 
 
 class _Recording(Control):

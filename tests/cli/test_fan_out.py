@@ -47,6 +47,13 @@ def test_a_job_with_children_never_reaches_a_leader_that_would_ignore_them(field
         newer_fields.refuse(job_pb2.CreateJobRequest(job=to_job(job)), 5)
 
 
+def test_the_logs_of_a_parent_point_to_a_failed_child(tocsin, client):
+    counts = Children(count=2, succeeded_count=1, failed_count=1, cancelled_count=0, failed=("eu",))
+    parent = make_run(children=counts, attempts=())
+    client.get_run = lambda name, **options: parent
+    assert f"tocsin logs {parent.name}@eu" in tocsin("logs", parent.name).stderr
+
+
 def test_a_parent_points_to_its_children(tocsin, client):
     counts = Children(count=2, succeeded_count=1, failed_count=0, cancelled_count=0)
     parent, filters = make_run(children=counts, attempts=()), []

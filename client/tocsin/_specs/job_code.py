@@ -14,7 +14,7 @@ from tocsin._input.documents import Parsed
 from tocsin._input.tree import Fault, Node, matching_key
 from tocsin._owner_labels import APP_LABEL
 from tocsin._signature import Parameters
-from tocsin._specs import job_params
+from tocsin._specs import fixed_parts, job_params
 from tocsin._specs.job_data import in_namespace, take_schedules, text_of
 from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS
@@ -32,12 +32,14 @@ _OTHER_WORK = {each.key for each in WORK_FIELDS if each.key != "handler"} | {
     "content_type",
 }
 
-# Celery's options, for which the most similar key is often the wrong one.
+# Options of Celery and others, for which the most similar key is often the wrong one.
 _REPLACEMENTS = {
     "autoretry_for": "exceptions are retried by default; see max_attempts",
     "bind": "give the function a parameter named ctx",
     "default_retry_delay": "use retry_initial",
     "expires": "use start_deadline",
+    "for_each": "use parts=FUNCTION",
+    "foreach": "use parts=FUNCTION",
     "max_retries": "use max_attempts, which counts the first attempt",
     "retry_backoff": "use retry_initial and retry_factor",
     "retry_backoff_max": "use retry_max",
@@ -90,6 +92,11 @@ def read(
     params = _params(keys.pop("params", ()), parameters, faults, doubts)
     parsed = Parsed(_node(keys, line), faults, doubts)
     job = job_from(parsed, default_zone=tz)
+    if mistake := fixed_parts.warning(function, options.get("parts")):
+        if any(each.path == "parts" for each in faults):
+            faults.append(Fault("parts", mistake))
+        else:
+            doubts.append(Fault("parts", mistake))
     if job is not None and APP_LABEL in job.labels:
         faults.append(Fault("labels", f"{APP_LABEL} is set by sync; use Worker(app=...)"))
     if job is None or faults:
@@ -116,7 +123,12 @@ def check_arguments(function: Parameters, job: Job) -> None:
     defaults = {
         each.name: each.default if today_zone(each) is None else None for each in job.params
     }
-    function.check(job.payload, defaults, complete=starts_by_itself(job))
+    try:
+        function.check(job.payload, defaults, complete=starts_by_itself(job))
+    except TypeError as error:
+        if job.parts and str(error).startswith("missing a required"):
+            raise TypeError(f"{error}; for the part's name, take ctx and read ctx.part") from None
+        raise
 
 
 def starts_by_itself(job: Job) -> bool:

@@ -79,10 +79,13 @@ def read_run(client: Client, name: str, *, key: str | None = None, stale: bool =
 def refuse_parent(run: Run) -> Run:
     """The run, unless it is a parent, which has no output or log of its own."""
     if run.children is not None:
+        hint = f"list them with tocsin run list --parent {run.name}"
+        if failed := run.children.failed:
+            hint = f"read a failed one with tocsin logs {run.name}@{failed[0]}, or {hint}"
         raise NotFound(
             f"{run.name} has no output of its own; each of its parts or hosts has one",
             reason="RUN_NOT_FOUND",
-            hint=f"list them with tocsin run list --parent {run.name}",
+            hint=hint,
         )
     return run
 
