@@ -8,8 +8,8 @@ from tests.support import transfers
 from tests.support.machine import Machine
 from tocsin import _parts
 from tocsin.v1 import worker_pb2
+from tocsin_node.core import batch, schemas
 from tocsin_node.core import command as c
-from tocsin_node.core import schemas
 from tocsin_node.core.command.jobs import definition_schema
 from tocsin_node.core.model import CHILDREN_MAX, LISTING, ByteLimits, FanOut, JobSpec
 from tocsin_node.core.result import Reason
@@ -162,6 +162,12 @@ def test_a_long_list_moves_between_shards(m):
     m.report(*names)
     m.state = transfers.move(m.state)
     assert m.advance() == names[:500]
+
+
+def test_the_longest_lists_of_one_frame_each_get_a_raft_command(m):
+    report = list_report(m.listing, m.token, [f"{n:0128}" for n in range(4_096)])
+    payloads = batch.pack([report] * 3, trim=False)
+    assert [_parts.BYTES_MAX < len(each) < 1 << 20 for each in payloads] == [True] * 3
 
 
 def test_the_age_limit_erases_the_list(failed):

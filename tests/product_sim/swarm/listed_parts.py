@@ -16,7 +16,7 @@ SHARE = 0.15  # of the seeds
 
 
 def is_drawn(seed):
-    return random.Random(f"listed parts {seed}").random() < SHARE
+    return random.Random(f"listed {seed}").random() < SHARE
 
 
 def in_some_seeds(kind, seed):
@@ -44,7 +44,7 @@ class Listing:
         self.late_until = 0.0
         self._lists_late = rng.random() < 0.25
         if self._lists_late:  # Another worker then lists again before the first one reports.
-            self.hosts["alpha2"] = ("alpha",)
+            self.hosts["alpha2"] = self.hosts["alpha1"]
             self.features.append("retries")
         if self.faults and rng.random() < 0.5:
             self.faults = [*self.faults, roll_back_worker]
@@ -81,7 +81,7 @@ async def fail_one_part(sim, worker, context):
 
 async def report_late(sim, worker, context):
     """The worker freezes once it has the list, for longer than the lease."""
-    seconds = sim.lasting(sim.rng.uniform(4, 7))
+    seconds = sim.lasting(sim.rng.uniform(5, 9))
     sim.late_until = sim.world.now + seconds
     sim._disturbed_time = max(sim._disturbed_time, sim.late_until)
     worker.session_loop.freeze_for(seconds)
