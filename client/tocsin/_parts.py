@@ -106,7 +106,7 @@ def _text(number: int, item: object) -> str:
         name = str.__str__(item)  # of a string enum, the value
     elif isinstance(item, UUID):
         name = str(item)
-    elif isinstance(item, Integral) and not isinstance(item, bool):
+    elif not isinstance(item, bool) and isinstance(item, Integral):
         if abs(int(item)) >= _INTEGER_MAX:
             raise InvalidPartsError(f"item {number} has more than 128 digits; use shorter IDs")
         name = str(int(item))
