@@ -31,6 +31,7 @@ from tests.product_sim.swarm.explained import Explained
 from tests.product_sim.swarm.low_bounds import LowBounds
 from tests.product_sim.swarm.on_call import OnCall, Reported, short_scale
 from tests.product_sim.swarm.oracles import BYSTANDER
+from tests.product_sim.swarm.predictions import Predictions
 from tests.product_sim.swarm.regrants import Regrants
 from tests.product_sim.swarm.repairing import Repairing
 from tests.product_sim.swarm.restarts import Restarting
@@ -107,6 +108,7 @@ def play_with(kind, seed, *, script=None, verbose=False):
         snoozes.TimerOrder,
         NoEarlyEnd,
         Explained,
+        Predictions,
         Reported,
         busy_workers.UsedAttempts,
         undoing.Undone,
