@@ -52,7 +52,7 @@ EXEMPT = {
         Hello.reads_pace Hello.fleet_return Hello.prefetches Credit.prefetch
         Credit.prefetch_handlers Hello.reads_standbys Hello.reads_ready_in
         Hello.features Hello.host Hello.reads_shards Completions.successes Completions.credit
-        Completions.Item.withdrawn ApplyJobsRequest.columns
+        Completions.Item.withdrawn ApplyJobsRequest.columns Completions.logs Completions.Item.parts
     """,
     "only a retry at schema 7 reads it": """
         TriggerJobRequest.default_args TriggerJobsRequest.Trigger.default_args

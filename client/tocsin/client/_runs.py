@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import abc
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
@@ -26,7 +27,7 @@ from tocsin.errors import (
     RevisionCompacted,
     Unavailable,
 )
-from tocsin.types import ArchiveReach, ExportPage, ItemResult, Run, RunChanges, WideChange
+from tocsin.types import ArchiveReach, ExportPage, ItemResult, Job, Run, RunChanges, WideChange
 from tocsin.v1 import run_pb2
 
 Progress = Callable[[WideChange], None]
@@ -40,6 +41,10 @@ class RunCalls(WorkerCalls):
     A bulk operation continues in the cluster without its caller. The client polls its progress by
     repeating the request with the same request id.
     """
+
+    @abc.abstractmethod
+    async def get_job(self, name: str) -> Job:
+        """A wait reads the job, to say why its run is blocked."""
 
     async def get_run(
         self, name: str, *, stale_ok: bool = False, with_archived: bool = False
