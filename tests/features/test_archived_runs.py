@@ -67,6 +67,24 @@ async def overview(cluster, method, **fields):
     return await cluster.client._pool.call(lambda s: getattr(s.overview, method), request, within=9)
 
 
+async def test_an_evicted_run_keeps_its_listing_and_its_listed_parts(cluster):
+    async def bill(ctx):
+        if ctx.part == "bob":
+            raise Permanent("no")
+
+    worker = Worker()
+    worker.add_handler("bill", bill, parts=lambda: ["ann", "bob"])
+    await cluster.serve(worker)
+    await cluster.client.create_job(Job(name="red/b", handler="bill", parts=["_list"], keep_runs=1))
+    first = await ran(cluster, "red/b")
+    await ran(cluster, "red/b")
+    run = await cluster.client.get_run(first, with_archived=True)
+    assert run.archived
+    assert (run.children.count, run.children.failed, run.children.listing) == (2, ("bob",), False)
+    children = await listed(cluster, "red/b", filter=f"parent={first}")
+    assert sorted(children) == [f"{first}@{part}" for part in ("_list", "ann", "bob")]
+
+
 def covering(monkeypatch, since_ms=0, gaps=()):
     async def coverage(*_):
         return Coverage(since_ms, since_ms, list(gaps))
