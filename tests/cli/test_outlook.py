@@ -38,6 +38,7 @@ def deploy(team, command="apply", code=0, **keys):
         ({"after": ["up"]}, "job delete up --yes", {"after": ["up"]}, "which was deleted"),
     ],
 )
+@pytest.mark.slow
 async def test_a_job_that_will_not_run(team, before, command, after, why):
     await team.client.create_calendar(Calendar(name="off", crons=["30 * * * *"]))
     deploy(team, job="up", **HOURLY)
