@@ -11,6 +11,8 @@ from tests.product_sim import definitions, site
 from tests.product_sim.actions import jobs, timers
 from tests.product_sim.actions.runs import trigger
 from tests.product_sim.checks.check import Check
+from tests.product_sim.snoozes import snooze
+from tests.scheduler_sim.workers import fail
 from tocsin.errors import ApiError
 from tocsin.types import PauseCause
 
@@ -30,9 +32,10 @@ async def undo_a_deploy(sim, job):
     rng, team, good = sim.rng, site.team_of(job), life.definition
     user = sim.users[team]
     await jobs.edit(sim, job)
-    await rng.choice((trigger, timers.set_timers))(sim, job)
-    await asyncio.sleep(rng.random())
-    await user.pause_queue(team, NOTE, kind="NAMESPACE")
+    with _misbehaving(sim):
+        await rng.choice((trigger, trigger, timers.set_timers))(sim, job)
+        await asyncio.sleep(rng.random())
+        await user.pause_queue(team, NOTE, kind="NAMESPACE")
     try:
         await asyncio.sleep(rng.choice((0, 1, 2)) * rng.random())
         if rng.random() < 0.3:
@@ -46,6 +49,18 @@ async def undo_a_deploy(sim, job):
     for name in sorted({job, *(each.job for each in found.jobs if each.job_held)}):
         with contextlib.suppress(ApiError):
             await user.resume_job(name)
+
+
+@contextlib.contextmanager
+def _misbehaving(sim):
+    """Most handlers fail or snooze during a bad deploy, so the stop meets started runs."""
+    added = [sim.rng.choice((fail, snooze))] * 30
+    sim.behaviours += added
+    try:
+        yield
+    finally:
+        for behaviour in added:
+            sim.behaviours.remove(behaviour)
 
 
 class Undone(Check):
