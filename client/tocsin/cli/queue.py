@@ -93,6 +93,7 @@ def namespace() -> None:
 def _add_commands(group: click.Group, kind: QueueKind) -> None:
     noun = kind.lower()
     names_of = _complete.queues if kind is QueueKind.QUEUE else _complete.limited_namespaces
+    name_type = str if kind is QueueKind.QUEUE else _namespace_name
 
     @group.command("list", short_help=f"List {noun}s.")
     @filter_option("those", "paused=true limited=true")
@@ -133,7 +134,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     )
 
     @group.command(short_help=f"Show a {noun}.")
-    @click.argument("name", shell_complete=names_of)
+    @click.argument("name", type=name_type, shell_complete=names_of)
     @stale_option
     @global_options
     @pass_settings
@@ -151,7 +152,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     )
 
     @group.command("set", short_help=f"Set the limits of a {noun}.")
-    @click.argument("name", shell_complete=names_of)
+    @click.argument("name", type=name_type, shell_complete=names_of)
     @click.option(
         "--max-concurrent",
         type=Whole(0, 1_000_000),
@@ -210,7 +211,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     )
 
     @group.command(short_help=f"Stop dispatching a {noun}'s runs.")
-    @click.argument("name", shell_complete=names_of)
+    @click.argument("name", type=name_type, shell_complete=names_of)
     @click.option("--note", default="", help="Reason for the pause, shown with pending runs.")
     @until_option
     @silent_option
@@ -239,7 +240,7 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     )
 
     @group.command(short_help=f"Resume a paused {noun}.")
-    @click.argument("name", shell_complete=names_of)
+    @click.argument("name", type=name_type, shell_complete=names_of)
     @global_options
     @pass_settings
     def resume(settings: Settings, /, *, name: str, team: bool = False) -> None:
@@ -265,7 +266,9 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
     )
 
     @group.command(short_help=f"Remove the limits of {noun}s.")
-    @click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=names_of)
+    @click.argument(
+        "names", nargs=-1, required=True, metavar="NAME...", type=name_type, shell_complete=names_of
+    )
     @global_options
     @pass_settings
     def delete(settings: Settings, /, *, names: Sequence[str]) -> None:
@@ -279,6 +282,11 @@ def _add_commands(group: click.Group, kind: QueueKind) -> None:
         f"Remove the limits of {noun}s and unpause them. Their jobs and runs are kept.",
         f"tocsin {noun} delete NAME",
     )
+
+
+def _namespace_name(text: str) -> str:
+    """Also accepts `NAME/`, as the commands for jobs and runs write a namespace."""
+    return text.removesuffix("/") or text
 
 
 def _describe(command: click.Command, text: str, *examples: str) -> None:

@@ -6,6 +6,7 @@ or a result. Only a job's latest deletion is known, because its results are dele
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -14,6 +15,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core.model import SECOND_MS, Condition, Job, JobSpec, ScheduleKind, namespace_of
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State
@@ -50,6 +52,7 @@ class Gap:
         source: the job whose backfill runs them, or "" if none can.
         filled: sorted intervals of times that have a run or result, both ends inclusive.
         is_restored: the job came back from a backup, with the anchor of the deleted one.
+        is_removed: a deploy has removed the job again, so its definition should not run.
     """
 
     job: str
@@ -60,6 +63,7 @@ class Gap:
     exclusion: Exclusion | None
     filled: Sequence[tuple[int, int]]
     is_restored: bool = False
+    is_removed: bool = False
 
     def stretches(self, first_ms: int, last_ms: int) -> Iterator[Stretch]:
         after_ms, until_ms = max(self.after_ms, first_ms - 1), min(self.until_ms, last_ms)
@@ -94,6 +98,8 @@ class Gap:
         count = str(stretch.size) if stretch.is_exact else f"at least {stretch.size}"
         times = f"its time {first}" if first == last else f"{count} times from {first} to {last}"
         fact = f"it was deleted, so {times} never ran"
+        if self.is_removed:
+            return f"{fact}; a deploy has removed it again"
         if not self.source:
             return (
                 f"{fact}; an interval without a start cannot be backfilled, so to run it once: "
@@ -120,7 +126,10 @@ def of_job(state: State, job: Job) -> Gap | None:
     # A restored job has its earlier anchor, and its ledger begins when it returned.
     begin_ms = max(job.anchor_time_ms, state.ledger[job.name].floor_ms)
     until_ms = min(job.create_time_ms, begin_ms)
-    return _gap(state, deletion, current.template, anchor_ms=job.anchor_time_ms, until_ms=until_ms)
+    gap = _gap(state, deletion, current.template, anchor_ms=job.anchor_time_ms, until_ms=until_ms)
+    if gap is not None and holds.is_removed(state, job.name):
+        return dataclasses.replace(gap, is_removed=True)
+    return gap
 
 
 def creation_warnings(state: State, name: str, spec: JobSpec, now_ms: int) -> tuple[str, ...]:

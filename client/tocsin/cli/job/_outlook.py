@@ -18,7 +18,7 @@ strict_option = click.option(
     "--strict",
     is_flag=True,
     help="Store nothing and exit with 1 if a job will not run, a change has no effect, or reading "
-    "the definitions gives a warning, as an empty variable does.",
+    "the definitions gives a warning, as an empty variable outside env does.",
 )
 
 
@@ -29,6 +29,10 @@ def enforce(outlooks: Outlooks, printed: Sequence[object]) -> None:
     if count := len(objections) + len(printed):
         found = "1 warning" if count == 1 else f"{count:,} warnings"
         _output.note(f"error: nothing was stored, because of --strict and {found}")
+        if outlooks.stopped() and objections:
+            _output.note(
+                "hint: if that is expected, as in a rollback during a pause, leave out --strict"
+            )
         click.get_current_context().exit(1)
 
 

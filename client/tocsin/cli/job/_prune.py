@@ -215,11 +215,7 @@ def remove_all(
             if remains and not dry_run:
                 # Scripts rely on exit code 0 to mean that the job is gone.
                 reason = "JOB_HAS_ACTIVE_RUNS"
-                message = (
-                    f"it has unfinished runs{job_owners.timers_among(lost[job.name])}, so it is "
-                    "paused; prune again once they have ended, or cancel them all and erase its "
-                    f"history: tocsin job delete {job.name} --cancel-running"
-                )
+                message = _why_kept(job, lost[job.name])
         except NotFound:
             verbs[job.name] = "delete"  # Someone else deleted it.
         except (Conflict, FailedPrecondition, NotAllowed) as error:
@@ -236,6 +232,20 @@ def remove_all(
     for warning in removal_warnings(client, paused):
         _output.note(f"warning: {warning}")
     return results, verbs
+
+
+def _why_kept(job: Job, lost: Losses) -> str:
+    fact = f"it has unfinished runs{job_owners.timers_among(lost)}"
+    if job.held_for_removal:
+        return (
+            f"{fact}, and is held, so those that wait will not start; define the job again, or "
+            f"cancel them before the next prune: tocsin run cancel --job {job.name} "
+            "--filter '*' --yes"
+        )
+    return (
+        f"{fact}, so it is paused; prune again once they have ended, or cancel them all and erase "
+        f"its history: tocsin job delete {job.name} --cancel-running"
+    )
 
 
 def is_pruned(job: Job) -> bool:

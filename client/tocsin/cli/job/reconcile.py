@@ -8,7 +8,7 @@ import click
 
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
-from tocsin.cli._names import check_namespace, parent_of
+from tocsin.cli._names import check_namespace, parent_of, suggesting_namespace
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.types import ReconciledJob, Reconciliation
 
@@ -33,8 +33,9 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
       tocsin job reconcile shop/
       tocsin job reconcile shop/remind
     """
-    with settings.client() as client:
-        found = client.reconcile_runs(parent_of(name), validate_only=dry_run)
+    parent = parent_of(name)
+    with settings.client() as client, suggesting_namespace(client, parent):
+        found = client.reconcile_runs(parent, validate_only=dry_run)
         if name.endswith("/") and not found.job_count:
             check_namespace(client, name[:-1])
     if settings.output == "name":

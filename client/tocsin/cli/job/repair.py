@@ -121,7 +121,8 @@ def _selected(client: Client, name: str) -> list[str]:
     if name == "/" or not name.endswith("/"):
         return [name]
     check_namespace(client, name[:-1])
-    scheduled = (job.name for job in client.list_jobs(name[:-1]) if job.schedules)
+    jobs = client.list_jobs(name[:-1])
+    scheduled = (job.name for job in jobs if job.schedules and not job.held_for_removal)
     names = list(islice(scheduled, JOBS_MAX + 1))
     if not 0 < len(names) <= JOBS_MAX:
         count = f"more than {JOBS_MAX}" if names else "no"

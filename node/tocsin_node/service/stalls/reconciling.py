@@ -126,9 +126,9 @@ class _JobPass:
             _note_held(found, run, obstacle or _CHANGED_MEANWHILE)
             could_start |= not holds.is_held(state, run)
         found.changed_count = updating.progress(state, self.key).total
-        if found.changed_count or found.held_count:
+        if found.changed_count or found.held_count or (found.removed and not found.job_held):
             pause = holds.pause_of(state, self.job)
-            # A backfill or a new timer could otherwise start a removed job.
+            # A repair, a backfill or a new timer could otherwise start a removed job.
             needs_hold = found.removed or found.held_count > 0
             has_hold = pause.hold_index > 0 and not pause.until_ms and not could_start
             await self._propose((), last=True, hold=needs_hold and not has_hold)
