@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import sqlite3
 
-from msgspec.structs import astuple
-
 from tocsin_node.archive import reading
 from tocsin_node.archive.database import KEPT, LOCK_WAIT_S, UNDECIDED, Database
 from tocsin_node.archive.records import Contents, Floor
@@ -98,12 +96,11 @@ def sweep(database: Database, jobs: list[Removed]) -> list[Removed]:
     with database.transaction() as sql:
         for at, job in enumerate(jobs):
             own = "job = ? AND uid = ? AND restore_ms <= ?"
-            left -= _delete(sql, "runs", own, astuple(job))[0]
+            key = job.name, job.uid, job.time_ms
+            left -= _delete(sql, "runs", own, key)[0]
             if left <= 0:
                 return jobs[at:]
-            sql.execute(
-                "UPDATE gone SET is_swept = 1 WHERE (job, uid, time_ms) = (?, ?, ?)", astuple(job)
-            )
+            sql.execute("UPDATE gone SET is_swept = 1 WHERE (job, uid, time_ms) = (?, ?, ?)", key)
     return []
 
 
