@@ -226,7 +226,10 @@ def test_pause_resume_delete(tocsin: Tocsin, client: FakeClient) -> None:
     client.jobs = {"default/x": make_job("default/x"), "default/y": make_job("default/y")}
     assert tocsin("job", "delete", "x", "y", "--cancel-running").exit_code == 0
     assert client.jobs == {}
-    assert client.asked("delete_job")[0][1] == {"cancel_active_runs": True}
+    assert client.asked("delete_job")[0][1] == {
+        "cancel_active_runs": True,
+        "keep_archived_runs": False,
+    }
 
 
 def test_a_payload_that_a_job_could_not_use_triggers_nothing(

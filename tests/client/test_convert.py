@@ -28,7 +28,6 @@ MESSAGES = _json.MESSAGES | {
     types.JobTimes: job_pb2.JobTimes,
     types.Losses: job_pb2.Losses,
     types.ReconciledJob: job_pb2.ReconciledJob,
-    types.Reconciliation: job_pb2.ReconcileRunsResponse,
 }
 # `tests/test_job_definition.py` covers the fields of a job, of which a change holds two.
 READ = [kind for kind in MESSAGES if kind not in (types.Job, types.JobChange)]
@@ -38,6 +37,7 @@ BUILT_BY_HAND = {
     *(types.ItemResult, types.JobResult, types.Need, types.RunChanges, types.Trigger),
     types.WideChange,
     types.RunUpdate,
+    types.Reconciliation,
     types.HandledJob,
 }
 each_type = pytest.mark.parametrize("kind", READ, ids=lambda kind: kind.__name__)

@@ -49,7 +49,8 @@ class Schedules(Check):
         if not run.times and job.misfire_policy == "LATEST":
             return self._is_late(job, due_ms(job, times[0]))
         is_full = self.history.waiting_count() >= self.sim.limits["pending_runs"]
-        if any(each.shown.stage.snoozes for each in run.life.unfinished.values()):
+        unfinished = run.life.unfinished.values()
+        if any(each.shown.stage.snoozes or each.releases >= 4 for each in unfinished):
             team = site.team_of(job.name)
             held = sum(site.team_of(each.name) == team for each in self.history.waiting())
             is_full = is_full or 0 < self.sim.quota_of(team) <= held
