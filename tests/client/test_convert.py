@@ -27,7 +27,6 @@ MESSAGES = _json.MESSAGES | {
     types.ArchiveReach: run_pb2.ArchiveReach,
     types.JobTimes: job_pb2.JobTimes,
     types.Losses: job_pb2.Losses,
-    types.ReconciledJob: job_pb2.ReconciledJob,
 }
 # `tests/test_job_definition.py` covers the fields of a job, of which a change holds two.
 READ = [kind for kind in MESSAGES if kind not in (types.Job, types.JobChange)]

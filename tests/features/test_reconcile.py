@@ -1,5 +1,7 @@
 """`job reconcile` after a rollback, and what a deploy and a resume say about it."""
 
+import json
+
 import pytest
 
 from tests.support.deploys import HOURLY, shop  # noqa: F401
@@ -39,6 +41,16 @@ async def test_a_plain_resume_names_the_runs_and_starts_them(shop, scope):
     assert "report: 1 run (20270101T010000Z) will execute with an earlier definition" in output
     await shop.cluster.advance(1)
     assert shop.seen() == [("purge", "bad", ""), ("report", "bad", "")]
+
+
+async def test_a_script_reads_the_plan_as_json(shop):
+    shop.deploy("bad", other={}, remind={})
+    timer = await shop.client.trigger("shop/remind", delay="1h")
+    shop.deploy("good", code=1, other={})
+    plan = json.loads(shop.tocsin("job reconcile shop/ --dry-run -o json"))
+    (job,) = plan["jobs"]
+    assert (plan["dryRun"], plan["jobCount"], job["job"]) == (True, 1, "shop/remind")
+    assert job["held"] == {timer.name: "it is a timer of a removed job"}
 
 
 async def test_the_advice_of_a_resume_saves_the_runs_that_still_wait(shop):

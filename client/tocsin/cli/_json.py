@@ -63,6 +63,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.HandledJob: job_pb2.HandledJob,
     types.Backfill: job_pb2.Backfill,
     types.JobRepair: job_pb2.JobRepair,
+    types.ReconciledJob: job_pb2.ReconciledJob,
     types.Repair: job_pb2.Repair,
     types.RepairProblem: job_pb2.RepairProblem,
     types.Children: run_pb2.Children,

@@ -44,7 +44,11 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
     else:
         _output.show_object(
             settings,
-            lambda: {"dryRun": dry_run, **as_json(found)},
+            lambda: {
+                "dryRun": dry_run,
+                "jobs": [as_json(job) for job in found.jobs],
+                "jobCount": found.job_count,
+            },
             name=name,
             text=lambda: _print(found, dry_run=dry_run),
         )
