@@ -42,6 +42,16 @@ async def test_each_view_names_the_gap_and_the_backfill_that_fills_it(shop, view
     assert not any("deleted" in shop.tocsin(each) for each in VIEWS)
 
 
+@pytest.mark.parametrize("waits", [False, True])
+async def test_filling_a_gap_twice_warns(shop, waits):
+    output = await lose_three_hours(shop)
+    if waits:
+        shop.stop()
+    assert "warning" not in shop.follow(output)
+    await shop.cluster.advance(5)
+    assert "warning: this repeats 3 occurrences that already succeeded or" in shop.follow(output)
+
+
 async def test_a_gap_counts_only_in_the_period_that_was_asked_for(shop):
     await lose_three_hours(shop)
     assert "1 of 4 times succeeded" in shop.tocsin(REPAIR)

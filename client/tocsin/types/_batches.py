@@ -89,7 +89,7 @@ class Backfill:
         downstream: The downstream jobs that it reruns, in order. The counts include their runs.
         left_out: Downstream jobs that the caller may not run. Set only if it was only counted.
         failed_count: Its failed or cancelled runs. Without downstream jobs, only stored ones count.
-        notes: Why part of the requested range is left out. Only `backfill` sets it.
+        notes: What is left out of the requested range, or is repeated. Only `backfill` sets it.
         repeated: `backfill` found that its `request_id` had already begun this backfill.
     """
 

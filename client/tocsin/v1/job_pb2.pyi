@@ -4633,7 +4633,7 @@ class Backfill(_message.Message):
 
     @_builtins.property
     def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Why part of the requested range is left out, and what to do. Set only by BackfillJob."""
+        """What is left out of the range or is repeated, and what to do. Set only by BackfillJob."""
 
     def __init__(
         self,

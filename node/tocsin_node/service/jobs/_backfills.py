@@ -15,12 +15,12 @@ from tocsin_node.admission import RequestError, Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core import schemas
 from tocsin_node.core.command import Command
-from tocsin_node.core.model import BulkOperation, Cause, Job, Run, RunState, WideKind
+from tocsin_node.core.model import FINAL_STATES, BulkOperation, Cause, Job, Run, RunState, WideKind
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules.pipelines import backfill as rules
 from tocsin_node.core.rules.pipelines import reruns
 from tocsin_node.core.rules.pipelines.backfill import Order
-from tocsin_node.core.store.results import backfill_floor_ms
+from tocsin_node.core.store.results import ResultReader, backfill_floor_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import downstream, graph
 from tocsin_node.planning.backfill import candidates
@@ -103,6 +103,9 @@ class Backfills(ServiceBase):
             repeat = _of_runs(order, rerun, earlier)
             repeat.repeated = True
             return job_pb2.BackfillJobResponse(backfill=repeat)
+        if again and (count := await self._repeated_count(job, times)):
+            noun, verb = ("occurrence", "is") if count == 1 else ("occurrences", "are")
+            notes.append(f"this repeats {count} {noun} that already succeeded or {verb} unfinished")
         if request.validate_only or not total:
             planned = BulkOperation(0, WideKind.BACKFILL, order.words(), 0, total)
             counted = _proto(planned, rerun, unfinished=0)
@@ -117,6 +120,16 @@ class Backfills(ServiceBase):
         begun = self._progress(change, context.caller)
         begun.notes.extend(notes)
         return job_pb2.BackfillJobResponse(backfill=begun)
+
+    async def _repeated_count(self, job: Job, times: list[int]) -> int:
+        """How many of these times are known to have succeeded, or have an unfinished run."""
+        results, pace = ResultReader(self._replica.state, job), self._slices.begin()
+        count = 0
+        for time_ms in times:
+            if (result := results.at(time_ms)) is not None:
+                count += result is RunState.SUCCEEDED or result not in FINAL_STATES
+            await pace.pause_if_expired()
+        return count
 
     async def _earlier_runs(
         self, order: Order, times: list[int], others: Sequence[RerunJob]
