@@ -172,6 +172,7 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
         assert re.search(f"shop/{job}.*before you resume, run: {RECONCILE}\n", rollback)
     assert "tocsin job backfill shop/backup" in rollback
     assert "job repair" not in rollback, "it would not return during the pause"
+    assert "job delete" not in rollback, "it would drop a timer and erase the history"
     assert "would cancel" in run(PLAN)
     reconciled = run(RECONCILE)
     assert orphan.name in reconciled

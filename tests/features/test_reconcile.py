@@ -24,6 +24,7 @@ async def roll_back(shop, stop="namespace pause shop --team"):
 async def test_the_step_that_a_rollback_names_keeps_the_bad_deploy_from_running(shop, scope):
     output = await roll_back(shop, scope.format("pause"))
     assert output.count("before you resume") == 2
+    assert "job delete" not in output
     shop.follow(output, "job reconcile")
     assert "warning" not in shop.tocsin(scope.format("resume"))
     await shop.cluster.advance(1)

@@ -20,6 +20,12 @@ QUEUE_JOBS_MAX = 1_000
 NAMESPACES_MAX = 20
 
 
+def is_stopped(client: Client, namespace: str, queue: str) -> bool:
+    """Whether the namespace or the queue is paused, as it is during a rollback."""
+    scopes = (namespace, QueueKind.NAMESPACE), (queue, QueueKind.QUEUE)
+    return any(_is_paused(client, *scope) for scope in scopes)
+
+
 def removal_warnings(client: Client, removed: Iterable[Job]) -> Iterator[str]:
     """Warns if the end of a pause would start the runs of jobs that a deploy could not delete."""
     by_route: dict[tuple[str, str], list[Job]] = {}
@@ -27,8 +33,7 @@ def removal_warnings(client: Client, removed: Iterable[Job]) -> Iterator[str]:
         if not job.held:
             by_route.setdefault((job.name.partition("/")[0], job.queue), []).append(job)
     for (namespace, queue), jobs in by_route.items():
-        scopes = (namespace, QueueKind.NAMESPACE), (queue, QueueKind.QUEUE)
-        if not any(_is_paused(client, *scope) for scope in scopes):
+        if not is_stopped(client, namespace, queue):
             continue
         # A cluster that cannot reconcile yet answers with no jobs.
         waiting = {each.job for each in _survey(client, namespace).jobs if each.removed}

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cache, partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from tocsin._signature import Parameters
 from tocsin._specs.job_code import Declaration
+from tocsin._specs.job_undo import is_stopped
 from tocsin.errors import NotFound
 from tocsin.types import Job, Run
 
@@ -30,6 +32,7 @@ class WaitingRuns:
         self, client: Client, declarations: Sequence[Declaration], handlers: Collection[str]
     ) -> None:
         self._client, self._handlers = client, handlers
+        self._is_stopped = cache(partial(is_stopped, client))
         self._declared = {each.document.name: each.document.job for each in declarations}
         self._functions = {each.document.job.handler: each.parameters for each in declarations}
 
@@ -64,6 +67,9 @@ class WaitingRuns:
                 "no other job can move or cancel them by key, so after a rename declare "
                 f'name="{run.job}", handler="{run.handler}". Otherwise '
             )
+        if self._is_stopped(run.job.partition("/")[0], run.queue):
+            # `removal_warnings` names the step that keeps timers and history.
+            return problem + "they wait until they are cancelled or a worker has that handler"
         return problem + (
             "keep an old worker until they finish, or cancel them and remove the job and its "
             f"history: tocsin job delete {run.job} --cancel-running"

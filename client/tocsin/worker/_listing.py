@@ -80,7 +80,10 @@ def listing_of(handler: Handler) -> Handler:
     """Returns a raw handler that calls this one's `parts` function."""
     lister = handler.parts
     if lister is None:
-        problem = "has no function that lists its parts: register it with parts=FUNCTION"
+        problem = (
+            "has no function that lists its parts: register it with parts=FUNCTION, "
+            "and restart the worker with the new code"
+        )
         return _refusal(handler, LISTING_MISSING, problem)
     is_async = inspect.iscoroutinefunction(lister) or inspect.isasyncgenfunction(lister)
     if is_async and not handler.in_process:

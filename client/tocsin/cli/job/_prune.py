@@ -18,7 +18,7 @@ from tocsin._owner_labels import APP_LABEL, owner_label
 from tocsin._specs import job_owners, losses
 from tocsin._specs.job_documents import Document, comes_after
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
-from tocsin._specs.job_undo import removal_warnings
+from tocsin._specs.job_undo import is_stopped, removal_warnings
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._files import BadInput, list_files
 from tocsin.cli._options import labels_callback
@@ -215,7 +215,7 @@ def remove_all(
             if remains and not dry_run:
                 # Scripts rely on exit code 0 to mean that the job is gone.
                 reason = "JOB_HAS_ACTIVE_RUNS"
-                message = _why_kept(job, lost[job.name])
+                message = _why_kept(client, job, lost[job.name])
         except NotFound:
             verbs[job.name] = "delete"  # Someone else deleted it.
         except (Conflict, FailedPrecondition, NotAllowed) as error:
@@ -234,7 +234,7 @@ def remove_all(
     return results, verbs
 
 
-def _why_kept(job: Job, lost: Losses) -> str:
+def _why_kept(client: Client, job: Job, lost: Losses) -> str:
     fact = f"it has unfinished runs{job_owners.timers_among(lost)}"
     if job.held_for_removal:
         return (
@@ -242,9 +242,12 @@ def _why_kept(job: Job, lost: Losses) -> str:
             f"cancel them before the next prune: tocsin run cancel --job {job.name} "
             "--filter '*' --yes"
         )
+    kept = f"{fact}, so it is paused; prune again once they have ended"
+    if is_stopped(client, job.name.partition("/")[0], job.queue):
+        return kept  # `removal_warnings` names the step that keeps timers and history.
     return (
-        f"{fact}, so it is paused; prune again once they have ended, or cancel them all and erase "
-        f"its history: tocsin job delete {job.name} --cancel-running"
+        f"{kept}, or cancel them all and erase its history: "
+        f"tocsin job delete {job.name} --cancel-running"
     )
 
 
