@@ -178,6 +178,67 @@ def test_a_job_that_a_sync_does_not_own(team):
         assert worker.sync(client).updated == (f"{team.name}/a",)
 
 
+# Rollbacks and pauses
+
+
+def test_a_job_that_reconcile_holds(team):
+    team.deploy(version="fails", retry_initial="1h", retry_max="1h")
+    team.waits_to_retry(team.trigger())
+    team.deploy(version="new", max_attempts=1)
+    printed = team.tocsin(f"job reconcile {team.name}/", 1).stdout
+    team.trigger(options="--delay 1s")
+    for step in "run cancel", "job reconcile", "job resume":
+        team.follow(printed, step)
+    team.runs(version="new")
+    assert team.calls == [("a", "fails"), ("a", "new")]
+
+
+@pytest.mark.parametrize("source", ["reconcile", "prune"])
+def test_a_timer_that_reconcile_holds(team, source):
+    prune = f"--prune --namespace {team.name} --yes"
+    team.deploy("old")
+    team.trigger("old", "--delay 1h")
+    team.deploy(code=1, options=prune)
+    printed = team.tocsin(f"job reconcile {team.name}/").stdout
+    if source == "prune":
+        printed = team.deploy(code=1, options=prune)
+    team.follow(printed, "run cancel")
+    team.deploy(options=prune)
+    assert team.tocsin("job list -o name").stdout.split() == [f"{team.name}/a"]
+
+
+def test_a_resume_with_a_run_of_an_earlier_definition(team):
+    team.deploy(version="old")
+    run = team.trigger(options="--delay 1h")
+    team.tocsin(f"namespace pause {team.name}")
+    team.deploy(version="new")
+    team.follow(team.tocsin(f"namespace resume {team.name}").stderr)
+    team.tocsin(f"run reschedule {run} --now")
+    team.runs(version="new")
+
+
+def test_a_pause_that_leaves_a_run_to_start(team):
+    team.deploy()
+    run = team.trigger(options="--delay 1h")
+    pause = f"job pause {team.name}/a"
+    team.tocsin(pause + re.search(r"Add( --\w+)", team.tocsin(pause).stderr)[1])
+    team.tocsin(f"run reschedule {run} --now")
+    fix = team.fix_of("held")
+    assert not team.calls
+    team.follow(fix)
+    team.runs()
+
+
+def test_a_namespace_given_to_job_pause_and_resume(team):
+    team.deploy()
+    team.follow(team.tocsin(f"job pause {team.name}/", 2).stderr, "namespace")
+    team.trigger()
+    team.fix_of("namespace_paused")
+    assert not team.calls
+    team.follow(team.tocsin(f"job resume {team.name}/", 2).stderr, "namespace")
+    team.runs()
+
+
 # Onboarding
 
 
