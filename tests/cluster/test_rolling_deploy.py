@@ -145,7 +145,11 @@ def test_a_rolling_deploy_loses_doubles_and_resumes_nothing(tmp_path, scratch):
         assert "cannot take 3 waiting runs" in planned
         renamed = "def send_reminder("
         new.declare(NEW.replace(f'"allow")\n{renamed}', f'"allow", {KEEP})\n{renamed}'))
-        assert new.manage("tocsin_sync") == "shop: 6 unchanged\n"
+        assert new.manage("tocsin_sync") == (
+            "warning: default/purge: it will not run: it is paused (legal hold); "
+            "when it should run again: tocsin job resume default/purge\n"
+            "shop: 6 unchanged\n"
+        )
         new.manage("shell", "-c", TRIGGER.format("send_reminder", (4,)))
 
         assert {run.attempts[-1].worker_id for run in start(client, 1)} == {"old"}
