@@ -10,6 +10,7 @@ VOTERS = 3
 SAMPLE_MIN = 8  # workers
 LATE_S_MAX = 3.0  # from the due time, or from the election if the leader fails first
 READY_S_MAX = 1.0  # before the due time
+STAMP_LAG_S = 0.005  # by which a grant's cluster time, in whole milliseconds, trails the true clock
 TRANSIT_S = 0.15  # for a frame to reach the leader, and a grant to be proposed
 
 
@@ -81,7 +82,8 @@ class NoRunForTheSilent(Check):
         self._sent_times[worker.id].append(self.sim.world.now)
 
     def granted(self, worker_id, run, time):
-        silent_s = time - max(each for each in self._sent_times[worker_id] if each <= time)
+        earlier = (each for each in self._sent_times[worker_id] if each <= time + STAMP_LAG_S)
+        silent_s = time - max(earlier)
         message = f"{worker_id} got {run} after {silent_s:.2f} s of silence"
         assert silent_s <= SILENCE_MAX + TRANSIT_S, message
 
