@@ -186,7 +186,16 @@ class Silences(Check):
         if is_silent and self._newest.get(request.name) is request:
             self._silences[request.name] = self.history.now_ms, ms(request.until)
 
+    def entry_applied(self):
+        """undo.md: the hold of a reconcile replaces a job's timed pause, and so its silence."""
+        for life in self.history.jobs.values():
+            if life.name in self._newest and self.history.asked(life.name, "reconcile_runs"):
+                self._forget(life)
+
     def deleted(self, life):
+        self._forget(life)
+
+    def _forget(self, life):
         self._silences.pop(life.name, None)
         self._newest.pop(life.name, None)
 
