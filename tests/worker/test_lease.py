@@ -222,3 +222,13 @@ def test_whatever_happens_no_lease_outlives_what_the_leader_confirmed() -> None:
                 waits_until = 100.0 + max(duration, CONFIRM_WITHIN)  # and cannot start
                 limit = waits_until if confirmed is None else confirmed + duration * 0.97
                 assert now < limit, f"seed {seed}: held at {now}, confirmed {confirmed}"
+
+
+def test_the_wait_for_a_busy_loop_does_not_shorten_the_timeout():
+    table = _table(timeout=2.0)
+    (lease,) = table.held()
+    lease.confirmed = True
+    assert table.start([lease], 100.0) == [True]
+    lease.begun = 100.75
+    assert table.expired(102.5) == []
+    assert table.expired(102.75) == [(lease, End.TIMED_OUT)]

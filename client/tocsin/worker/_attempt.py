@@ -376,13 +376,13 @@ class Attempt(Control):
 
         The report is only queued here. `ThreadRunner` sends it to the session.
         """
-        self._lease.begun = now = self._clock()
+        is_in_time = self._start_timeout()
         self._place = threading.get_ident()
         handler = self._known_handler()
         report: Report
         retire = False
         try:
-            if self.is_too_late(now):
+            if not is_in_time:
                 report = self._unstarted()
             elif handler.in_process:
                 result = self._traced(self._in_process, handler)
@@ -456,10 +456,9 @@ class Attempt(Control):
     # Async handlers: the `Call` interface
 
     def begin(self) -> Coroutine[Any, Any, Any] | None:
-        lease, handler = self._lease, self._handler
+        handler = self._handler
         assert handler is not None, "the attempt has no handler"
-        lease.begun = now = self._clock()
-        if self.is_too_late(now):
+        if not self._start_timeout():
             self._end_soon(self._unstarted())
             return None
         context = lazy_context(self, self.name, self._assignment.known)
@@ -537,6 +536,15 @@ class Attempt(Control):
     @property
     def handler_name(self) -> str:
         return self._known_handler().name
+
+    def _start_timeout(self) -> bool:
+        """Gives the handler its whole timeout from now. Returns False if it must not be called."""
+        lease = self._lease
+        lease.begun = now = self._clock()
+        if self.is_too_late(now):
+            return False
+        self._timeout_time += now - (lease.started or lease.received)
+        return True
 
     def is_too_late(self, now: float) -> bool:
         """Whether an attempt whose handler has not been called must be released instead."""

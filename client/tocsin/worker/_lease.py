@@ -51,7 +51,7 @@ class Lease:
         received: when the assignment arrived. Once the lease is confirmed, it is the time of the
             confirmation.
         deadline: when the lease counts as lost. An attempt that has not started is then released.
-        timeout: the attempt timeout in seconds, counted from `started`.
+        timeout: the attempt timeout in seconds, counted from `begun`, and until then `started`.
         begun: when the handler's thread took the attempt to execute it. That thread sets it.
             `started` is earlier: the time at which the session queued the attempt.
         finished: the handler has ended, and its report is not acknowledged yet.
@@ -91,7 +91,7 @@ class Lease:
             return float("inf")
         if self.started is None:
             return self.deadline
-        return min(self.deadline, self.started + self.timeout)
+        return min(self.deadline, (self.begun or self.started) + self.timeout)
 
 
 _timeout = operator.attrgetter("timeout")
