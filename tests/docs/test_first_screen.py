@@ -152,7 +152,7 @@ def kill_the_leader(tree: Path) -> None:
         assert third.process.wait(PATIENCE_S) == 0, third.text()
         print(third.text())
         assert re.search(rf"(?i)leader .* {old} ", third.text())
-        _, shown = shown_as("text")
+        _, _, shown = shown_as("text")
         for line in shown.splitlines():
             pattern = re.sub(r"\d", ".", " +".join(line.split()))
             assert re.search(f"(?m)^{pattern}", third.text()), line

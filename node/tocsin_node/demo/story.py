@@ -17,7 +17,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -41,6 +41,7 @@ from tocsin.types import ClusterStatus
 from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.core.model import Schedule, ScheduleKind
 from tocsin_node.demo.audit import Verdict, audit, executions
+from tocsin_node.demo.summary import summary
 from tocsin_node.schedule import use_packaged_zones
 from tocsin_node.verify.history import Bounds, Fault, History, JobFacts, Overlap
 from tocsin_node.verify.scratch import Scratch
@@ -83,6 +84,15 @@ class Submitted:
     schedules: tuple[Schedule, ...]
     after_ms: int
     overlap: Overlap = Overlap.QUEUE_ONE
+
+
+@dataclass(frozen=True)
+class Injected:
+    """The faults that took place. The names of the fields are keys in the line of JSON."""
+
+    leader_killed: bool
+    worker_frozen: bool
+    failover_s: float | None
 
 
 class Story:
@@ -144,7 +154,7 @@ class Story:
 
     # -- steps -------------------------------------------------------------------------------------
 
-    async def tell(self) -> tuple[Verdict, dict[str, object]]:
+    async def tell(self) -> tuple[Verdict, Injected]:
         for node_id in self.scratch.node_ids:
             self.say(f"started node {node_id}, process {self.scratch.start_node(node_id)}")
         leader = await self.wait_for_leader()
@@ -173,13 +183,12 @@ class Story:
             jobs=facts,
             runs=[run async for run in self.client.list_runs()],
         )
-        failover_s = self.failover_s(history.runs)
-        story: dict[str, object] = {
-            "leader_killed": self.killed_time_s is not None,
-            "worker_frozen": self.frozen is not None,
-            "failover_s": failover_s,
-        }
-        return audit(history), story
+        injected = Injected(
+            leader_killed=self.killed_time_s is not None,
+            worker_frozen=self.frozen is not None,
+            failover_s=self.failover_s(history.runs),
+        )
+        return audit(history), injected
 
     async def import_crontab(self) -> None:
         crontab = self.scratch.folder / "crontab"
@@ -409,7 +418,7 @@ def main(config: str | Path | None, *, keep: bool) -> int:
     scratch = Scratch(folder, node_ids, SETTINGS)
     _write_crontab(scratch)
     try:
-        verdict, story = asyncio.run(_run(scratch, console))
+        verdict, injected = asyncio.run(_run(scratch, console))
     except (DemoFailed, TocsinError) as failure:
         console.print(f"[red]the demo failed:[/red] {failure}", markup=False)
         console.print(f"logs are kept in {folder}")
@@ -420,7 +429,11 @@ def main(config: str | Path | None, *, keep: bool) -> int:
         return 130
     finally:
         scratch.stop()
-    ok = _holds(verdict, story)
+    ok = _holds(verdict, injected)
+    console.print("\n[bold]Summary[/bold]")
+    for line in summary(verdict, injected.failover_s):
+        console.print(f"  {line}")
+    console.print()
     for fault in verdict.faults[:20]:
         console.print(f"[red]audit:[/red] {fault}")
     console.print(
@@ -429,7 +442,7 @@ def main(config: str | Path | None, *, keep: bool) -> int:
         else f"audit failed; logs are kept in {folder}"
     )
     counts = {key: value for key, value in vars(verdict).items() if key != "faults"}
-    print(json.dumps({**counts, **story, "ok": ok}), flush=True)
+    print(json.dumps({**counts, **asdict(injected), "ok": ok}), flush=True)
     if ok and not keep:
         shutil.rmtree(folder, ignore_errors=True)
     return 0 if ok else 1
@@ -444,12 +457,12 @@ def _write_crontab(scratch: Scratch) -> None:
     crontab.write_text("\n".join([f"SHELL={scratch.recorder}", *lines, ""]))
 
 
-async def _run(scratch: Scratch, console: Console) -> tuple[Verdict, dict[str, object]]:
+async def _run(scratch: Scratch, console: Console) -> tuple[Verdict, Injected]:
     async with AsyncClient(str(scratch.config)) as client:
         return await Story(scratch, client, console).tell()
 
 
-def _holds(verdict: Verdict, story: dict[str, object]) -> bool:
+def _holds(verdict: Verdict, injected: Injected) -> bool:
     """Whether the audit passed and every planned fault took place."""
     return (
         not verdict.faults
@@ -457,9 +470,9 @@ def _holds(verdict: Verdict, story: dict[str, object]) -> bool:
         and verdict.duplicate_completions == 0
         and verdict.stale_refused >= 1
         and verdict.runs_succeeded + verdict.coalesced == verdict.occurrences_due
-        and bool(story["leader_killed"])
-        and bool(story["worker_frozen"])
-        and story["failover_s"] is not None
+        and injected.leader_killed
+        and injected.worker_frozen
+        and injected.failover_s is not None
     )
 
 
