@@ -190,7 +190,7 @@ class History:
             self._end(run)
 
     def _lease_ended(self, run, token):
-        """workers.md, "Busy workers". A withdrawn lease leaves no record."""
+        """handlers.md, "Released runs". A withdrawn lease leaves no record."""
         outcome = next((each.outcome for each in run.shown.attempts if each.token == token), None)
         run.releases += outcome == "RELEASED"
         run.may_have_started |= outcome not in (None, "RELEASED")

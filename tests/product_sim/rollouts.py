@@ -211,7 +211,7 @@ class _Account:
 
 
 class Attempts(Check):
-    """guarantees.md, and "Draining" and "Prefetch short runs" in workers.md."""
+    """guarantees.md, "Draining" in workers.md, and "Prefetching" in handlers.md."""
 
     def __init__(self, sim):
         super().__init__(sim)
