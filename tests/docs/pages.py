@@ -54,6 +54,12 @@ def block(page: str, part: str) -> str:
     return found
 
 
+def is_excerpt(shown, printed):
+    """Whether a block equals the output. A line of `...` stands for one or more lines."""
+    parts = re.split(r"(?m)^ *\.\.\.\n", shown)
+    return re.fullmatch(r"(?:.*\n)+".join(map(re.escape, parts)), printed) is not None
+
+
 def commands(page: str) -> Iterator[tuple[str, int]]:
     """The shell commands to run for a page, each with its expected exit code."""
     script = "".join(b.text for b in blocks(page) if b.language == "sh" and not b.has_own_test)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT, WRITTEN, block, commands
+from tests.docs.pages import ROOT, WRITTEN, block, commands, is_excerpt
 from tests.docs.reader import Reader, query, run, until, wait_until_healthy
 from tests.support.mailbox import mailbox
 from tocsin_node.runtime.ports import free_ports
@@ -105,13 +105,21 @@ def test_client_page(page):
 
 @follows("docs/guide/workers.md")
 def test_workers_page(page):
-    assert '{"rows": 2}' in page.through("tocsin job trigger sales --wait")
+    printed = page.through("tocsin job trigger sales --wait")
+    assert is_excerpt(block("guide/workers.md", '{"rows": 2}'), printed), printed
     (worker,) = [each for each in query("tocsin worker list") if each["handlers"] == ["report"]]
     operator = Reader(page.cluster, OPERATING_WORKERS)
     operator.names["WORKER"] = worker["workerId"]
     page.finish()
     operator.finish()
     assert page.cluster.processes[page.background["python3 reports.py"]].wait(60) == 0
+
+
+@follows("docs/guide/shell.md")
+def test_shell_page(page):
+    printed = page.through("tocsin job trigger greet --wait")
+    assert is_excerpt(block("guide/shell.md", "hello world"), printed), printed
+    page.finish()
 
 
 @follows("docs/guide/applications.md")

@@ -6,17 +6,11 @@ from types import ModuleType
 
 import pytest
 
-from tests.docs.pages import block, blocks
+from tests.docs.pages import block, blocks, is_excerpt
 from tests.support.team import Team
 from tocsin import Job, Notify, Worker
 from tocsin.testing import Cluster
 from tocsin.workers._messages import Style, message_of
-
-
-def is_excerpt(shown, printed):
-    """Whether a block equals the output. A line of `...` stands for one or more lines."""
-    parts = re.split(r"(?m)^ *\.\.\.\n", shown)
-    return re.fullmatch(r"(?:.*\n)+".join(map(re.escape, parts)), printed) is not None
 
 
 class Guide(Team):
