@@ -95,8 +95,9 @@ async def test_jobs(guide):
     files = block(guide.page, "# jobs/billing.yaml")
     guide.shows(guide.tocsin("job diff -f -", files, exit_code=9).output)
 
-    guide.tocsin("job create remind --command true")
-    guide.tocsin("job trigger remind --delay 1d")
+    guide.run_line("job create remind")
+    guide.run_line("job trigger remind")
+    guide.check("run get")
     guide.tocsin("job trigger remind --delay 2d")
     guide.tocsin("job update remind --max-attempts 9")
     guide.check("job move-runs remind")
@@ -125,6 +126,8 @@ async def test_schedules(guide):
     guide.run_line("job create nightly")
     guide.check("job preview nightly")
     guide.check("job preview --cron '30 2")
+    guide.run_line("job create payroll")
+    guide.check("job preview payroll")
 
 
 async def test_calendars(guide):
