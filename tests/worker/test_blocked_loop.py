@@ -49,6 +49,8 @@ async def test_it_returns_its_other_runs_offers_no_slots_and_names_the_handler(k
         stream.confirm(1)
         assert (await stream.report("a/b/2", 1)).released
         await stream.until(lambda: offered(stream) == 0)
+        # The session does not wait for the thread that writes its log records.
+        await kit.until(lambda: "is blocking" in caplog.text)
         assert "handler 'work' (run a/b/1) is blocking" in caplog.text
         assert "unblock.wait(" in caplog.text
 

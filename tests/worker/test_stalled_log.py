@@ -51,4 +51,6 @@ async def test_the_session_continues_and_dropped_records_are_counted(kit, caplog
     finally:
         reading.set()
     await kit.until(lambda: "were dropped" in caplog.text)
+    # That warning overtakes the queued records. A record from this thread waits behind them.
+    logging.getLogger("tocsin.worker").warning("the last record")
     assert f"{10 - caplog.text.count('has no handler')} log records were dropped" in caplog.text
