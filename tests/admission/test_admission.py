@@ -11,6 +11,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tests.support.api import config as make_config
+from tests.support.seeds import chosen_seed
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations
@@ -405,9 +406,7 @@ def test_messages_show_hostile_values_harmlessly() -> None:
 
 
 def test_nothing_hostile_raises_anything_but_a_refusal(config: Config) -> None:
-    seed = random.randrange(2**32)
-    print("seed", seed)
-    rng = random.Random(seed)
+    rng = random.Random(chosen_seed())
     texts = ["", "a", "\x00", "\u202e", "x" * 5_000, "*/5 * * * *", "UTC", "a/b", "\ud7ff", "💥"]
     numbers = [0, 1, -1, 2**31 - 1, -(2**31), 99]
     wide = [0, 1, -1, 2**63 - 1, -(2**63), 253_402_300_800, 59]

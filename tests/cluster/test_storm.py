@@ -8,6 +8,7 @@ import random
 import pytest
 
 from tests.support.cluster import ProcessCluster
+from tests.support.seeds import chosen_seed
 from tocsin import ApiError, AsyncClient, Job, OverlapPolicy
 
 CLIENTS, KILLS = 200, 5
@@ -16,9 +17,7 @@ TIMEOUT_S = 60.0  # of a trigger with all its tries; elections take a second or 
 
 @pytest.fixture
 def rng() -> random.Random:
-    seed = random.SystemRandom().randrange(1, 10**6)
-    print(f"seed {seed}")
-    return random.Random(seed)
+    return random.Random(chosen_seed())
 
 
 async def test_two_hundred_clients_through_five_killed_leaders_make_one_run_for_each_id(

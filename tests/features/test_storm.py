@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 
+from tests.support.seeds import chosen_seed
 from tocsin import AsyncClient, Context, Job, OverlapPolicy, RunState, Worker
 from tocsin.testing import Cluster
 
@@ -12,9 +13,7 @@ CLIENTS, TRIGGERS, KILLS = 200, 2, 5
 
 
 async def test_two_hundred_clients_through_five_leader_kills_make_one_run_for_each_id() -> None:
-    seed = random.randrange(10**9)
-    print(f"seed {seed}")
-    rng = random.Random(seed)
+    rng = random.Random(chosen_seed())
     calls: dict[str, int] = {}
     worker = Worker(slots=100)
 

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.leader import JOB, Node, freeze, together, until, virtual
 from tests.support.log import single_commands
+from tests.support.seeds import chosen_seed
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.batch import pack
@@ -564,9 +565,7 @@ async def test_a_worker_that_comes_back_is_told_again_what_to_cancel() -> None:
 @pytest.mark.slow
 @virtual
 async def test_random_work_is_all_done_and_exclusive_jobs_never_overlap() -> None:
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(chosen_seed())
     async with Node() as node:
         jobs = [f"default/j{n}" for n in range(6)]
         for number, name in enumerate(jobs):

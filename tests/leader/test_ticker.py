@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.leader import JOB, T0_MS, Node, VirtualLoop, until, virtual
+from tests.support.seeds import chosen_seed
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Job, Misfire, Outcome, Overlap, Schedule, ScheduleKind
 from tocsin_node.core.result import Applied, Reason, Rejected
@@ -88,9 +89,7 @@ async def test_a_wall_clock_set_back_repeats_nothing() -> None:
 
 @virtual
 async def test_a_new_leader_continues_from_the_mark() -> None:
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(chosen_seed())
     node = Node()
     node.start()
     await node.create(every_s=1, overlap=Overlap.ALLOW, misfire=Misfire.ALL)
@@ -102,11 +101,13 @@ async def test_a_new_leader_continues_from_the_mark() -> None:
         await node.depose()
         await asyncio.sleep(chance.uniform(0, 20))
         node.elect()
-    await asyncio.sleep(5)
+    # A fault that is still queued could hit the last proposal, and leave no time for its retry.
+    node.engine.faults.clear()
+    await asyncio.sleep(4.5 - loop.time() % 1)  # ends halfway between two occurrences
     await node.stop()
     seconds = int(loop.time())
     expected = [T0_MS + 1_000 * n for n in range(1, seconds + 1)]
-    assert [time_ms for time_ms in fired(node) if time_ms <= expected[-1]] == expected
+    assert fired(node) == expected
     for name, every_ms in ((JOB, 1_000), ("default/minutely", 60_000)):
         ranges = node.state.ledger[name].ranges
         assert all(one.outcome is not Outcome.MISSED for one in ranges)

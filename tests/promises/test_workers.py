@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.leader import Node, keep, virtual
 from tests.support.machine import Machine, m
+from tests.support.seeds import chosen_seed
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, Overlap, Run, RunState
@@ -142,9 +143,7 @@ async def test_a_grant_whose_reply_was_lost_is_given_back_long_before_its_lease_
 
 def test_retries_and_rivals_of_a_grant_make_one_lease(m: Machine) -> None:
     """Whatever is said twice, by two leaders or by one that repeats itself, in whatever order."""
-    seed = random.randrange(10**9)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(chosen_seed())
     m.create(every_s=0, overlap=Overlap.QUEUE_ALL)
     for _ in range(300):
         run = m.trigger().name

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from tests.support.seeds import chosen_seed
 from tocsin_node.raft import _frames, _link
 from tocsin_node.raft import transport as transport_module
 from tocsin_node.raft._frames import BadFrame, FrameReader, FrameTooLarge
@@ -208,9 +209,7 @@ def test_a_length_above_the_limit_is_refused_before_anything_follows():
 
 
 def test_random_bytes_never_do_anything_but_be_refused():
-    seed = random.randrange(2**32)
-    print("seed", seed)
-    rng = random.Random(seed)
+    rng = random.Random(chosen_seed())
     whole = _frames.encode(PING)
     for _ in range(3000):
         body = bytearray(whole[4:]) if rng.random() < 0.5 else bytearray(rng.randbytes(40))
@@ -528,9 +527,7 @@ async def test_a_folder_remembers_itself_and_its_peers(tmp_path):
 
 async def test_garbage_and_huge_lengths_are_refused_and_keep_no_memory(new_end, files, caplog):
     caplog.set_level(logging.ERROR)
-    seed = random.randrange(2**32)
-    print("seed", seed)
-    rng = random.Random(seed)
+    rng = random.Random(chosen_seed())
     one = new_end("n1", tls=files.get("n1"))
     two = new_end("n2", tls=files.get("n2"))
     await new_end.until(lambda: one.linked("n2"))

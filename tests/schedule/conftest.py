@@ -1,11 +1,12 @@
 """A schedule as the evaluator sees it, and a seed that every random test prints."""
 
-import os
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
+
+from tests.support.seeds import chosen_seed
 
 
 @dataclass(frozen=True)
@@ -28,8 +29,6 @@ def spec() -> Callable[..., Spec]:
 
 
 @pytest.fixture
-def rng(request: pytest.FixtureRequest) -> random.Random:
+def rng() -> random.Random:
     """Has a fixed seed. `make chaos` sets a new one in TOCSIN_TEST_SEED."""
-    seed = int(os.environ.get("TOCSIN_TEST_SEED") or 1)
-    print(f"{request.node.name}: TOCSIN_TEST_SEED={seed}")
-    return random.Random(seed)
+    return random.Random(chosen_seed())

@@ -9,6 +9,7 @@ import random
 import msgspec
 import pytest
 
+from tests.support.seeds import chosen_seed
 from tocsin_node.admission import RequestError
 from tocsin_node.clock import ClusterClock
 from tocsin_node.runtime.slicing import SLICE_MS
@@ -67,9 +68,7 @@ def test_a_page_ends_by_count_or_by_bytes_but_never_empty() -> None:
 
 
 def test_names_stay_in_order() -> None:
-    seed = random.randrange(2**32)
-    print("seed", seed)
-    rng = random.Random(seed)
+    rng = random.Random(chosen_seed())
     model = {f"n{rng.randrange(10**6)}" for _ in range(3 * BUCKET_MAX)}
     names = SortedNames(model)
     for step in range(4 * BUCKET_MAX):

@@ -5,6 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from tests.support.seeds import chosen_seed
 from tests.support.shard_machines import Machines, new_machine
 from tocsin_node.core import command as c
 from tocsin_node.core import machine, snapshot
@@ -108,9 +109,7 @@ def test_equal_concurrency_keys_and_unlimited_queues_tie_nothing(shards):
 
 
 def test_the_index_of_links_equals_one_rebuilt_from_a_snapshot():
-    seed = random.randrange(10**6)
-    print("seed", seed)
-    rng, m = random.Random(seed), new_machine()
+    rng, m = random.Random(chosen_seed()), new_machine()
     names = [f"{namespace}/{job}" for namespace in "abc" for job in "xyz"]
     for _ in range(150):
         name = rng.choice(names)

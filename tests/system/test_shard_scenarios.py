@@ -3,11 +3,11 @@
 Each runs a dozen processes, which would starve any test beside it.
 """
 
-import secrets
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from tests.support.seeds import chosen_seed
 from tocsin_node.verify import shard_scenarios
 from tocsin_node.verify.drill import Scenario
 from tocsin_node.verify.history import Bounds
@@ -16,8 +16,7 @@ UNTIMED = Bounds(done_ms=600_000)
 
 
 async def _passes(scenario: Scenario, folder: Path) -> None:
-    seed = secrets.randbelow(10**6)
-    print(f"seed {seed}")
+    seed = chosen_seed()
     assert scenario.drill is not None
     held = await scenario.drill(replace(scenario, bounds=UNTIMED), seed, folder, print).run()
     assert held.verdict.broken == []

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import json
-import secrets
 import subprocess
 import sys
 from pathlib import Path
 
+from tests.support.seeds import chosen_seed
 from tocsin_node.verify.scenarios import SCENARIOS
 
 PATIENCE_S = 300
 
 
 def test_a_killed_leader_and_a_frozen_worker_break_no_rule(tmp_path: Path) -> None:
-    seed = secrets.randbelow(10**6)
+    seed = chosen_seed()
     page = tmp_path / "report.html"
     told = subprocess.run(
         [
@@ -35,7 +35,7 @@ def test_a_killed_leader_and_a_frozen_worker_break_no_rule(tmp_path: Path) -> No
 
 
 def test_every_run_succeeds_on_workers_whose_handlers_block() -> None:
-    seed = secrets.randbelow(10**6)
+    seed = chosen_seed()
     arguments = "verify", "--scenario", "busy-workers", "--seed", str(seed)
     told = subprocess.run(
         [sys.executable, "-m", "tocsin", *arguments],

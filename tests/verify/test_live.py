@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import secrets
 import signal
 import subprocess
 import sys
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.seeds import chosen_seed
 from tocsin import Client, Job
 from tocsin._transport.cluster_file import endpoints
 from tocsin_node.verify.scratch import Scratch
@@ -56,7 +56,7 @@ def _jobs(scratch: Scratch) -> dict[str, int]:
 def test_a_live_drill_judges_and_leaves_the_cluster_as_it_was(
     cluster: Scratch, tmp_path: Path
 ) -> None:
-    before, seed = _jobs(cluster), secrets.randbelow(10**6)
+    before, seed = _jobs(cluster), chosen_seed()
     page, figures = tmp_path / "live.html", tmp_path / "live.json"
     told = subprocess.run(
         _verify(

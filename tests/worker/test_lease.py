@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from tests.support.seeds import chosen_seed
 from tocsin.worker._lease import (
     CONFIRM_WITHIN,
     MARGIN_MAX,
@@ -191,9 +192,7 @@ def test_two_attempts_of_one_run_are_two_leases() -> None:
 
 def test_whatever_happens_no_lease_outlives_what_the_leader_confirmed() -> None:
     """Random histories: a lease still held at some time was confirmed recently enough for it."""
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    rng = random.Random(seed)
+    rng = random.Random(chosen_seed())
     for _ in range(200):
         duration = rng.choice([1.0, 3.0, 30.0])
         now, seq = 100.0, 0
@@ -221,7 +220,7 @@ def test_whatever_happens_no_lease_outlives_what_the_leader_confirmed() -> None:
                 assert table.held()[0].confirmed == (confirmed is not None)
                 waits_until = 100.0 + max(duration, CONFIRM_WITHIN)  # and cannot start
                 limit = waits_until if confirmed is None else confirmed + duration * 0.97
-                assert now < limit, f"seed {seed}: held at {now}, confirmed {confirmed}"
+                assert now < limit, f"held at {now}, confirmed {confirmed}"
 
 
 def test_the_wait_for_a_busy_loop_does_not_shorten_the_timeout():

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.support.http_site import Site, reply
+from tests.support.seeds import chosen_seed
 from tocsin import AttemptFailed, Context, Job, Notify, Permanent, RetryPolicy, RunState, Worker
 from tocsin.testing import Cluster, run_handler
 from tocsin.types import Event, EventKind
@@ -254,9 +255,7 @@ def failing_worker() -> tuple[Worker, list[bool]]:
 async def test_each_event_reaches_a_receiver_that_fails_at_first_over_a_change_of_leader(
     site: Site,
 ) -> None:
-    seed = random.SystemRandom().randrange(1, 10**6)
-    print(f"seed {seed}")
-    dice = random.Random(seed)
+    dice = random.Random(chosen_seed())
 
     def answer(request: BaseHTTPRequestHandler) -> None:
         reply(503 if dice.random() < 0.6 else 200)(request)
@@ -295,7 +294,7 @@ async def test_each_event_reaches_a_receiver_that_fails_at_first_over_a_change_o
         await c.advance("1m")
         await c.advance("30h")
         done = await c.runs("team/ops")
-        assert [each.state for each in done] == ["SUCCEEDED"] * 2, seed
+        assert [each.state for each in done] == ["SUCCEEDED"] * 2
     told: dict[str, set[bytes]] = {}
     for _, _, headers, body in site.requests:
         key = verify(SECRET, headers, body, now=at, tolerance=timedelta(hours=32))
