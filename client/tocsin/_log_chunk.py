@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,6 +15,7 @@ class LogChunk:
         missing: The length of a gap at this offset. A gap has no data.
         excerpt: No log is available, and `data` is the excerpt from the run's record.
         cut_off: The end of the log never arrived, so more output may have followed.
+        problem: For an excerpt, why no log could be looked up. Empty if the nodes found none.
     """
 
     offset: int
@@ -22,6 +23,7 @@ class LogChunk:
     missing: int = 0
     excerpt: bool = False
     cut_off: bool = False
+    problem: str = field(default="", compare=False)
 
     def __bytes__(self) -> bytes:
         if self.missing:

@@ -85,6 +85,41 @@ async def test_without_web_addresses_the_log_is_the_excerpt(tmp_path):
     assert (code, output[:4], output[-6:]) == (0, b"1\n2\n", b"90000\n")
     assert b"bytes left out" in output
     assert b"showing the excerpt" in notes
+    assert b"no node has a `web` address" in notes
+
+
+async def notes_on_missing_log(site, text):
+    """Runs a handler that prints `text`, and returns the standard error of `tocsin logs`."""
+    worker = Worker(site.config.path)
+
+    @worker.handler
+    def say(context):
+        print(text, end="")
+
+    await site.client.create_job(Job(name="job", handler="say"))
+    async with working(worker):
+        run = await site.client.trigger("job")
+        await run.wait(timeout=DEADLINE_S, check=True)
+    code, output, notes = await site.shell("tocsin logs job")
+    assert (code, output) == (0, b"")
+    return notes.decode()
+
+
+async def test_a_missing_log_names_the_missing_web_address(tmp_path):
+    async with web_cluster(tmp_path, web=False) as site:
+        notes = await notes_on_missing_log(site, "hello")
+    assert "no node has a `web` address" in notes
+    assert "printed nothing" not in notes
+
+
+async def test_a_missing_log_is_blamed_on_the_attempt_only_if_a_node_was_asked(tmp_path):
+    async with web_cluster(tmp_path) as site:
+        assert "printed nothing" in await notes_on_missing_log(site, "")
+        await site.stop_web("n1")
+        code, output, notes = await site.shell("tocsin logs job")
+    assert (code, output) == (0, b"")
+    assert b"the log may exist" in notes
+    assert b"printed nothing" not in notes
 
 
 def chatty(context):

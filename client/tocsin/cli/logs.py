@@ -108,11 +108,7 @@ def _print(chunks: Iterable[LogChunk]) -> None:
         if chunk.data:
             is_open = (chunk.excerpt or sys.stdout.isatty()) and not chunk.data.endswith(b"\n")
         if chunk.excerpt:
-            instead = "; showing the excerpt from the run's record" if chunk.data else ""
-            _output.note(f"no log is available for this attempt{instead}")
-            if not chunk.data:
-                for line in _NO_LOG_CAUSES:
-                    _output.note(line)
+            _explain_missing_log(chunk)
         if sys.stdout.isatty():
             text = renderer.feed(decoder.decode(bytes(chunk)))
             click.echo(text.replace("\r", _ERASE_LINE), nl=False)
@@ -120,3 +116,13 @@ def _print(chunks: Iterable[LogChunk]) -> None:
             click.echo(bytes(chunk), nl=False)
     rest = renderer.feed(decoder.decode(b"", final=True), final=True)
     click.echo(rest.replace("\r", _ERASE_LINE), nl=is_open)
+
+
+def _explain_missing_log(excerpt: LogChunk) -> None:
+    instead = "; showing the excerpt from the run's record" if excerpt.data else ""
+    _output.note(f"no log is available for this attempt{instead}")
+    if excerpt.problem:
+        _output.note(excerpt.problem)
+    elif not excerpt.data:
+        for line in _NO_LOG_CAUSES:
+            _output.note(line)

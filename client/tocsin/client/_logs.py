@@ -21,6 +21,11 @@ from tocsin.v1.log_pb2_grpc import LogServiceStub
 QUIET_BACKOFF = 0.75  # polls of a quiet log slow down towards four times POLL_S
 
 _WAITING = (run_pb2.RUN_STATE_PENDING, run_pb2.RUN_STATE_RETRY_WAIT)
+_NO_STORES = (
+    "the cluster stores no logs, because no node has a `web` address that workers can use; "
+    "add one to each node in the cluster file, and restart the nodes one at a time"
+)
+_STORES_UNREACHABLE = "the log may exist, but no node's `web` address could serve it"
 
 log = logging.getLogger("tocsin")
 
@@ -69,12 +74,17 @@ class LogCalls(ServiceCalls):
                     "cannot read the full log: %s; set $TOCSIN_WEB_URLS to use other addresses",
                     error,
                 )
+            problem = _STORES_UNREACHABLE
+        else:
+            problem = _NO_STORES
         while follow and not found.outcome:
             await asyncio.sleep(_runlog.POLL_S)
             run, found = await self._attempt(name, found.number, follow)
         data, is_whole = _runlog.excerpt(run, found)
-        if data or not is_whole:
-            yield LogChunk(0, data, excerpt=not is_whole)
+        if not is_whole:
+            yield LogChunk(0, data, excerpt=True, problem=problem)
+        elif data:
+            yield LogChunk(0, data)
 
     async def _attempt(
         self, name: str, number: int, wait: bool
