@@ -14,7 +14,8 @@ COUNT_CACHED_MS = 1_000
 
 _TURN_ON = (
     "if they use a load balancer, allow {connections} connections there for each worker and shard, "
-    "set workers.proxy_standbys: true in the cluster file, and restart the nodes one at a time"
+    "set workers.proxy_standbys: true in every node's cluster file, "
+    "and restart the nodes one at a time"
 )
 _CHECK_ROUTE = (
     "if this lasts, check that workers run 0.8.0 or later without TOCSIN_PROXY_CONNECTIONS, and "
