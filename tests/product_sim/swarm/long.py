@@ -110,8 +110,9 @@ class Simulation(simulation.Simulation):
         self._complete(self.on_call.subscribe(self.users["admin"].client))
 
     def call(self, job, method, *args, **kwargs):
-        if method == "resume_queue":  # A restore has paused the subscription's queue too.
-            super().call(None, method, QUEUE)
+        # A restore has paused the subscription's queue too, and either call ends a team's pause.
+        if method == "resume_queue" or (method == "pause_queue" and "until" in kwargs):
+            super().call(None, "resume_queue", QUEUE)
         return super().call(job, method, *args, **kwargs)
 
     def _jump(self, to_ms):

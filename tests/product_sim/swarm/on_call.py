@@ -132,7 +132,7 @@ class OnCall:
             teams = {team, *self._sharing_incidents_of(team)}
             for job in [job for job in self._expired_ms if site.team_of(job) in teams]:
                 del self._expired_ms[job]  # The wait for the event starts again.
-        if terms != last_terms:
+        if terms != last_terms or team not in self._served:
             self._elected_ms = now_ms
         if is_served:
             self._served[team] = now_ms, terms
