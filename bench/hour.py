@@ -35,7 +35,7 @@ def main() -> int:
         found["floor"] = floor.measure(options.teams)
     _cluster.report(found, as_json=options.json)
     results = [each[case.name] for each in found.get("this", [found]) for case in options.cases]
-    return any(each["logs"] < options.teams or any(map(each.get, WRONG)) for each in results)
+    return any(each["logs"] < options.logs or any(map(each.get, WRONG)) for each in results)
 
 
 def parse_options(arguments: list[str]) -> argparse.Namespace:
@@ -45,6 +45,7 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     add("cases", nargs="*", type=parse_case, default=[Case("hour")], metavar="CASE", help=examples)
     add("--teams", type=int, default=2_000)
     add("--idle", type=float, default=6, help="seconds of idle cost to measure before each case")
+    add("--logs", type=int, help="how many logs to read back after each case; default: all")
     add("--against", metavar="VERSION", help="a commit or checkout to alternate with")
     add("--pairs", type=int, default=3)
     add("--version", default="", help="a commit or checkout to measure instead of this one")
@@ -52,8 +53,10 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     add("--floor", action=argparse.BooleanOptionalAction, default=True, help="measure bare gRPC")
     add("--json", action="store_true", help="one JSON line")
     options = parser.parse_args(arguments)
-    if min(options.teams, options.pairs, options.idle) <= 0:
-        parser.error("--teams, --pairs and --idle must be positive")
+    if options.logs is None or options.logs > options.teams:
+        options.logs = options.teams
+    if min(options.teams, options.pairs, options.logs, options.idle) <= 0:
+        parser.error("--teams, --pairs, --logs and --idle must be positive")
     if len({case.name for case in options.cases}) < len(options.cases):
         parser.error("each case may be given only once")
     return options
@@ -82,7 +85,7 @@ async def measure(options: argparse.Namespace, version: str = "", seed: int = 0)
         found = {}
         previous = None
         for number, case in enumerate(options.cases):
-            due = DueTime(trial, case, f"hourly-{number}", idle_s=options.idle)
+            due = DueTime(trial, case, f"hourly-{number}", idle_s=options.idle, logs=options.logs)
             await due.prepare(asyncio.create_task(_settle(trial, previous, stands_by=stands_by)))
             await due.measure()
             found[case.name] = due.found

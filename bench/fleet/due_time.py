@@ -24,6 +24,7 @@ from tocsin.client._logs import log_urls
 EARLY_S = 7  # CPU time counts from here, before any worker prepares for the due time
 SCAN_S = 9  # until the leader notices a new schedule, with a margin
 JOBS_STORED_PER_S = 500  # a low estimate
+HEAD_START_S_PER_TEAM = 0.005  # for the fleet to settle, so that the jobs are seldom postponed
 FIRED_S = 30  # by then the jobs have fired, even after a failover
 PATIENCE_S = 90  # runs and logs that take longer count as missing, and as this late
 STARVED_SHARE = 1 / 3  # of the nodes' cores
@@ -35,7 +36,7 @@ class DueTime:
     Each due time has its own jobs, because the leader favours a job that has fired recently.
     """
 
-    def __init__(self, trial: Trial, case: Case, job: str, *, idle_s: float) -> None:
+    def __init__(self, trial: Trial, case: Case, job: str, *, idle_s: float, logs: int) -> None:
         self.found: Found = {}
         self._trial = trial
         self._company = trial.company
@@ -43,6 +44,7 @@ class DueTime:
         self._case = case
         self._job = job
         self._idle_s = idle_s
+        self._logs = logs  # how many to read back
         self._due_s = 0
 
     async def prepare(self, settling: asyncio.Task[None]) -> None:
@@ -50,6 +52,7 @@ class DueTime:
 
         As with a real schedule, every worker sends a heartbeat after the leader has seen the jobs.
         """
+        await asyncio.wait([settling], timeout=self._company.teams * HEAD_START_S_PER_TEAM)
         store_s = self._company.teams / JOBS_STORED_PER_S
         lead_s = store_s + SCAN_S + max(self._trial.interval_s, self._idle_s) + EARLY_S
         while True:
@@ -164,16 +167,17 @@ class DueTime:
         await company.restart_failed()
         runs = [run async for run in company.client.list_runs() if self._is_own(run.name)]
         outcomes = Counter(attempt.outcome for run in runs for attempt in run.attempts)
+        sample = random.Random(self._job).sample(runs, min(self._logs, len(runs)))
         self.found |= {
             "failed": company.teams - sum(run.state == RunState.SUCCEEDED for run in runs),
             "releases": outcomes[AttemptOutcome.RELEASED],
-            "logs": await _count_logs(company, [run for run in runs if run.attempts]),
+            "logs": await _count_logs(company, [run for run in sample if run.attempts]),
         }
         progress(f"{company.version or 'this checkout'}, {self._case.name}", self.found)
 
 
 async def _count_logs(company: Company, runs: list[Run]) -> int:
-    """Reads every log back. Unlike `read_log`, it keeps its connections."""
+    """Reads these logs back. Unlike `read_log`, it keeps its connections."""
     pool = company.client._pool
     urls, access = await log_urls(pool, _cluster.PATIENCE_S), _runlog.web_access(pool)
 
