@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import random
 from collections import Counter
 from datetime import timedelta
 from itertools import pairwise
@@ -21,6 +22,7 @@ from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
 from tocsin.worker._session import Session
 from tocsin_node.leader import incidents
 from tocsin_node.leader.dispatch import crowd, dispatcher, paces, standbys, window
+from tocsin_node.leader.dispatch.due_times import Preparation
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.service.workers.stream import SessionStream
 
@@ -509,3 +511,40 @@ def test_a_worker_with_the_first_turn_gets_through_to_a_slow_leader():
 
     with mock.patch.object(paces, "_return_ms", return_value=0):
         run(script)
+
+
+def paces_before_a_crowd(heartbeat_in_ms):
+    """The paces of 2,000 idle workers that should all send a heartbeat after this time."""
+
+    class Idle:
+        reads_ready_in = True
+        assigned_ms = 0, 0
+        queues = ("reports",)
+        instance_id = "due"
+
+    replica, everyone = mock.MagicMock(), mock.MagicMock()
+    replica.clock.elapsed_ms.return_value = 10**6
+    replica.clock.now_ms.return_value = 0
+    everyone.__len__.return_value = 2_000
+    everyone.is_first = lambda _: True
+    pacing = paces.Paces(replica, everyone, None)
+    plan = Preparation(heartbeat_in_ms, heartbeat_in_ms + 3_000, heartbeat_in_ms + 4_000)
+    pacing.due_times.preparations["due"] = plan
+    with mock.patch.object(paces, "_uniform", random.Random(1).uniform):
+        chosen = [pacing.choose(Idle(), has_leases=False) for _ in range(2_000)]
+    return chosen[1_500:]  # The earlier ones were ranked among few, and get short intervals.
+
+
+def test_workers_that_get_ready_together_do_not_send_their_next_heartbeats_together():
+    chosen = paces_before_a_crowd(0)
+    assert {pace.ready_in_ms for pace in chosen} == {3_000}
+    by_second = Counter(pace.interval_ms // 1_000 for pace in chosen)
+    assert max(by_second.values()) < len(chosen) / 10
+    assert 15 <= min(by_second) <= max(by_second) <= 30
+
+
+def test_a_worker_learns_of_the_crowd_before_the_heartbeat_with_which_it_gets_ready():
+    assert {(pace.interval_ms, pace.is_crowded) for pace in paces_before_a_crowd(9_000)} == {
+        (9_000, True)
+    }
+    assert not any(pace.is_crowded for pace in paces_before_a_crowd(35_000))

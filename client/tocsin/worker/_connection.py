@@ -40,9 +40,9 @@ URGENT_PAUSE_MAX = 0.2
 # The range of seconds for which a worker with standbys waits for a call. Its connections are open,
 # so nothing else would keep a fleet's dials from delaying the election.
 CALL_WITHIN = 1.0, 3.0
-# While the leader reports a crowd, this fraction of the heartbeat interval is added to that wait.
-# The interval grows with the fleet, as does the time that a new leader needs to call everyone.
-CROWDED_CALL_FRACTION = 0.3, 0.5
+# While the leader reports a crowd, this fraction of `Pace.fleet_return` is added to that wait.
+# It grows with the fleet, as does the time that a new leader needs to call everyone.
+CROWDED_CALL_FRACTION = 0.15, 0.25
 # In such a crowd, a silent leader is probably busy, and a successor would call. A worker with all
 # its standbys therefore stays for this many seconds, unless a lease has less than the next left.
 CROWDED_SILENCE_MAX = 8.0
@@ -405,7 +405,7 @@ class Connection:
     def _call_wait(self) -> float:
         wait = random.uniform(*CALL_WITHIN)  # noqa: S311 - jitter
         if self.pace is not None and self.pace.is_crowded:
-            wait += self.pace.interval * random.uniform(*CROWDED_CALL_FRACTION)  # noqa: S311
+            wait += self.pace.fleet_return * random.uniform(*CROWDED_CALL_FRACTION)  # noqa: S311
         return wait
 
     def _pause_after(self, failure: Failure, again: Again) -> float:

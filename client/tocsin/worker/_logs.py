@@ -259,7 +259,8 @@ class Uploader:
                 return
             self._gathers, self._wake = gathers, lambda: loop.call_soon_threadsafe(event.set)
         await woken(event, seconds)
-        self._end_rest()
+        with self._lock:
+            self._wake = None
 
     async def _let_others_start(self) -> None:
         """In a large fleet, many runs are due together. Their starts go before small logs."""

@@ -24,7 +24,9 @@ WORKERS_PER_HANDLER = 4  # of one queue, so that a large team leaves places for 
 CROWD_MIN = 50  # fewer in one second are prompted just as quickly
 CROWD_MAX = 2_500  # the heartbeats of more would be too old to serve as proof
 HEARTBEATS_PER_S = 500
-CREDITS_PER_S = 700
+# As many starts as a slow leader manages. A Credit that is too late for its turn costs one more
+# frame, the prompt. One that is too early is stale by then, and costs two.
+CREDITS_PER_S = 450
 LAST_HEARTBEAT_MS = 1_000  # before the due time
 FIRST_CREDIT_MS = 800  # before the due time
 

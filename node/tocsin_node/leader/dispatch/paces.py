@@ -30,6 +30,9 @@ INTERVAL_MS_MIN = 800
 INTERVAL_MS_MAX = 30_000  # half of the usual idle timeout of proxies
 LEASED_INTERVAL_MS_MAX = 2_500  # half of the longest step at which a lease's silence is logged
 JITTER = 0.1  # the fraction by which an interval may be shortened
+# A crowd's heartbeats come within seconds of each other. This spreads the next ones, which would
+# otherwise arrive together in every interval.
+CROWDED_JITTER = 0.5
 RETURNS_AT_ONCE = 50
 RETURNS_PER_S = 50  # or more, to fit `RETURN_MS_MAX`; each costs the nodes up to 15 ms
 RETURN_MS_MAX = 120_000
@@ -95,13 +98,14 @@ class Paces(LeaderLoop):
         ahead = sum(map(len, self._ranks[:rank]))
         last = ahead + len(self._ranks[rank]) + (awaited if rank >= Rank.FIRST else 0)
         interval_ms = INTERVAL_MS_MAX if is_unused else _interval_ms(last * shards)
-        interval_ms = max(INTERVAL_MS_MIN, int(interval_ms * _uniform(1 - JITTER, 1)))
+        is_crowded = self.is_crowded()
+        interval_ms = _shortened(interval_ms, CROWDED_JITTER if is_crowded else JITTER)
         slowest_ms = INTERVAL_MS_MAX if shards > 1 else _interval_ms(count)
         # Unused sessions can wait, and one node's failure can end those of every shard.
         extra = (UNUSED_TURNS * shards - 1) * len(self._ranks[Rank.SPARE]) if shards > 1 else 0
         extra = min(extra, RETURNS_PER_S * INTERVAL_MS_MAX // 1_000)  # A job can arrive meanwhile.
         own_extra = extra if is_unused else 0
-        is_crowded = session.reads_ready_in and self.is_crowded()
+        is_crowded &= session.reads_ready_in
         if has_leases and not is_crowded:  # In a crowd, only the worker's leases set their pace.
             interval_ms = min(interval_ms, LEASED_INTERVAL_MS_MAX)
         pace = Pace(
@@ -119,10 +123,13 @@ class Paces(LeaderLoop):
         if plan is None:
             return pace
         now_ms = self._replica.clock.now_ms()
-        if (left_ms := plan.heartbeat_ms - now_ms) > INTERVAL_MS_MIN:
-            return pace._replace(interval_ms=min(pace.interval_ms, left_ms))
-        if now_ms >= plan.due_ms:
+        left_ms = plan.heartbeat_ms - now_ms
+        if now_ms >= plan.due_ms or left_ms > pace.interval_ms:
             return pace
+        if left_ms > INTERVAL_MS_MIN:
+            return pace._replace(interval_ms=left_ms, is_crowded=True)
+        if not pace.is_crowded:
+            pace = pace._replace(interval_ms=_shortened(pace.interval_ms, CROWDED_JITTER - JITTER))
         return pace._replace(ready_in_ms=max(0, plan.credit_ms - now_ms), is_crowded=True)
 
     def scan_now(self) -> None:
@@ -203,6 +210,10 @@ class Paces(LeaderLoop):
 
 def _interval_ms(sessions: int) -> int:
     return min(int(1_000 * sessions / HEARTBEATS_PER_S), INTERVAL_MS_MAX)
+
+
+def _shortened(interval_ms: int, fraction_max: float) -> int:
+    return max(INTERVAL_MS_MIN, int(interval_ms * _uniform(1 - fraction_max, 1)))
 
 
 def _return_ms(place: float, count: int) -> int:
