@@ -24,7 +24,7 @@ from tocsin.client._logs import log_urls
 EARLY_S = 7  # CPU time counts from here, before any worker prepares for the due time
 SCAN_S = 9  # until the leader notices a new schedule, with a margin
 JOBS_STORED_PER_S = 500  # a low estimate
-HEAD_START_S_PER_TEAM = 0.005  # for the fleet to settle, so that the jobs are seldom postponed
+SETTLING_S_PER_TEAM = 0.008  # a head start, so that the jobs are seldom postponed
 FIRED_S = 30  # by then the jobs have fired, even after a failover
 PATIENCE_S = 90  # runs and logs that take longer count as missing, and as this late
 STARVED_SHARE = 1 / 3  # of the nodes' cores
@@ -52,7 +52,7 @@ class DueTime:
 
         As with a real schedule, every worker sends a heartbeat after the leader has seen the jobs.
         """
-        await asyncio.wait([settling], timeout=self._company.teams * HEAD_START_S_PER_TEAM)
+        await asyncio.wait([settling], timeout=self._company.teams * SETTLING_S_PER_TEAM)
         store_s = self._company.teams / JOBS_STORED_PER_S
         lead_s = store_s + SCAN_S + max(self._trial.interval_s, self._idle_s) + EARLY_S
         while True:
