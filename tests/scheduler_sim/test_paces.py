@@ -20,6 +20,7 @@ from tocsin.errors import ApiError
 from tocsin.schedule import Cron
 from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
 from tocsin.worker._session import Session
+from tocsin_node.core.store.state import State
 from tocsin_node.leader import incidents
 from tocsin_node.leader.dispatch import crowd, dispatcher, paces, standbys, window
 from tocsin_node.leader.dispatch.due_times import Preparation
@@ -513,7 +514,7 @@ def test_a_worker_with_the_first_turn_gets_through_to_a_slow_leader():
         run(script)
 
 
-def paces_before_a_crowd(heartbeat_in_ms):
+def paces_before_a_crowd(heartbeat_in_ms, *, is_crowded=False):
     """The paces of 2,000 idle workers that should all send a heartbeat after this time."""
 
     class Idle:
@@ -522,17 +523,23 @@ def paces_before_a_crowd(heartbeat_in_ms):
         queues = ("reports",)
         instance_id = "due"
 
-    replica, everyone = mock.MagicMock(), mock.MagicMock()
-    replica.clock.elapsed_ms.return_value = 10**6
-    replica.clock.now_ms.return_value = 0
-    everyone.__len__.return_value = 2_000
-    everyone.is_first = lambda _: True
-    pacing = paces.Paces(replica, everyone, None)
+    class Everyone(list):
+        def is_first(self, session):
+            return True
+
+    clock = SimpleNamespace(elapsed_ms=lambda: 10**6, now_ms=lambda: 0)
+    pacing = paces.Paces(SimpleNamespace(clock=clock, state=State()), Everyone(range(2_000)), None)
+    pacing.is_crowded = lambda: is_crowded
     plan = Preparation(heartbeat_in_ms, heartbeat_in_ms + 3_000, heartbeat_in_ms + 4_000)
     pacing.due_times.preparations["due"] = plan
     with mock.patch.object(paces, "_uniform", random.Random(1).uniform):
         chosen = [pacing.choose(Idle(), has_leases=False) for _ in range(2_000)]
-    return chosen[1_500:]  # The earlier ones were ranked among few, and get short intervals.
+    return chosen if is_crowded else chosen[1_500:]  # The earlier ones were ranked among few.
+
+
+def test_the_first_workers_of_a_crowd_send_heartbeats_as_rarely_as_the_last():
+    chosen = paces_before_a_crowd(-10_000, is_crowded=True)
+    assert min(pace.interval_ms for pace in chosen) >= 15_000
 
 
 def test_workers_that_get_ready_together_do_not_send_their_next_heartbeats_together():

@@ -97,9 +97,13 @@ class Paces(LeaderLoop):
         self._ranks[rank].add(session)
         ahead = sum(map(len, self._ranks[:rank]))
         last = ahead + len(self._ranks[rank]) + (awaited if rank >= Rank.FIRST else 0)
-        interval_ms = INTERVAL_MS_MAX if is_unused else _interval_ms(last * shards)
-        is_crowded = self.is_crowded()
-        interval_ms = _shortened(interval_ms, CROWDED_JITTER if is_crowded else JITTER)
+        ready_in_ms, heartbeat_in_ms = self._preparation(session)
+        is_crowded = ready_in_ms is not None or self.is_crowded()
+        # The first workers of a crowd rank among few, but the others are about to join them.
+        peers = count if is_crowded and rank >= Rank.NEEDED else last
+        interval_ms = INTERVAL_MS_MAX if is_unused else _interval_ms(peers * shards)
+        jitter = CROWDED_JITTER if is_crowded else JITTER
+        interval_ms = max(INTERVAL_MS_MIN, int(interval_ms * _uniform(1 - jitter, 1)))
         slowest_ms = INTERVAL_MS_MAX if shards > 1 else _interval_ms(count)
         # Unused sessions can wait, and one node's failure can end those of every shard.
         extra = (UNUSED_TURNS * shards - 1) * len(self._ranks[Rank.SPARE]) if shards > 1 else 0
@@ -108,29 +112,31 @@ class Paces(LeaderLoop):
         is_crowded &= session.reads_ready_in
         if has_leases and not is_crowded:  # In a crowd, only the worker's leases set their pace.
             interval_ms = min(interval_ms, LEASED_INTERVAL_MS_MAX)
-        pace = Pace(
+        if heartbeat_in_ms is not None and heartbeat_in_ms <= interval_ms:
+            interval_ms = heartbeat_in_ms
+            is_crowded = True  # That heartbeat will be one of many, and its answer may be slow.
+        return Pace(
             interval_ms,
             _return_ms(_uniform(ahead, last + own_extra), count + own_extra),
             slowest_ms + _return_ms(count + extra, count + extra) + CONNECT_MS,
-            is_crowded=is_crowded,
+            ready_in_ms,
+            is_crowded,
         )
-        return self._prepared(session, pace) if session.reads_ready_in else pace
 
-    def _prepared(self, session: Session, pace: Pace) -> Pace:
-        """Adjusts a pace so that the worker is ready when its next run is due."""
+    def _preparation(self, session: Session) -> tuple[int | None, int | None]:
+        """The time until a worker's Credit or, if that comes first, its heartbeat before a crowd.
+
+        The other is None. Both are None unless the worker is needed in a crowded second.
+        """
+        if not session.reads_ready_in:
+            return None, None
         self._wake.set()
         plan = self.due_times.preparations.get(session.instance_id)
-        if plan is None:
-            return pace
-        now_ms = self._replica.clock.now_ms()
-        left_ms = plan.heartbeat_ms - now_ms
-        if now_ms >= plan.due_ms or left_ms > pace.interval_ms:
-            return pace
-        if left_ms > INTERVAL_MS_MIN:
-            return pace._replace(interval_ms=left_ms, is_crowded=True)
-        if not pace.is_crowded:
-            pace = pace._replace(interval_ms=_shortened(pace.interval_ms, CROWDED_JITTER - JITTER))
-        return pace._replace(ready_in_ms=max(0, plan.credit_ms - now_ms), is_crowded=True)
+        if plan is None or (now_ms := self._replica.clock.now_ms()) >= plan.due_ms:
+            return None, None
+        if (left_ms := plan.heartbeat_ms - now_ms) > INTERVAL_MS_MIN:
+            return None, left_ms
+        return max(0, plan.credit_ms - now_ms), None
 
     def scan_now(self) -> None:
         self._wake.set()
@@ -210,10 +216,6 @@ class Paces(LeaderLoop):
 
 def _interval_ms(sessions: int) -> int:
     return min(int(1_000 * sessions / HEARTBEATS_PER_S), INTERVAL_MS_MAX)
-
-
-def _shortened(interval_ms: int, fraction_max: float) -> int:
-    return max(INTERVAL_MS_MIN, int(interval_ms * _uniform(1 - fraction_max, 1)))
 
 
 def _return_ms(place: float, count: int) -> int:
