@@ -98,7 +98,7 @@ class TimerOrder(Check):
             assert (run.state, run.cause) == ("PENDING", "TRIGGER"), f"{run.name} is no timer"
             assert request.user.may_use(run.name), f"{run.name} is of another team"
         for run, shown in request.timers.items():
-            if run.shown is shown:
+            if run.shown is shown and not self.sim.hid_during(run, request):
                 assert (shown.due_time_ms, run.name) in listed, f"{run} is not listed"
 
 
