@@ -26,7 +26,7 @@ DIFFERENCES_FROM_CRON = (
     "A command sees the time zone of the worker's host, not the schedule's; if they differ, set TZ "
     "in the crontab, or set it for the worker and run `tocsin worker shell --pass-env TZ`.",
     "A command is stopped if most nodes are down for longer than its lease (30s by default); for "
-    "long commands, pass a --lease longer than the outage they must survive, such as 10m.",
+    "long commands, pass a --lease of at least twice the outage they must survive, such as 10m.",
 )
 
 
