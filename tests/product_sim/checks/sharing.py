@@ -31,7 +31,7 @@ class Sharing(Check):
         total, limit = self.history.waiting_count(), self.sim.limits["pending_runs"]
         for team in site.TEAMS:
             is_large = total >= limit and held[team] * 10 >= limit
-            if is_large:
+            if is_large and held.total() >= limit:  # Undelivered notifications do not count.
                 self._full_since.setdefault(team, self.history.index)
             else:
                 self._full_since.pop(team, None)

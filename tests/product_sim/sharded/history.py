@@ -27,6 +27,12 @@ class History(history.History):
         self.applied(SimpleNamespace(index=self.index + 1))
 
 
+def _teams_of(shard, state):
+    """Until a new shard is founded, it serves nobody, but its empty state looks like home's."""
+    is_founded = state.sharding.shard_id == shard
+    return {team for team in site.TEAMS if is_founded and state.sharding.owns(team)}
+
+
 class Replicas:
     """A witness for each shard, and a replica that is restored from its own snapshots."""
 
@@ -46,7 +52,7 @@ class Replicas:
     def apply(self, number):
         group, index = self.next_entry
         state, entry = self._state(group.shard), group.log.entries[index - 1]
-        owned = set(filter(state.sharding.owns, site.TEAMS))
+        owned = _teams_of(group.shard, state)
         shifted = index + state.sharding.index_offset
         self._stored.clear()
         for each in state, self._restored[group.shard]:
@@ -54,11 +60,12 @@ class Replicas:
         self.witness.time_ms = state.time_ms
         self.witness.schema = max(self.witness.schema, state.schema)  # A new shard starts at 1.
         stored = [(name, record) for name, record in self._stored if site.team_of(name) in owned]
+        now_owned = _teams_of(group.shard, state)
         for team in site.TEAMS:
-            if team not in owned and state.sharding.owns(team):
+            if team not in owned and team in now_owned:
                 self._sim.note(f"entry {number}: shard {group.shard} serves {team}")
                 stored += self._differences(team, state)
-            if team in owned or state.sharding.owns(team):
+            if team in owned or team in now_owned:
                 self._numbers[team, shifted] = number
                 self._follow(team, group.shard, state)
         self._records.update(stored)
