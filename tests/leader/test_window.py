@@ -4,7 +4,7 @@ from collections import deque
 
 import pytest
 
-from tocsin_node.leader.dispatch.crowd import Crowd
+from tocsin_node.leader.dispatch.crowd import DENSE_TURNS_MAX, Crowd
 from tocsin_node.leader.dispatch.window import FORGOTTEN_MS, SIZE_MIN, Window
 
 
@@ -66,10 +66,10 @@ def crowd_of(count):
     return crowd
 
 
-def serve_until_paused(crowd, workers_per_offer=1):
+def serve_until_paused(crowd, workers_per_offer=1, due_runs=500):
     served = []
     while crowd.has_turns():
-        offers = crowd.next_offers(ready_runs=500)
+        offers = crowd.next_offers(due_runs)
         for offer in offers * workers_per_offer:
             crowd.begin_turn(offer, 0)
         crowd.end_pass(offers)
@@ -94,3 +94,12 @@ def test_urgent_offers_bypass_a_full_window_but_not_without_limit():
     serve_until_paused(crowd)
     crowd.urgent.update(dict.fromkeys(range(300, 500)))
     assert serve_until_paused(crowd) == list(range(300, 300 + SIZE_MIN))
+
+
+@pytest.mark.parametrize(("runs_per_offer", "open_turns"), [(1, 240), (30, DENSE_TURNS_MAX)])
+def test_fast_answers_widen_the_window_only_for_offers_with_few_runs(runs_per_offer, open_turns):
+    crowd = crowd_of(500)
+    for offer in range(240):
+        crowd.begin_turn(offer, 0)
+        crowd.end_turn(offer, 0)
+    assert len(serve_until_paused(crowd, due_runs=500 * runs_per_offer)) == open_turns

@@ -33,7 +33,7 @@ def paced(*, interval_s, return_s):
 def crowded(teams):
     """Lets so many teams make a crowd, whose times are announced and whose turns are limited."""
     with (
-        mock.patch.multiple(crowd, OFFERS_PER_PASS=teams),
+        mock.patch.multiple(crowd, OFFERS_PER_PASS=teams, DENSE_TURNS_MAX=3 * teams),
         mock.patch.multiple(window, SIZE_MIN=2 * teams),
         mock.patch.multiple(standbys, CALLS_TOGETHER=teams),
         # A dozen workers are spread as widely as a thousand usually are.
@@ -47,6 +47,7 @@ def never_crowded():
     """Turns off the windows, the announcements, and a new leader's calls before a due time."""
     with (
         mock.patch.object(window, "SIZE_MIN", 10**6),
+        mock.patch.object(crowd, "DENSE_TURNS_MAX", 10**6),
         mock.patch.object(due_times, "AHEAD_MS", -(10**12)),
     ):
         yield

@@ -24,6 +24,9 @@ DEFAULT_PRIORITY = 5
 TURNS_MAX = 600  # in each window
 # Offers with few runs are served this many times as many at once, so that they share a log entry.
 SPARSE_FACTOR = 4
+# Offers with many runs fill a log entry in few turns. More open turns would only lengthen the
+# leader's event loop iterations, which delays urgent runs and the firing of the remaining jobs.
+DENSE_TURNS_MAX = 48
 
 
 class Crowd:
@@ -41,6 +44,7 @@ class Crowd:
         self.urgent: dict[Offer, None] = {}
         self.answered: dict[Offer, None] = {}
         self._since_ms = 0
+        self._is_sparse = True
         self._window: Window[Offer] = Window(TURNS_MAX)
         # Urgent offers bypass that one. They need a limit too, because all offers may be urgent.
         self._urgent_window: Window[Offer] = Window(TURNS_MAX)
@@ -76,7 +80,10 @@ class Crowd:
 
     def is_paused(self) -> bool:
         """Whether only the `answered` and `urgent` offers get a turn."""
-        return self.is_active and not _room(self._window)
+        return self.is_active and not self._ordinary_room()
+
+    def _ordinary_room(self) -> int:
+        return _room(self._window, TURNS_MAX if self._is_sparse else DENSE_TURNS_MAX)
 
     def has_turns(self) -> bool:
         if not self.is_active:
@@ -93,12 +100,13 @@ class Crowd:
             or (self.is_active and ticket.due_time_ms > self._since_ms)
         )
 
-    def next_offers(self, ready_runs: int) -> list[Offer]:
+    def next_offers(self, due_runs: int) -> list[Offer]:
+        """`due_runs` counts the ready runs and those that are about to be created."""
         if not self.is_active:
             return list(self._candidates)
-        is_sparse = ready_runs <= SPARSE_FACTOR * len(self._candidates)
-        turns = OFFERS_PER_PASS * (SPARSE_FACTOR if is_sparse else 1)
-        offers = dict.fromkeys(islice(self._candidates, min(turns, _room(self._window))))
+        self._is_sparse = due_runs <= SPARSE_FACTOR * len(self._candidates)
+        turns = OFFERS_PER_PASS * (SPARSE_FACTOR if self._is_sparse else 1)
+        offers = dict.fromkeys(islice(self._candidates, min(turns, self._ordinary_room())))
         urgent_turns = min(turns, _room(self._urgent_window))
         for line, most in (self.urgent, urgent_turns), (self.answered, 2 * turns):
             for offer in list(islice(line, most)):
@@ -131,7 +139,7 @@ class Crowd:
                 self._candidates[offer] = self._candidates.pop(offer)
 
 
-def _room(window: Window[Offer]) -> int:
+def _room(window: Window[Offer], turns_max: int = TURNS_MAX) -> int:
     """Counts no room until a whole pass fits, because each pass costs a log entry."""
-    room = window.room()
+    room = min(window.room(), turns_max - len(window.turns))
     return room if room >= OFFERS_PER_PASS else 0

@@ -419,15 +419,15 @@ class Placement:
         ready, batches = self.ready, dict[Session, Batch]()
         last, self._interrupted = self._interrupted, set()
         turns, served, now_ms = [], dict[Offer, None](), self._replica.clock.now_ms()
-        ready_runs = len(ready)
+        due_runs = len(ready) + upcoming
         counts_turns = ready.crowd.is_near()
-        for offer in ready.crowd.next_offers(ready_runs):
+        for offer in ready.crowd.next_offers(due_runs):
             if (found := sessions.least_loaded(offer)) is None:
                 del ready.candidates[offer]
             else:
                 turns.append((offer in last, found, offer))
         heapify(turns)
-        backlog = ready_runs + upcoming >= BACKLOG_MIN
+        backlog = due_runs >= BACKLOG_MIN
         share = BACKLOG_SESSION_SHARE if backlog else SESSION_SHARE
         turn_runs = BACKLOG_TURN_RUNS if backlog else 1
         slice_ms = min(max(SLICE_MS, len(sessions) // SESSIONS_PER_MS), SHARED_SLICE_MS)
