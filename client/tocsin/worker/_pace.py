@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import NamedTuple
 
 from tocsin import _convert
@@ -52,18 +53,22 @@ async def woken(event: asyncio.Event, within: float) -> None:
 class Stalls:
     """Detects that an event loop was blocked, from the times at which it calls `check`."""
 
-    def __init__(self, now: float) -> None:
-        self._awake = now, time.monotonic()  # only the first advances while the machine sleeps
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock  # unlike `time.monotonic`, it advances while the machine sleeps
+        self._checked = time.monotonic(), clock()
 
-    def check(self, now: float, asleep: float = 0.0) -> tuple[float, str] | None:
+    def check(self, asleep: float = 0.0) -> tuple[float, str] | None:
         """Returns the length and cause of the stall since the previous call, if there was one.
 
         Args:
             asleep: the further seconds for which the caller may have slept on purpose.
         """
-        before, self._awake = self._awake, (now, time.monotonic())
-        if (blocked := now - before[0]) <= STALL + asleep:
+        monotonic_before, before = self._checked
+        _, now = self._checked = time.monotonic(), self._clock()
+        if (blocked := now - before) <= STALL + asleep:
             return None
-        if blocked - (self._awake[1] - before[1]) > STALL:
+        # This span encloses the other, so a pause between two readings cannot look like sleep.
+        awake = time.monotonic() - monotonic_before
+        if blocked - awake > STALL:
             return blocked, "the machine was suspended"
         return blocked, "this process was stopped or starved of CPU"

@@ -68,7 +68,7 @@ class Session(Leaseholder):
         self._wake = asyncio.Event()
         self._rest: asyncio.Event | None = None  # while `_watch_deadlines` waits for this event
         self._doze: asyncio.Event | None = None  # likewise, but for at most `DOZE`
-        self._stalls = Stalls(clock())
+        self._stalls = Stalls(clock)
         self._begin_stream()
 
     def pace(self) -> Pace | None:
@@ -477,7 +477,7 @@ class Session(Leaseholder):
 
     def _notice_stall(self) -> None:
         """If the loop was blocked, sends a heartbeat to learn which leases are still valid."""
-        stall = self._stalls.check(self._clock(), 0.0 if self._doze is None else DOZE)
+        stall = self._stalls.check(0.0 if self._doze is None else DOZE)
         if stall is not None and self._rest is None:
             held = len(self.table)
             then = f"Revalidating {held} leases with the leader" if held else "It holds no leases"
