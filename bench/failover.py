@@ -80,15 +80,19 @@ async def measure(options: argparse.Namespace, version: str = "", seed: int = 0)
         how = {"version": library, "per_s": options.rate}
         if options.haproxy:
             how["endpoints"] = [start_haproxy(company, maxconn=PROXIED_PER_WORKER * options.teams)]
+
+        async def settle() -> None:
+            await trial.settle(stands_by=stands_by)
+            if options.haproxy:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(trial.until_covered(), PROXIED_COVERAGE_S)
+
         start = await trial.start(*({"teams": teams, **how} for teams in groups))
-        await trial.settle(stands_by=stands_by)
+        await settle()
         found = {"start": start, "idle": await _idle_cost(company, options.idle)}
         start["elections"] = (await company.status()).term - start.pop("first_term")
         await trial.start_long_attempts()
         for number, fault in enumerate(options.faults, 1):
-            if options.haproxy:
-                with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(trial.until_covered(), PROXIED_COVERAGE_S)
             standbys = await trial.standbys()
             welcomes = trial.counts()["welcomes"]
             found[fault] = await trial.fail(fault, delay_s=options.delay) | {"standbys": standbys}
@@ -96,7 +100,7 @@ async def measure(options: argparse.Namespace, version: str = "", seed: int = 0)
             found[fault]["reconnects"] = trial.counts()["welcomes"] - welcomes
             if number < len(options.faults):
                 await company.restart_failed()
-                await trial.settle(stands_by=stands_by)
+                await settle()
         found["lost"] = len(await trial.finish())
     return progress(version or "this checkout", found)
 
