@@ -5,12 +5,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import click
 import pytest
 from click.testing import CliRunner
 
 from tests.cli.test_dev import TOCSIN, dev, until
 from tocsin import Client, RunState
 from tocsin.cli import _reload, cli
+from tocsin_node.cli._dev_source import Source
 
 FIRST_PROGRAM = """\
 from tocsin import Worker
@@ -139,3 +141,10 @@ def test_bad_input_is_a_usage_error(arguments, message):
     result = CliRunner().invoke(cli, arguments)
     assert result.exit_code == 2
     assert message in result.stderr
+
+
+@pytest.mark.parametrize(("name", "is_warned"), [("shop.py", True), ("shop.cron", False)])
+def test_dev_says_how_to_run_a_python_file(name, is_warned, capsys):
+    with click.Context(cli):
+        Source(Path(name), None)
+    assert ("tocsin dev shop:worker" in capsys.readouterr().err) == is_warned

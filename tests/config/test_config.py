@@ -484,3 +484,8 @@ def test_a_config_cannot_be_changed() -> None:
         config.cluster_id = "other"  # type: ignore[misc]
     with pytest.raises(ValueError, match="frozen"):
         config.leases.default_ms = 1
+
+
+def test_a_key_outside_its_section_is_told_where_it_belongs():
+    [fault] = faults(f"{MINIMAL}\nproxy_standbys: true\n")
+    assert fault.endswith("(it belongs under `workers:`)")

@@ -41,6 +41,11 @@ class Source:
         self.has_jobs = any(file.suffix.lower() in JOB_SUFFIXES for file in self._entries())
         self._tz = tz
         self._ctx = click.get_current_context()
+        if path.suffix == ".py":
+            _output.note(
+                f"warning: reading {path} as a crontab; to run its Python worker, name that "
+                f"variable too, as in: tocsin dev {path.stem}:worker"
+            )
 
     def files(self) -> list[str]:
         """The files to watch. A pipe can be read only once."""

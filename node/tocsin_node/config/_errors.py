@@ -58,11 +58,15 @@ def unknown_key(key: str, known: tuple[str, ...]) -> str:
     return f"got an unknown key, expected one of {', '.join(known)}{hint}"
 
 
+def keys_of(model: type[Section]) -> tuple[str, ...]:
+    return tuple(field.alias or name for name, field in model.model_fields.items())
+
+
 def validated(model: type[SectionT], raw: Tree, path: str, faults: list[Fault]) -> SectionT | None:
     try:
         return model.model_validate(raw)
     except ValidationError as error:
-        known = tuple(field.alias or name for name, field in model.model_fields.items())
+        known = keys_of(model)
         for detail in error.errors(include_url=False):
             where = path
             for key in detail["loc"]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from tocsin._input.documents import read, with_lines
 from tocsin._input.files import FileError, read_text
 from tocsin._input.tree import Fault, Tree, shown
-from tocsin_node.config._errors import ConfigError, SectionT, unknown_key, validated
+from tocsin_node.config._errors import ConfigError, SectionT, keys_of, unknown_key, validated
 from tocsin_node.config._issuers import read_issuers
 from tocsin_node.config._model import SCHEMA_VERSION, Config
 from tocsin_node.config._nodes import read_nodes
@@ -247,7 +247,13 @@ def _held_schema(text: str, faults: list[Fault]) -> int:
 def _check_keys(tree: dict[str, Tree], faults: list[Fault]) -> None:
     for key in tree:
         if key not in _TOP_KEYS:
-            faults.append(Fault(key, unknown_key(key, _TOP_KEYS)))
+            faults.append(Fault(key, unknown_key(key, _TOP_KEYS) + _section_hint(key)))
+
+
+def _section_hint(key: str) -> str:
+    """Says where a key belongs that has lost its indentation."""
+    sections = [f"`{name}:`" for name, model in SECTIONS.items() if key in keys_of(model)]
+    return f" (it belongs under {' or '.join(sections)})" if sections else ""
 
 
 def _text(
