@@ -279,11 +279,12 @@ def test_an_assignment_given_back_uses_no_attempt_three_times_at_most(m: Machine
     m.create(retry=RetryPolicy(max_attempts=2, initial_backoff_ms=1_000))
     m.due()
     used = []
-    while m.state.runs[FIRST].state is not RunState.FAILED:
+    for _ in range(5):
         m.now_ms += 10_000
         m.done(c.Release(FIRST, m.grant(FIRST), "not acknowledged"))
         used.append(m.state.runs[FIRST].attempt_count)
     assert used == [0, 0, 0, 1, 2]
+    assert m.state.runs[FIRST].state is RunState.FAILED
 
 
 # -- retries ---------------------------------------------------------------------------------------

@@ -50,6 +50,11 @@ def removed_limit() -> None:
     cases.test_a_limit_of_one_holds_for_the_entry_that_removes_it(m, cases.Nodes(m))
 
 
+def releases_under_an_older_schema():
+    """The random histories use the current schema."""
+    test_machine.test_an_assignment_given_back_uses_no_attempt_three_times_at_most(Machine())
+
+
 def left_key():
     test_keys.test_a_leased_run_keeps_its_limit_on_a_key_that_its_job_has_left(Machine(), "edited")
 
@@ -145,6 +150,7 @@ MUTATIONS = (
         lease._release_before_schema_11,
         "run.release_count >= RELEASES_MAX",
         "False",
+        releases_under_an_older_schema,
     ),
     Mutation(
         "a fire is refused by a limit",
