@@ -1,5 +1,7 @@
 """Every row of `STOPS`, and an invented one, reaches each place that must know of it."""
 
+from dataclasses import replace
+
 import pytest
 
 from tests.support.machine import NAME, Machine
@@ -111,7 +113,9 @@ def test_a_stop_is_obeyed_explained_reported_and_not_skipped(stop, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("work", ["timer", "schedule", "after"])
 def test_work_that_an_invented_stop_kept_back_runs_after_a_recovery(work, monkeypatch):
-    freeze(None, monkeypatch)
+    frozen_jobs = {NAME}
+    stop = replace(FROZEN, applies=lambda _, run: run.job in frozen_jobs)
+    monkeypatch.setattr(stops, "STOPS", (*stops.STOPS, stop))
     with running() as site:
         site.job("first", "0 1 * * *")
         site.job("job", "0 1 * * *" * (work == "schedule"), after=["first"] * (work == "after"))
@@ -122,6 +126,6 @@ def test_work_that_an_invented_stop_kept_back_runs_after_a_recovery(work, monkey
         site.serve()
         site.advance(5)
         assert [each.message for each in site.client.get_job("job").stalls] == ["it is frozen"]
-        monkeypatch.undo()
+        frozen_jobs.clear()
         site.advance(5)
         assert (len(site.ran("first")), len(site.ran("job"))) == (0, 1)
