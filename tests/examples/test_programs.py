@@ -262,9 +262,12 @@ def test_test_billing() -> None:
     assert "5 passed" in done.stdout
 
 
+@pytest.mark.quick
 def test_every_example_is_in_the_list_and_tried_here() -> None:
     listed = (EXAMPLES / "README.md").read_text()
-    tried = Path(__file__).read_text()
+    here = Path(__file__)
+    with_own_file = [path.name.removeprefix("test_") for path in here.parent.glob("test_*.py")]
+    tried = " ".join([here.read_text(), *with_own_file])
     names = sorted(path.name for path in EXAMPLES.iterdir() if path.suffix in (".py", ".sh"))
-    assert len(names) == 7, json.dumps(names)
+    assert len(names) == 8, json.dumps(names)
     assert [name for name in names if f"`{name}`" not in listed or name not in tried] == []

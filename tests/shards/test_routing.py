@@ -40,12 +40,14 @@ def set_phase(state, namespace, phase, peer=0):
     state.sharding.put(Ownership(namespace, epoch, phase, peer))
 
 
+@pytest.mark.quick
 def test_a_method_of_an_owner_can_name_a_namespace():
     unnamed = METHODS["/tocsin.v1.ClusterService/GetStatus"].permission.namespaces
+    need_parent = "ListJobsAsOf", "SkipHandled", "CountLosses", "EraseHistory", "ReconcileRuns"
     for method in METHODS.values():
         if method.scope is Scope.OWNER:
             assert method.subject or method.permission.namespaces is not unnamed, method.name
-        if method.name.endswith(("ListJobsAsOf", "SkipHandled", "CountLosses", "EraseHistory")):
+        if method.name.endswith(need_parent):
             continue  # They refuse an empty parent, so they always name one namespace.
         if "parent" in RPCS[method.name.partition("/")[2]].input_type.fields_by_name:
             assert method.scope is Scope.SPANS or "Access" in method.name, method.name
