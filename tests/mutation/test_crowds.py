@@ -35,7 +35,7 @@ MUTATIONS = (
         Window.expire,
         "while self.turns",
         "while False",
-        noticed_by=_by("OnTime"),
+        noticed_by=_by("SameWork"),
     ),
     Mutation(
         "every worker hears of a crowd's time",

@@ -81,6 +81,8 @@ class Scenario:
             self.teams.insert(0, large)
         self.teams[-1].jobs[0].times = ()
         self.teams[-2].jobs[0].times = (DUE + 2,)
+        # An entry that creates so few runs grants them too, which bypasses the leader's window.
+        self.granted_ahead_max = rng.choice((0, 1, 2, 50))
 
     @property
     def has_node_fault(self):

@@ -24,7 +24,7 @@ from tocsin.client import AsyncClient
 from tocsin.schedule import Cron
 from tocsin.types import Job, OverlapPolicy, RetryPolicy
 from tocsin_node.config._sections import WorkersConfig
-from tocsin_node.leader.dispatch import paces, standbys
+from tocsin_node.leader.dispatch import dispatcher, paces, standbys
 
 NODE_DOWN_S = 12
 SHORTCUT_S = 6  # in which a covered worker moves its session to the leader
@@ -113,6 +113,7 @@ class Play(simulation.Simulation):
             cluster.stand_ins(self),
             paced(interval_s=self.scenario.interval_s, return_s=1),
             mock.patch.object(paces, "INTERVAL_MS_MAX", 1_000 * self.scenario.interval_s),
+            mock.patch.object(dispatcher, "AHEAD_MAX", self.scenario.granted_ahead_max),
             # A leader without spare time calls only the workers that it needs.
             mock.patch.object(standbys, "SPARE_BUSY_MAX", rng.choice((0, 0.5))),
             crowded(rng.choice((1, 2, 3))) if self.is_varied else never_crowded(),
