@@ -188,6 +188,8 @@ def test_a_rollback_across_releases_works_only_while_the_schema_is_held(operator
     )
     engine.run(f"podman build --pull=never --isolation chroot --tag {old} old")
     init, install, forward, *rest = documented("cluster init prod --kubernetes")
+    # Only that release writes a cluster file that its nodes accept.
+    init = f"PYTHONPATH={engine.folder}/old/client:{engine.folder}/old/node {init}"
     install += f" --set nodes.image={old},workers.default.replicas=1"
     operator.follow([init, install, f"{forward} 7103", *rest])
     upgrade = documented("holdSchema=")
