@@ -48,6 +48,9 @@ DISTURBANCES = "delete", "edit", "define", "change_runs", "cancel_backfill", "fo
 # A swarm history takes each of these actions with this probability, and a few of the others.
 COMMON = {"edit_options": 1, "serve": 0.9, "trigger": 0.9, "tick": 0.8, "lead": 0.5}
 COMMON |= {"pause resume": 0.6, "toggle_grant": 0.15, "subscribe": 0.2, "cancel": 0.3, "retry": 0.3}
+# A pause holds a started run, and a run with other options passes it. Every third swarm history
+# ends by repeating this, because random steps seldom get there.
+OVERTAKING = "cancel resume edit_options trigger serve pause edit_options trigger serve"
 
 
 class History(NamedTuple):
@@ -76,6 +79,8 @@ def swarm(seed):
         weights.append(rng.choice((0.3, 1, 3)))
     steps = ["edit_options", *rng.choices(names, weights, k=rng.choice((40, 80, 160)))]
     steps.insert(rng.randint(len(steps) // 4, len(steps)), "upgrade")
+    if seed % 3 == 0:
+        steps += OVERTAKING.split() * 10
     return History(seed, tuple((name, rng.randrange(10_000)) for name in steps), is_swarm=True)
 
 
