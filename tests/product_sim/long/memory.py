@@ -9,7 +9,14 @@ LEDGER_MS = RUNS_MS = 30 * DAY_MS
 
 
 def may_be_unknown(history, time):
-    return time.ms < history.now_ms - LEDGER_MS or is_crowded_out(history, time)
+    is_old = time.ms < history.now_ms - LEDGER_MS
+    return is_old or is_crowded_out(history, time) or _is_from_before_restore(history, time)
+
+
+def _is_from_before_restore(history, time):
+    """restore-jobs.md: a restored job's earlier times are unknown until they get a new result."""
+    life = history.jobs[time.job]
+    return 0 < life.first_ms < time.ms <= life.create_ms and time.state == "skipped"
 
 
 def may_vanish(history, time):
