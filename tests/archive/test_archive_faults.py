@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import json
 import resource
 import shutil
@@ -136,9 +137,13 @@ def short_of_space(group):
     config = group.replica.config
     raft = config.raft.model_copy(update={"disk_min_free_bytes": 2**60})
     group.replica.config = replace(config, raft=raft)  # The engine keeps the setting it was given.
+    # Use a copy, because a measurement that is already under way would overwrite this one.
+    watch = group.archive.disk
+    group.archive.disk = copy.copy(watch)
     group.archive.disk._measure()
     yield
     group.replica.config = config
+    group.archive.disk = watch
 
 
 async def test_runs_continue_while_the_leaders_archive_fails_and_peers_refill_it(
