@@ -266,8 +266,9 @@ def test_test_billing() -> None:
 def test_every_example_is_in_the_list_and_tried_here() -> None:
     listed = (EXAMPLES / "README.md").read_text()
     here = Path(__file__)
-    with_own_file = [path.name.removeprefix("test_") for path in here.parent.glob("test_*.py")]
-    tried = " ".join([here.read_text(), *with_own_file])
+    tried = here.read_text()
     names = sorted(path.name for path in EXAMPLES.iterdir() if path.suffix in (".py", ".sh"))
     assert len(names) == 8, json.dumps(names)
-    assert [name for name in names if f"`{name}`" not in listed or name not in tried] == []
+    for name in names:
+        assert f"`{name}`" in listed
+        assert name in tried or here.with_name(f"test_{name}").exists(), name
