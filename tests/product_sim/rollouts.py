@@ -254,8 +254,9 @@ class Attempts(Check):
             assert not run.definition.start_deadline, f"{run} was prefetched despite its deadline"
         if shown.cancel_requested or run.state == "SUCCEEDED":
             return
-        if shown.hand_retry_count > granted.hand_retry_count:
-            return  # One entry has both ended it and retried it on request.
+        is_cancelled = attempt is not None and attempt.outcome == "CANCELLED"
+        if is_cancelled and shown.hand_retry_count > granted.hand_retry_count:
+            return  # A retry in the same entry has cleared `cancel_requested`.
         if attempt is None or attempt.outcome == "RELEASED":
             assert call is None, f"{run} went back after it had started"
             self.sim.seen["prefetched and returned"] += is_prefetched
