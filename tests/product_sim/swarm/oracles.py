@@ -47,6 +47,7 @@ class NoIdleWorker(Check):
     """A run that the rules would grant does not stay waiting beside a free worker.
 
     It knows no feature, because it asks the rules. It thus compares the leader's indexes with them.
+    A run that the leader files as blocked gets no grace: it would wait for an unrelated event.
     """
 
     def __init__(self, sim):
@@ -59,6 +60,7 @@ class NoIdleWorker(Check):
         self._since_ms = {run: self._since_ms.get(run, now_ms) for run in runs}
         for run, since_ms in self._since_ms.items():
             assert now_ms - since_ms <= IDLE_MS_MAX, f"{run} waits beside a free worker"
+            assert not self._is_stranded(run), f"{run} is filed as blocked, but could start"
 
     def entry_applied(self):
         self._since_ms = {run: ms for run, ms in self._since_ms.items() if self._could_start(run)}
@@ -70,6 +72,11 @@ class NoIdleWorker(Check):
             and would_grant(state, state.runs[run.name], self.history.now_ms)
             and (run.is_parent or _has_free_worker(self.sim, run))
         )
+
+    def _is_stranded(self, run):
+        groups = getattr(self.sim.cluster, "live", [self.sim.cluster])  # one for each shard
+        leaders = [group.leader for group in groups if group.leader]
+        return any(leader.group.dispatcher.is_stranded(run.name) for leader in leaders)
 
 
 class Bystander(Check):
