@@ -44,6 +44,11 @@ def parse_bound(text: str) -> datetime:
     return parse_instant(_with_date(text), UTC)
 
 
+def lacks_zone(bound: str) -> bool:
+    """Whether one end of a time range is in UTC only because it names no zone or offset."""
+    return parse_instant(_with_date(bound)).tzinfo is None
+
+
 def _with_date(text: str) -> str:
     """Replaces a leading `yesterday` or `today` with that date, in the text's zone or UTC."""
     word, _, rest = text.strip().partition(" ")

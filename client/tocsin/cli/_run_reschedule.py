@@ -6,21 +6,20 @@ from datetime import datetime, timedelta
 
 import click
 
-from tocsin._specs.times import in_zone, shown_instant
-from tocsin.cli import _complete, _output
+from tocsin._specs.relative_times import RelativeTime
+from tocsin._specs.times import shown_instant
+from tocsin.cli import _complete, _due_time, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import resolve_run
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli._values import DURATION, INSTANT, key_option, usage_errors
+from tocsin.cli._values import DURATION, key_option, usage_errors
 
 
 @click.command(short_help="Move a delayed run, or start it now.")
 @click.argument("name", metavar="RUN", shell_complete=_complete.jobs_and_runs)
 @key_option
 @click.option("--now", is_flag=True, help="Make the run due now, or end its backoff.")
-@click.option(
-    "--at", type=INSTANT, metavar="TIME", help="Run at this time, such as 2026-11-29T07:00Z."
-)
+@_due_time.at_option
 @click.option(
     "--delay", type=DURATION, metavar="DURATION", help="Run this long from now, at most 366d."
 )
@@ -34,7 +33,7 @@ def reschedule(
     name: str,
     key: str | None,
     now: bool,
-    at: datetime | None,
+    at: datetime | RelativeTime | None,
     delay: timedelta | None,
 ) -> None:
     """Change when a triggered run is due. It keeps its name and arguments.
@@ -49,13 +48,12 @@ def reschedule(
     """
     if now + (at is not None) + (delay is not None) != 1:
         raise click.UsageError("give one of --now, --at and --delay")
-    if at is not None and at.tzinfo is None:
-        raise click.UsageError("--at needs a time zone: end it in Z, an offset or a zone's name")
-    at = at and in_zone(at, None, option="--at")
+    at, delay = _due_time.time_or_delay(at, delay)
     with settings.client() as client:
         if key is not None:
             name = resolve_run(client, name, key=key)
         run = client.reschedule_run(name, at=at, delay=0 if now else delay)
+    _due_time.warn_if_past(at, run)
 
     def show() -> None:
         assert run.due_time is not None

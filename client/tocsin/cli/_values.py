@@ -12,6 +12,7 @@ import click
 from tocsin._specs.errors import SpecError
 from tocsin._specs.relative_times import parse_time, resolve_time
 from tocsin._specs.times import (
+    lacks_zone,
     parse_bound,
     parse_duration,
     parse_end_of_day,
@@ -41,7 +42,17 @@ class Parsed(ParamType):
             self.fail(str(error), param, ctx)
 
 
-class _LastTime(Parsed):
+class _Bound(Parsed):
+    """One end of a time range. Also records in the context whether any end names no zone."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        converted = super().convert(value, param, ctx)
+        if ctx is not None and isinstance(value, str) and lacks_zone(value):
+            ctx.meta[LACKS_ZONE] = True
+        return converted
+
+
+class _LastTime(_Bound):
     """Also records in the context whether the value has no time of day."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
@@ -51,11 +62,14 @@ class _LastTime(Parsed):
 
 
 DURATION = Parsed("duration", parse_duration)
-END_OF_DAY = Parsed("date", parse_end_of_day)
+END_OF_DAY = _Bound("date", parse_end_of_day)
 INSTANT = Parsed("time", parse_instant)
-BOUND = Parsed("time", parse_bound)  # one end of a time range
+BOUND = _Bound("time", parse_bound)
 LAST_TIME = _LastTime("time", parse_bound)
-ENDS_WITH_DATE = "tocsin.ends_with_date"  # a key of `Context.meta`
+
+# Keys of `Context.meta`
+ENDS_WITH_DATE = "tocsin.ends_with_date"
+LACKS_ZONE = "tocsin.lacks_zone"
 
 
 @contextmanager

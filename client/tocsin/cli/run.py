@@ -605,6 +605,9 @@ def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str)
     with settings.client() as client:
         lost = losses.of_cancelling(client, job=job, keys=keys)[job]
         count = client.cancel_by_key(job, keys, reason)
+    if not count:
+        which = "this key" if len(keys) == 1 else "these keys"
+        _output.note(f"warning: {job} has no unfinished run with {which}; keys must match exactly")
     _output.show_object(
         settings,
         lambda: {"cancelledCount": str(count), "losses": losses_json(lost)},

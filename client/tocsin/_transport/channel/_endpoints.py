@@ -92,6 +92,7 @@ def _default_file() -> Path:
         raise ConfigError(
             f"no cluster is configured: set ${CREDENTIALS_VARIABLE} to a credential file, set "
             f"${ENDPOINTS_VARIABLE} to host:port,host:port or to a cluster file, pass endpoints, "
-            f"or run in a directory that contains {ENDPOINTS_FILE}; tocsin dev starts a local node"
+            f"or run in a directory that contains {ENDPOINTS_FILE}; tocsin dev starts a local "
+            "node, which only commands in its own directory find"
         )
     return path

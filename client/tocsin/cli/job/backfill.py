@@ -14,9 +14,9 @@ from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.cli._values import ENDS_WITH_DATE
+from tocsin.cli._values import ENDS_WITH_DATE, LACKS_ZONE
 from tocsin.errors import ApiError
-from tocsin.schedule import Every
+from tocsin.schedule import Cron, Every
 from tocsin.types import Backfill
 
 if TYPE_CHECKING:
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 WATCH_EVERY_S = 1.0
 DAY_S = 86_400
 ASK_ABOVE = 100  # occurrences
+UTC_ZONES = ("UTC", "Etc/UTC")
 
 
 @click.command()
@@ -119,6 +120,7 @@ def backfill(
                     _show(settings, counted, "that backfill has ended, and is no longer recorded")
                 return
             _note_end(counted, to_time)
+            note_zone(client, name)
             if not again:
                 _note_unsuccessful(client, counted)
             if downstream and counted.total_count:
@@ -216,6 +218,22 @@ def note_midnight(to_time: datetime | None, used: datetime | None) -> None:
     if is_date and to_time and to_time == used and to_time.timestamp() % DAY_S == 0:
         day = to_time.astimezone(UTC).date()
         _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")
+
+
+def note_zone(client: Client, name: str) -> None:
+    """Points out that a range without a zone is in UTC, if the job's days are in another zone."""
+    if not click.get_current_context().meta.get(LACKS_ZONE):
+        return
+    try:
+        job = client.get_job(name)
+    except ApiError:  # The command does not depend on it.
+        return
+    zones = [each.time_zone for each in job.schedules if isinstance(each, Cron)]
+    if zone := next((each for each in zones if each not in UTC_ZONES), None):
+        _output.note(
+            f"note: dates are in UTC, but {job.name} is scheduled in {zone}; "
+            f"for its local days, write them like '2026-11-29 {zone}'"
+        )
 
 
 def _note_unsuccessful(client: Client, counted: Backfill) -> None:

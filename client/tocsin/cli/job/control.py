@@ -9,9 +9,10 @@ import click
 
 from tocsin._display import escape
 from tocsin._specs.payload import check_override
-from tocsin._specs.times import in_zone, shown_instant
+from tocsin._specs.relative_times import RelativeTime
+from tocsin._specs.times import shown_instant
 from tocsin._tracing import propagation
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _due_time, _output
 from tocsin.cli._files import PAYLOAD
 from tocsin.cli._json import as_json
 from tocsin.cli._options import (
@@ -21,7 +22,7 @@ from tocsin.cli._options import (
     pass_settings,
 )
 from tocsin.cli._runs import exit_code, print_run, wait_for
-from tocsin.cli._values import DURATION, INSTANT, KEY, usage_errors
+from tocsin.cli._values import DURATION, KEY, usage_errors
 from tocsin.cli._workers import missing_worker
 from tocsin.cli.job import _run_input
 from tocsin.client import Client
@@ -78,12 +79,7 @@ def needed_by(client: Client, name: str) -> list[str]:
     metavar="JSON|@FILE",
     help="Replace the job's whole payload for this run; @- reads stdin.",
 )
-@click.option(
-    "--at",
-    type=INSTANT,
-    metavar="TIME",
-    help="Run at this time, such as 2026-11-29T07:00Z or '2026-11-29 08:00 Europe/Berlin'.",
-)
+@_due_time.at_option
 @click.option(
     "--delay", type=DURATION, metavar="DURATION", help="Run after this long, at most 366d."
 )
@@ -126,7 +122,7 @@ def trigger(
     env: Mapping[str, str],
     only: tuple[str, ...],
     payload: bytes | None,
-    at: datetime | None,
+    at: datetime | RelativeTime | None,
     delay: timedelta | None,
     key: str | None,
     keep_existing: bool,
@@ -150,9 +146,7 @@ def trigger(
         raise click.UsageError("--keep-existing needs --key")
     if at is not None and delay is not None:
         raise click.UsageError("give --at or --delay, not both")
-    if at is not None and at.tzinfo is None:
-        raise click.UsageError("--at needs a time zone: end it in Z, an offset or a zone's name")
-    at = at and in_zone(at, None, option="--at")
+    at, delay = _due_time.time_or_delay(at, delay)
     with settings.client() as client:
         arguments = {}
         if payload is not None or args:
@@ -191,6 +185,7 @@ def trigger(
                     "note: any input that it had is replaced by the job's own; to change only "
                     "the time, use tocsin run reschedule JOB --key KEY"
                 )
+        _due_time.warn_if_past(at, run)
         if run.due_time and not run.end_time and (run.kept or at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")
         if needed := ", ".join(needed_by(client, run.job)):

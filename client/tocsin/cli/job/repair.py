@@ -16,7 +16,7 @@ from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.cli.job.backfill import note_blocked, note_midnight
+from tocsin.cli.job.backfill import note_blocked, note_midnight, note_zone
 from tocsin.types import JobRepair, Repair
 
 if TYPE_CHECKING:
@@ -87,6 +87,7 @@ def repair(
         first, *others = _selected(client, name)
         found = client.repair(first, from_time, to_time, other_jobs=others, validate_only=True)
         note_midnight(to_time, found.to_time)
+        note_zone(client, first)
         steps = [
             _step(each) for each in found.jobs if _counts(each, _PLANNED) and not each.left_out
         ]
