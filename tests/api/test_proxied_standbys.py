@@ -17,6 +17,7 @@ from tocsin import Worker
 from tocsin.v1.cluster_pb2 import GetStatusRequest
 from tocsin.worker import _standbys
 from tocsin_node.config._sections import WorkersConfig
+from tocsin_node.runtime.ports import free_ports
 
 pytestmark = pytest.mark.slow
 
@@ -110,6 +111,25 @@ async def test_a_sticky_load_balancer_soon_gets_one_dial_a_round(
         await until(lambda: held._backoff > backoff)
     assert dial.call_count == 1
     await until_warned(net, "no affinity by client address")
+
+
+async def test_nodes_own_ports_take_no_turns_from_the_load_balancer(net, start, monkeypatch):
+    """A shard's pool has the home shard's ports, although a firewall may close them."""
+    monkeypatch.setattr(_standbys, "REST_FACTOR", 0)
+    set_proxy_standbys(net, "true")
+    proxy = await net.proxy(await net.cluster.leader())
+    held = await start([proxy], 1, is_set=False)
+    await until(lambda: held._backoff > 1)
+    closed = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    home = mock.Mock(nodes={each: each for each in closed}, _learned=set(closed))
+
+    with mock.patch.object(held._pool, "spare_link", wraps=held._pool.spare_link) as dial:
+        held._pool.follow(home, None)
+        backoff, wasted = held._backoff, held._wasted_dials
+        await until(lambda: held._backoff > backoff)
+    first, *others = [call.args[1] for call in dial.call_args_list]
+    assert (first, others) == (proxy, closed)
+    assert held._wasted_dials == wasted + 1
 
 
 async def test_a_node_that_returns_gets_its_share(net, start, connections, monkeypatch):

@@ -160,13 +160,23 @@ class Standbys:
         # Each endpoint may instead be a tunnel to one node.
         nodes = {a: n for n, a in self._pool.nodes.items() if n == a and a not in self._direct}
         nodes[session.address] = session.node
+        # A shard's pool also has the nodes' own home ports. Each leads to one node or is closed to
+        # this worker, so it is dialled once, and takes no turn from a load balancer.
+        own_ports = [a for a in nodes if a != session.address and self._pool.is_learned(a)]
+        endpoints = {address: node for address, node in nodes.items() if address not in own_ports}
+        await self._dial_in_turns(endpoints, session, leader, has_spares=bool(spares))
+        for address in own_ports:
+            if wanted := self._wanted(session, leader):
+                await self._open(self._pool.spare_link(address, address), wanted)
+
+    async def _dial_in_turns(
+        self, nodes: Mapping[str, str], session: Link, leader: str, *, has_spares: bool
+    ) -> None:
+        """Makes one round of dials. `nodes` has the pool's key for each endpoint's address."""
         addresses = random.sample(list(nodes), len(nodes))
         now = asyncio.get_running_loop().time
-        for turn in range(self._dials_max(has_spares=bool(spares))):
-            room, wanted = self._proxied_max() - len(self._proxied(session)), self._missing()
-            if room < len(wanted) and leader in wanted:
-                wanted.remove(leader)
-            if room <= 0 or not wanted:
+        for turn in range(self._dials_max(has_spares=has_spares)):
+            if not (wanted := self._wanted(session, leader)):
                 break
             self._pool.suspect_proxy(address := addresses[turn % len(addresses)])
             began = now()
@@ -177,6 +187,14 @@ class Standbys:
                 self._wasted_dials += 1
                 # The whole fleet is looking for the same node, and slow dials mean congestion.
                 await _rest(min(REST_FACTOR * (now() - began), ACCEPT_WITHIN))
+
+    def _wanted(self, session: Link, leader: str) -> list[str]:
+        """The voters on which another connection through a load balancer may end."""
+        room = self._proxied_max() - len(self._proxied(session))
+        wanted = self._missing()
+        if room < len(wanted) and leader in wanted:
+            wanted.remove(leader)
+        return wanted if room > 0 else []
 
     async def _open(self, link: Link, wanted: Collection[str]) -> bool:
         """Returns whether one of the `wanted` nodes, or else any node, has accepted a standby."""

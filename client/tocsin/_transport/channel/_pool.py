@@ -378,6 +378,10 @@ class Pool:
         """Whether the channel to a node is connected; starts connecting if not."""
         return self._link(node).is_connected()
 
+    def is_learned(self, node: str) -> bool:
+        """Whether the cluster supplied a node's address, which may be unreachable from here."""
+        return node in self._learned
+
     def reaches_leader(self) -> bool:
         return self.leader is not None and self.reaches(self.leader)
 
