@@ -31,6 +31,8 @@ PROXY_STANDBYS = "workers: {proxy_standbys: true}\n"
 @contextlib.asynccontextmanager
 async def no_attempt_lost(company, *groups):
     trial = Trial(company, sample=SAMPLE, busy=TEAMS // 10)
+    # Each worker connects to every shard, and the processes of all shards share one core.
+    trial.patience_s *= len(await company.client.list_shards())
     # The timed workers get their own processes, or their waits would measure a shared event loop.
     timed, parts = set(trial.idle[: FAULTS_MAX * SAMPLE]), []
     for group in groups or [{}]:
