@@ -28,6 +28,7 @@ from pathlib import Path
 from bench import _cluster
 from bench.fleet import _counts
 from tocsin import ApiError, ClusterStatus, Every, Job
+from tocsin._platform.process import processes
 from tocsin._transport import credentials
 from tocsin.access import AccessPolicy, NamespacePolicy, Principal
 from tocsin.client._access import generate_token
@@ -134,6 +135,7 @@ class Company:
         self.client = cluster.client(timeout=120)
         self.admin = credentials.read(self.scratch.credentials)
         self.down: set[str] = set()  # failed nodes, which `status` must not ask
+        self._frozen_shards: list[int] = []  # process IDs
         self._leader = ""  # asked first, because a new connection is slow during a flood
         self._tokens: list[str] = []
         self._numbers = itertools.count()
@@ -296,8 +298,23 @@ class Company:
         followers = shard.http_addresses.keys() - {shard.leader_id}
         return {n: await asyncio.to_thread(held, shard.http_addresses[n]) for n in followers}
 
+    def freeze_shards(self, node: str) -> None:
+        """Freezes the processes that a node with shards has started, which do all of its work."""
+        supervisor = self.scratch.processes[node].pid
+        for process in processes():
+            if process.parent == supervisor:
+                self._frozen_shards.append(process.pid)
+                os.kill(process.pid, signal.SIGSTOP)
+
+    def kill_frozen_shards(self) -> None:
+        """A frozen process cannot notice that its supervisor has ended."""
+        while self._frozen_shards:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._frozen_shards.pop(), signal.SIGKILL)
+
     async def restart_failed(self) -> None:
         """Restarts the nodes that are `down`, and waits until they have caught up."""
+        self.kill_frozen_shards()
         for node in self.down:
             self.scratch.kill(node)
             self.scratch.start_node(node)
@@ -373,6 +390,7 @@ async def running(
 
 
 def _stop(company: Company) -> None:
+    company.kill_frozen_shards()
     for name in company.scratch.processes:
         company.scratch.kill(name)
     (logs := ROOT / "build/bench-fleet").mkdir(parents=True, exist_ok=True)

@@ -136,10 +136,13 @@ class Trial:
         after `patience_s` counts with that time.
         """
         company, before = self.company, await self.company.status()
+        freezes_shards = fault == "freeze" and len(await company.client.list_shards()) > 1
         company.down.update(nodes or [before.leader_id])
         self._fault_s = time.time()
         for node in company.down:
             company.scratch.signal(node, FAULTS[fault])
+            if freezes_shards:
+                company.freeze_shards(node)
         await asyncio.sleep(delay_s)
         sampled = itertools.islice(self._next_teams, self._sample)
         began_s, starts = time.time(), {}
