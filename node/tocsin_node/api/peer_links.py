@@ -20,6 +20,9 @@ PING_PATH = "/tocsin.internal.Shards/Ping"
 PING_AFTER_S = 1.0  # a process is pinged when a call to it takes this long
 PING_TIMEOUT_S = 1.5
 PREFER_OWN_S = 0.05  # head start of this host's process
+# A worker's session keeps its route for hours. Through another host's process, it would stall if
+# that host went silent, so a process that is only busy gets more time.
+STREAM_PREFER_OWN_S = 0.5
 RECHECK_MS = 10_000  # after which this host's process is preferred again, if it answers
 
 _T = TypeVar("_T")
@@ -40,7 +43,9 @@ class PeerLinks:
         self._chosen: dict[int, tuple[str, int]] = {}  # by shard: the member, and since when
         self._pings: dict[str, asyncio.Task[bool]] = {}  # by address, shared by all callers
 
-    async def choose(self, shard: int, avoid: set[str]) -> tuple[str, str] | None:
+    async def choose(
+        self, shard: int, avoid: set[str], *, prefer_own_s: float = PREFER_OWN_S
+    ) -> tuple[str, str] | None:
         """The id and address of a member whose process answers."""
         addresses = {id_: at for id_, at in self._addresses(shard).items() if id_ not in avoid}
         member, since_ms = self._chosen.get(shard, ("", 0))
@@ -50,7 +55,7 @@ class PeerLinks:
         pings = {self._ping(address): id_ for id_, address in addresses.items()}
         own = [ping for ping, id_ in pings.items() if id_ == self._node_id]
         if own:
-            await asyncio.wait(own, timeout=PREFER_OWN_S)
+            await asyncio.wait(own, timeout=prefer_own_s)
         while pings:
             done, _ = await asyncio.wait(pings, return_when=asyncio.FIRST_COMPLETED)
             for ping in sorted(done, key=lambda each: each not in own):

@@ -16,7 +16,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.api.forwarder import Forwarder, serialize
 from tocsin_node.api.interceptor import abort
 from tocsin_node.api.metadata import DETAILS_KEY, Metadata, caller_metadata
-from tocsin_node.api.peer_links import PING_PATH, PeerLinks
+from tocsin_node.api.peer_links import PING_PATH, STREAM_PREFER_OWN_S, PeerLinks
 from tocsin_node.core.command import ShardCommand, encode
 from tocsin_node.core.result import Result
 from tocsin_node.group import RaftGroup
@@ -71,8 +71,10 @@ class GrpcPeers:
 
     async def connect(self, shard: int, timeout_s: float = CALL_TIMEOUT_S) -> grpc.aio.Channel:
         self.links.forget(shard)  # a stream is not watched, so check now
+        prefer_own_s = min(STREAM_PREFER_OWN_S, timeout_s / 2)
         try:
-            chosen = await asyncio.wait_for(self.links.choose(shard, set()), timeout_s)
+            async with asyncio.timeout(timeout_s):
+                chosen = await self.links.choose(shard, set(), prefer_own_s=prefer_own_s)
         except TimeoutError:
             chosen = None
         if chosen is None:
