@@ -86,6 +86,10 @@ class DueWork:
         self._running = set()  # with children
         self._ran_ms = 0  # when the last attempt ended
 
+    @property
+    def is_running(self):
+        return bool(self._running)
+
     def drop(self, due_ms, now_ms, key=""):
         """A policy has skipped or replaced work."""
         is_paused = self._excuses.resumed_ms(self.job.name, self.job.template.queue) >= now_ms

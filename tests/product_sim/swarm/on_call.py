@@ -141,11 +141,27 @@ class OnCall:
             self._stopped.add(team)
 
     def _sharing_incidents_of(self, owner):
-        """notifications.md: the teams that get a new incident if a move takes the owner away."""
+        """notifications.md: the teams that get a new incident if a move takes the owner away.
+
+        A move also freezes the record of the owner's incidents. Jobs that wait for the slot of a
+        reported run belong to that run's incident, but the record cannot show it yet.
+        """
+        holds_slot = self._has_reported_attempt(owner)
         for team in site.TEAMS:
-            parts = self._state_of(team).incidents.within(team)
-            if any(site.team_of(part.incident.jobs[0]) == owner for part in parts):
+            state = self._state_of(team)
+            owners = {site.team_of(part.incident.jobs[0]) for part in state.incidents.within(team)}
+            if owner in owners or (holds_slot and state is self._state_of(owner)):
                 yield team
+
+    def _has_reported_attempt(self, team):
+        """Whether a job of the team has a running attempt, and causes a delivered incident."""
+        for part in self._state_of(team).incidents.within(team):
+            if part.subscription == site.ON_CALL and part.incident.id in self.open:
+                for key in part.keys:
+                    kind, subject, *_ = key.split(" ")
+                    if kind != "clock" and subject in self.work and self.work[subject].is_running:
+                        return True
+        return False
 
     def _job_changed(self, name, job, now_ms):
         if job is None or job.deleted or job.template.notify:

@@ -27,9 +27,10 @@ PUBLIC_NAMES = {
     "count": "parts",
     "names": "parts",
 }
+FAILED_ONCE = 40099, 50076, 50091, 50118, 70079, 80405, 82190, 1798972673183
 
 
-@pytest.mark.parametrize("seed", [*range(160), 40099, 50076, 50091, 50118, 70079, 80405, 82190])
+@pytest.mark.parametrize("seed", [*range(160), *FAILED_ONCE])
 def test_a_swarm_seed_keeps_every_promise(seed):
     play(seed)
 
