@@ -64,6 +64,7 @@ class Trial:
         self.patience_s = 120 + company.teams / 25
         self.interval_s = min(company.teams / HEARTBEATS_PER_S, INTERVAL_S_MAX)  # of heartbeats
         self.long_runs: list[AsyncTriggeredRun] = []
+        self._tokens: dict[str, int] = {}  # of the long attempts, by run
         self._fault_s = 0.0
 
     async def start(self, *groups: dict[str, Any]) -> Found:
@@ -85,8 +86,15 @@ class Trial:
         await asyncio.sleep(paced_s - time.time())
 
     async def start_long_attempts(self) -> None:
+        """Starts the attempts that must survive the faults.
+
+        One may be its run's second grant. A worker that has just started moves its session from a
+        relay to the leader, and a grant that crosses this move is released before any handler runs.
+        """
         self.long_runs = await self._trigger([f"t{n}/long" for n in self.busy])
         await until("the long attempts run", lambda: self.counts()["started"] == len(self.busy))
+        runs = await asyncio.gather(*(self.company.client.get_run(r.name) for r in self.long_runs))
+        self._tokens = {run.name: run.attempts[-1].fencing_token for run in runs}
 
     def counts(self) -> Counter[str]:
         return sum((each.counts() for each in self.fleets), Counter())
@@ -172,13 +180,14 @@ class Trial:
         return found
 
     async def finish(self) -> list[str]:
-        """Lets the long attempts end, and describes each run that did not succeed at its first."""
+        """Lets the long attempts end, and describes the run of each that did not succeed."""
         for fleet in self.fleets:
             fleet.signal(signal.SIGUSR1)
         lost = []
         for handle in self.long_runs:
             run = await handle.wait(timeout=self.patience_s)
-            if (outcomes := [str(each.outcome) for each in run.attempts]) != ["SUCCEEDED"]:
+            attempts = [a for a in run.attempts if a.fencing_token >= self._tokens[run.name]]
+            if (outcomes := [str(each.outcome) for each in attempts]) != ["SUCCEEDED"]:
                 lost.append(f"{run.name}: {outcomes}")
         return lost
 
