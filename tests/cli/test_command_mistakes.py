@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from tests.cli.test_input_mistakes import HOLIDAYS
 from tests.support.cli import NOON, FakeClient, make_job, make_run
+from tocsin.calendar import Calendar
 from tocsin.cli import _arguments, _output, cli
 from tocsin.cli._options import Settings
 from tocsin.errors import NotAllowed
@@ -192,6 +193,17 @@ def real():
             return CliRunner().invoke(cli, line.split(), obj=settings)
 
         yield tocsin, client
+
+
+def test_a_job_is_offered_only_calendars_that_it_can_use(real):
+    tocsin, client = real
+    client.apply_calendar(Calendar(name="hr/holidays", crons=["* 12 * * *"]))
+    create = "--cron @daily --handler h --exclude"
+    assert "did you mean hr/holidays?" in tocsin(f"job create hr/pay {create} holiday").stderr
+    assert "did you mean hr/holidays?" in tocsin("calendar get holidays").stderr
+    done = tocsin(f"job create ops/daily {create} holidays")
+    assert "no calendar ops/holidays" in done.stderr
+    assert "hr/holidays" not in done.stderr
 
 
 def test_commands_on_a_cluster(real, tmp_path):

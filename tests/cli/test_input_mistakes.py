@@ -159,3 +159,20 @@ def test_a_crontab_dry_run_without_a_cluster_shows_the_plan_and_names_offline(to
     done = tocsin("crontab", "import", "-", "--tz=UTC", "--dry-run", stdin=SCRIPTS)
     assert "stock.php" in done.stdout
     assert "--offline" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "is_crontab"),
+    [
+        (SCRIPTS, True),
+        ("# nightly\nMAILTO=ops@example.com\n*/5 * * * MON-FRI /bin/poll\n", True),
+        ("@daily /bin/backup\n", True),
+        ("job: a\ncron: 0 3 * * *\n", False),
+        ("job: a\nhandler: h\nleese: 1m\ndescription: |\n  0 3 * * * was its line\n", False),
+    ],
+)
+def test_a_crontab_given_as_a_job_file_gets_the_command_that_imports_it(tocsin, text, is_crontab):
+    Path("my jobs").write_text(text)
+    done = tocsin("job", "apply", "-f", "my jobs")
+    assert done.exit_code == 2
+    assert ("tocsin crontab import 'my jobs'" in done.stderr) == is_crontab

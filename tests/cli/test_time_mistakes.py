@@ -100,3 +100,12 @@ def test_dates_in_utc_are_pointed_out_for_a_local_job(
     result = tocsin(f"job {command} shop/rollup --dry-run {period}")
     note = "dates are in UTC, but shop/rollup is scheduled in Europe/Berlin"
     assert (note in result.stderr) == is_noted
+
+
+def test_a_repair_of_a_namespace_points_out_its_first_local_job(tocsin, client):
+    zones = {"a": "UTC", "b": "Europe/Berlin", "c": "Asia/Tokyo"}
+    for name, zone in zones.items():
+        client.apply_job(f"shop/{name}", handler="h", schedule=Cron("0 0 1 * *", zone))
+    result = tocsin("job repair shop/ --dry-run --from 2020-12-28")
+    assert result.stderr.count("dates are in UTC") == 1
+    assert "shop/b is scheduled in Europe/Berlin" in result.stderr

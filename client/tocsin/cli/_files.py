@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +16,8 @@ from tocsin.cli import _output
 from tocsin.cli._values import ParamType
 
 HANDOVER_FOLDER = ".handover"  # An import's report and scripts, beside its job files.
+_BEFORE_ENTRIES = re.compile(r"$|#|\w+\s*=")  # a blank line, a comment or a variable
+_CRONTAB_ENTRY = re.compile(r"(@[a-z]+|[\d*][\d*,/-]*(\s+[\w*,/-]+){4})\s+\S")
 
 recursive_option = click.option(
     "-R",
@@ -53,6 +57,15 @@ def list_files(
     if ignored := [name for name in listing.ignored if Path(name).name != HANDOVER_FOLDER]:
         _output.note(f"note: skipped, hidden or not YAML or JSON: {', '.join(ignored)}")
     return listing
+
+
+def note_crontab(name: str, text: str) -> None:
+    """Gives the command that imports a file, if its first entry is a line of a crontab."""
+    lines = (line.strip() for line in text.splitlines())
+    first = next((line for line in lines if not _BEFORE_ENTRIES.match(line)), "")
+    if _CRONTAB_ENTRY.match(first):
+        command = f"tocsin crontab import {shlex.quote(name)}"
+        _output.note(f"note: this looks like a crontab, not a job file; import it with: {command}")
 
 
 def warn(warnings: Iterable[object]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import difflib
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -28,7 +28,7 @@ _KINDS = {"JOB_NOT_FOUND": ("job", "namespace"), "CALENDAR_NOT_FOUND": ("calenda
 _ROLE_IN_DEFAULT = re.compile(r"(viewer|operator|editor):default")
 
 
-def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> None:
+def add_hint(settings: Settings, error: Exception, arguments: Collection[str]) -> None:
     """Sets the hint of an error about a name, if the caller can see similar or deleted jobs."""
     if isinstance(error, NotFound) and (missing := _missing(error)):
         kind, name = missing
@@ -45,6 +45,9 @@ def add_hint(settings: Settings, error: Exception, arguments: Iterable[str]) -> 
         replace(settings, timeout_s=TIMEOUT_S).client() as client,
     ):
         names = _names(client, kind, name)
+        if kind == "calendar" and "calendar" not in arguments:
+            # A job can use only the calendars of its own namespace.
+            names = [each for each in names if each.partition("/")[0] == name.partition("/")[0]]
         if name:
             found = similar_names(name, names)
         else:

@@ -220,20 +220,22 @@ def note_midnight(to_time: datetime | None, used: datetime | None) -> None:
         _output.note(f"--to ends at 00:00 UTC on {day}; --through {day} includes that whole day")
 
 
-def note_zone(client: Client, name: str) -> None:
-    """Points out that a range without a zone is in UTC, if the job's days are in another zone."""
+def note_zone(client: Client, *names: str) -> None:
+    """Points out that a range without a zone is in UTC, if a job's days are in another zone."""
     if not click.get_current_context().meta.get(LACKS_ZONE):
         return
-    try:
-        job = client.get_job(name)
-    except ApiError:  # The command does not depend on it.
-        return
-    zones = [each.time_zone for each in job.schedules if isinstance(each, Cron)]
-    if zone := next((each for each in zones if each not in UTC_ZONES), None):
-        _output.note(
-            f"note: dates are in UTC, but {job.name} is scheduled in {zone}; "
-            f"for its local days, write them like '2026-11-29 {zone}'"
-        )
+    for name in names:
+        try:
+            job = client.get_job(name)
+        except ApiError:  # The command does not depend on it.
+            return
+        zones = [each.time_zone for each in job.schedules if isinstance(each, Cron)]
+        if zone := next((each for each in zones if each not in UTC_ZONES), None):
+            _output.note(
+                f"note: dates are in UTC, but {job.name} is scheduled in {zone}; "
+                f"for its local days, write them like '2026-11-29 {zone}'"
+            )
+            return
 
 
 def _note_unsuccessful(client: Client, counted: Backfill) -> None:

@@ -43,7 +43,7 @@ from tocsin._specs.job_variables import Variables
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
 from tocsin._specs.times import show_local, shown_duration, shown_instant
 from tocsin.cli import _complete, _denials, _output, _stranded, _suggest
-from tocsin.cli._files import BadInput, read_text, recursive_option, warn
+from tocsin.cli._files import BadInput, note_crontab, read_text, recursive_option, warn
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
@@ -677,6 +677,8 @@ def read_files(
         texts, progress, folders=folders, default_cwd=default_cwd, fill=variables.fill
     )
     warn(read.warnings)
+    for name in files if read.faults else ():
+        note_crontab(name, texts[source_name(name)])
     unused = {each.partition("=")[0] for each in var} - variables.used
     warn(f"no job uses --var {name}" for name in sorted(unused) if not read.faults)
     return read

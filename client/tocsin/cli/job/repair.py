@@ -87,7 +87,7 @@ def repair(
         first, *others = _selected(client, name)
         found = client.repair(first, from_time, to_time, other_jobs=others, validate_only=True)
         note_midnight(to_time, found.to_time)
-        note_zone(client, first)
+        note_zone(client, first, *others)
         steps = [
             _step(each) for each in found.jobs if _counts(each, _PLANNED) and not each.left_out
         ]
