@@ -401,6 +401,40 @@ def test_a_worker_is_missing_only_after_its_time_to_return(election, monkeypatch
     run(script, interval_s=1)
 
 
+@pytest.mark.parametrize("is_alive", [True, False])
+def test_a_worker_whose_relay_falls_silent_gets_its_time_to_return(is_alive, monkeypatch):
+    begin = SessionStream.__init__
+
+    def begin_relayed(stream, service, requests, context):
+        context.forwarded = True
+        begin(stream, service, requests, context)
+
+    def script(sim):
+        create(sim, "tick", "red", schedules=[Cron("*/3 * * * * *")])
+        workers = fleet(sim, 6, own_hosts=True)
+        sim.run_for(15)
+        last = max(workers, key=lambda each: each.session.home.pace().return_after)
+        pace = last.session.home.pace()
+        assert pace.return_after > 15
+        patience_s = 2 * pace.interval + pace.return_after + 20
+        key, roster = ("green", f"h{workers.index(last)}"), sim.history.state.roster
+
+        def is_absent():
+            return bool(roster.hosts[key].absent_since_ms)
+
+        if is_alive:
+            last.endpoint.stall()
+            assert sim.run_until(lambda: is_absent() or last.session.welcomes == 2, patience_s)
+            assert not is_absent()
+        else:
+            last.kill(silent=True)
+            assert sim.run_until(is_absent, patience_s)
+
+    monkeypatch.setattr(SessionStream, "__init__", begin_relayed)
+    monkeypatch.setattr(WorkerProcess, "_replace", lambda _: None)
+    run(script, interval_s=1, return_s=10)
+
+
 @pytest.mark.parametrize("connected", [False, True])
 def test_a_resting_worker_drains_at_once(connected):
     def script(sim):

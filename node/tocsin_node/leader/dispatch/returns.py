@@ -58,7 +58,7 @@ class Returns:
             if until_ms <= now_ms or len(self._expected) >= EXPECTED_MAX:
                 self.forget(oldest.instance_id)
         features = session.features.union([host_feature(session.host)] if session.host else ())
-        away = replace(session, features=features, credit=0, is_away=True)
+        away = replace(session, features=features, credit=0, is_away=True, quiet=False)
         self._expected[away.instance_id] = away, now_ms + delay_ms + CONNECT_MS
         for key in _keys(away):
             self._index.setdefault(key, {})[away.instance_id] = None

@@ -170,11 +170,16 @@ class SessionStream:
         dispatcher, pace = self._service.dispatcher, self._pace
         dispatcher.sessions.detach(session)
         dispatcher.paces.forget(session)
-        is_gone = session.draining or session.quiet or dispatcher.sessions.get(session.instance_id)
+        # A relayed stream also falls silent when only the node that relays it has frozen.
+        is_dead = session.quiet and not self._is_relayed()
+        is_gone = is_dead or session.draining or dispatcher.sessions.get(session.instance_id)
         if pace is not None and dispatcher.started and not is_gone:
-            if self._refusal is None:
+            if self._refusal is None and not session.quiet:
                 dispatcher.standbys.attach(session.instance_id)
             dispatcher.sessions.returns.expect(session, pace.interval_ms + pace.return_after_ms)
+
+    def _is_relayed(self) -> bool:
+        return self._context.forwarded or self._context.relay
 
     async def _write_checkpoints(self) -> None:
         try:
@@ -535,7 +540,7 @@ class SessionStream:
             reads_logs=self._logs.are_accepted(),
             sends_confirmations=hello.reads_confirmations,
             shard=replica.config.shard_id,
-            relayed=hello.reads_shards and (self._context.forwarded or self._context.relay),
+            relayed=hello.reads_shards and self._is_relayed(),
         )
         if hello.reads_shards and replica.state.sharding.is_sharded:
             welcome.shards.CopyFrom(self._shard_list())
