@@ -99,6 +99,27 @@ async def test_an_after_job_lacks_the_times_of_its_upstream_job(shop):
     assert not any("deleted" in shop.tocsin(each) for each in VIEWS)
 
 
+@pytest.mark.parametrize("who", ["", "fails"])
+async def test_times_that_an_after_run_covered_are_no_gap_once_its_own_runs_again(shop, who):
+    other, backup = {"cron": HOURLY}, {"after": ["shop/other"], "max_attempts": 1}
+    shop.deploy("good", other=other, backup=backup)
+    shop.deploy("good", other=other)
+    shop.tocsin("queue pause default")
+    await shop.cluster.advance("3h")
+    shop.deploy("good", other=other, backup=backup)
+    shop.tocsin("queue resume default")
+    await shop.cluster.advance(60)
+    assert shop.hours("backup") == [1]  # It covers the next two times.
+    shop.deploy("good", other=other, backup=backup | {"args": {"version": "bad", "who": who}})
+    for count in 2, 3:
+        shop.tocsin(
+            "job backfill shop/other --from 2027-01-01T01:00Z --to 2027-01-01T01:30Z --again"
+        )
+        await shop.cluster.advance(5)
+        assert len(shop.hours("backup")) == count
+        assert "never ran" not in shop.tocsin("job audit shop/")
+
+
 async def test_an_interval_without_a_start_can_only_be_triggered(shop):
     output = await lose_three_hours(shop, {"every": "50m"})
     assert "3 times from 2027-01-01T02:10:00Z to 2027-01-01T03:50:00Z never ran" in output

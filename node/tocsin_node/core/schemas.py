@@ -262,3 +262,5 @@ OWNED_INCIDENTS = 11
 LISTED_PARTS = 11
 # A deleted job left no record of the times that it had yet to run.
 DELETED_SCHEDULES = 11
+# A second run for an `after` time erased the record of the other times that the first had covered.
+FORMER_REACH = 11

@@ -198,10 +198,7 @@ def _of_follower(state: State, deletion: Removed, spec: JobSpec, until_ms: int) 
     stored = after_results.of(state, name, upstream.name)
     # If the upstream job was deleted too, its own gap has the times before its return.
     after_ms = max(deletion.time_ms, upstream.create_time_ms, stored.floor_ms)
-    filled = [
-        (each.period(each.first_ms).from_ms, each.period(each.last_ms).to_ms)
-        for each in stored.series
-    ]
+    filled = [(row.first_ms - row.reach[0], row.last_ms + row.reach[1]) for row in stored.series]
     # A time whose upstream run is unfinished will still start the job.
     for job in {name, upstream.name, source.name}:
         filled += _unfinished_periods(state, job)

@@ -27,7 +27,7 @@ PUBLIC_NAMES = {
     "count": "parts",
     "names": "parts",
 }
-FAILED_ONCE = 40099, 50076, 50091, 50118, 70079, 80405, 82190, 1798972673183
+FAILED_ONCE = 40099, 50076, 50091, 50118, 70079, 80405, 82190, 1798972673183, 1798978389070
 
 
 @pytest.mark.parametrize("seed", [*range(160), *FAILED_ONCE])

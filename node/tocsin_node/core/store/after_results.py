@@ -63,10 +63,19 @@ def run_ended(state: State, run: Run, period: Period) -> None:
     result = RunState.SUCCEEDED if never_started and _has_succeeded(kept, period) else run.state
     if run.state is RunState.SUCCEEDED and period.count > 1 and not period.is_merged:
         kept = _settled(kept, period)
-    kept = with_result(kept, _single(time_ms, period, result))
+    new = _single(time_ms, period, result)
+    if old and state.schema >= schemas.FORMER_REACH:
+        new = _with_former_reach(new, old, job)
+    kept = with_result(kept, new)
     if old and old.result is not RunState.SUCCEEDED and not _contains(period, old.period(time_ms)):
         kept = _with_covered_failure(kept, old.period(time_ms), old.result)
     _put(state, job, kept)
+
+
+def _with_former_reach(new: Series, old: Series, job: Job) -> Series:
+    wider = replace(new, former_reach=old.reach)
+    is_needed = wider.reach != new.reach and new.first_ms - old.reach[0] <= job.create_time_ms
+    return wider if is_needed else new
 
 
 def repeats_failure(state: State, run: Run) -> bool:
@@ -158,7 +167,7 @@ def _joined(left: Series, right: Series) -> Series | None:
     step_ms = right.first_ms - left.last_ms
     if (left.result, left.shape, left.is_merged) != (right.result, right.shape, right.is_merged):
         return None
-    if left.is_handled != right.is_handled:
+    if (left.is_handled, left.former_reach) != (right.is_handled, right.former_reach):
         return None
     if any(each.first_ms < each.last_ms and each.step_ms != step_ms for each in (left, right)):
         return None

@@ -35,6 +35,14 @@ class Series(Record, frozen=True):
     is_handled: Annotated[bool, Since(9)] = (
         False  # They count as successes; see recovery/handled.py.
     )
+    # How far the runs that these replaced reached, if further. It is kept only for times from
+    # before the job's creation, which would otherwise seem never to have run (planning/gaps.py).
+    former_reach: Annotated[tuple[int, int], Since(11)] = (0, 0)
+
+    @property
+    def reach(self) -> tuple[int, int]:
+        """How far before and after its nominal time any run for one of these times has covered."""
+        return max(self.shape[0], self.former_reach[0]), max(self.shape[1], self.former_reach[1])
 
     def between(self, after_ms: int, until_ms: int) -> range:
         """The times in (after_ms, until_ms]."""
