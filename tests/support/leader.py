@@ -324,7 +324,7 @@ class FakeContext:
     """The writing side of a call; a reader that stops reading is `blocked`."""
 
     caller = ANONYMOUS
-    forwarded = False
+    forwarded = relay = False
 
     def __init__(self) -> None:
         self.frames: deque[worker_pb2.SessionResponse] = deque()
