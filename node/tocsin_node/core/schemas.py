@@ -264,3 +264,5 @@ LISTED_PARTS = 11
 DELETED_SCHEDULES = 11
 # A second run for an `after` time erased the record of the other times that the first had covered.
 FORMER_REACH = 11
+
+# Release 0.9.0
