@@ -291,7 +291,7 @@ def test_the_chart_installs_upgrades_and_rolls_back(chart_plane, operator):
 
     def held():
         return {
-            env_of(chart_plane.get("Pod", n)["spec"])["TOCSIN_HOLD_SCHEMA"] == "10" for n in NODES
+            env_of(chart_plane.get("Pod", n)["spec"])["TOCSIN_HOLD_SCHEMA"] == "11" for n in NODES
         }
 
     init, install, *_ = documented("helm install tocsin deploy/helm/tocsin -n tocsin --set image")
