@@ -189,6 +189,11 @@ class _Fleet:
     changed: set[Session] = field(default_factory=set)
 
 
+# A function that returns the worker sessions that serve a queue and handler. It returns None on a
+# node that is not the leader.
+Serving = Callable[[str, str], Sequence[Session] | None]
+
+
 class Sessions:
     """The worker sessions that this leader has accepted in the current term.
 

@@ -16,8 +16,8 @@ from tocsin_node.core import command as commands
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.rules.by_request import updating
 from tocsin_node.core.rules.by_request.stranded import is_outdated
+from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
-from tocsin_node.leader.stalls.explanations import Serving
 from tocsin_node.leader.stalls.findings import JobsByRoute
 from tocsin_node.leader.stalls.progress import Progress
 from tocsin_node.leader.stalls.suspects import Seen, suspects

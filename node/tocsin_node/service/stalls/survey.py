@@ -9,9 +9,9 @@ from itertools import islice
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ScopeKind, namespace_of
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
-from tocsin_node.leader.stalls.explanations import Serving
 from tocsin_node.leader.stalls.findings import JobsByRoute
 from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
 from tocsin_node.leader.stalls.suspects import NAMES_PER_STEP, Seen, suspects, suspects_among
