@@ -65,7 +65,7 @@ def comparable(message):
     for field, value in message.ListFields():
         if field.name.endswith(("_time", "lateness")) or field.name in (
             *("etag", "uid", "revision", "runs", "last_run", "resources", "longest_wait"),
-            *("late_count", "late_runs", "hours", "next_page_token"),
+            *("late_count", "late_runs", "late_jobs", "hours", "next_page_token"),
         ):
             message.ClearField(field.name)
         elif field.message_type and not field.message_type.GetOptions().map_entry:

@@ -136,7 +136,7 @@ def test_late_runs_stay_listed_unless_a_stall_explains_them():
     ):
         summary = overview_pb2.GetOverviewResponse(late_runs=examples, late_count=count)
         found = attention.arrange(summary, stalls, {"x", "y"}, [])
-        assert (found.late_runs, found.has_late_runs) == expected
+        assert ([job.run for job in found.late_jobs], found.has_late_runs) == expected
 
 
 async def test_a_state_has_a_plain_word(site):

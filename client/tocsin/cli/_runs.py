@@ -134,17 +134,21 @@ def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     if found.listing:
         hint = f"; see tocsin run get {run.name}@{LISTING}" if found.start_time else ""
         children = f"not listed{hint}"
-    more = found.failed_count - len(found.failed)
+    ended_count = found.succeeded_count + found.failed_count + found.cancelled_count
     fields: list[tuple[str, str | list[str]]] = [
         ("children", children),
-        (
-            "failed",
-            ", ".join(found.failed) + (f" and {more} more" if more and found.failed else ""),
-        ),
+        ("failed", _some_of(found.failed, found.failed_count)),
+        ("unfinished", _some_of(found.unfinished, found.count - ended_count)),
+        ("cancelled", _some_of(found.cancelled, found.cancelled_count)),
         ("error", _output.lines_of(found.error.message) if found.error else ""),
         ("took", shown_elapsed(took(run)) if took(run) is not None else ""),
     ]
     return [field for field in fields if field[1]]
+
+
+def _some_of(names: Sequence[str], count: int) -> str:
+    more = count - len(names)
+    return ", ".join(names) + (f" and {more} more" if names and more > 0 else "")
 
 
 def print_attempts(attempts: Sequence[Attempt]) -> None:

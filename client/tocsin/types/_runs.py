@@ -127,6 +127,9 @@ class Children:
         start_time: When the parent started, or started again after a retry.
         listing: The run lists its own parts, and has no list yet. The other attributes then
             describe its only child, `_list`.
+        unfinished: Up to 10 parts or hosts that have not ended: those that have run longest, then
+            those that wait. Only `get_run` sets it.
+        cancelled: The first 10 that were cancelled and are still kept. Only `get_run` sets it.
     """
 
     count: int
@@ -137,6 +140,8 @@ class Children:
     error: AttemptError | None = field(default=None, compare=False)
     start_time: datetime | None = field(default=None, compare=False)
     listing: bool = False
+    unfinished: tuple[str, ...] = field(default=(), compare=False)
+    cancelled: tuple[str, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)

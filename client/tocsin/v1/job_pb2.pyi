@@ -2279,6 +2279,11 @@ class Subscribers(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    CENTRAL_PAGING_FIELD_NUMBER: _builtins.int
+    central_paging: _builtins.bool
+    """Central paging is on: the node has `metrics.jobs`, and was scraped or started in the last 10
+    minutes. `ListStalls` then leaves out the kinds `unwatched` and `blocked_unwatched`.
+    """
     @_builtins.property
     def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Subscribers.Subscription]:
         """Sorted by name."""
@@ -2287,10 +2292,11 @@ class Subscribers(_message.Message):
         self,
         *,
         subscriptions: _abc.Iterable[Global___Subscribers.Subscription] | None = ...,
+        central_paging: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["central_paging", b"central_paging", "subscriptions", b"subscriptions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -135,6 +135,36 @@ class GetOverviewResponse(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
+    class LateJob(_message.Message):
+        """A job that has late runs."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        RUN_FIELD_NUMBER: _builtins.int
+        RUN_COUNT_FIELD_NUMBER: _builtins.int
+        HELD_UP_BY_FIELD_NUMBER: _builtins.int
+        run_count: _builtins.int
+        """How many of the job's runs are late."""
+        held_up_by: _builtins.str
+        """The job's run that must end before `run` can start. Empty if it waits for something else."""
+        @_builtins.property
+        def run(self) -> Global___RunSummary:
+            """The one that has waited longest."""
+
+        def __init__(
+            self,
+            *,
+            run: Global___RunSummary | None = ...,
+            run_count: _builtins.int = ...,
+            held_up_by: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["run", b"run"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["held_up_by", b"held_up_by", "run", b"run", "run_count", b"run_count"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
     class Hour(_message.Message):
         """The retained runs of one hour."""
 
@@ -282,6 +312,7 @@ class GetOverviewResponse(_message.Message):
     QUEUE_WAITING_FIELD_NUMBER: _builtins.int
     DEFERRED_COUNT_FIELD_NUMBER: _builtins.int
     QUEUE_DEFERRED_FIELD_NUMBER: _builtins.int
+    LATE_JOBS_FIELD_NUMBER: _builtins.int
     job_count: _builtins.int
     """All jobs."""
     paused_count: _builtins.int
@@ -336,6 +367,10 @@ class GetOverviewResponse(_message.Message):
     def queue_deferred(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """The same by queue, for the 1,000 largest."""
 
+    @_builtins.property
+    def late_jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___GetOverviewResponse.LateJob]:
+        """The 5 jobs whose late runs have waited longest. Nodes before release 0.9.0 leave it empty."""
+
     def __init__(
         self,
         *,
@@ -357,10 +392,11 @@ class GetOverviewResponse(_message.Message):
         queue_waiting: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         deferred_count: _builtins.int = ...,
         queue_deferred: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        late_jobs: _abc.Iterable[Global___GetOverviewResponse.LateJob] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["scan_time", b"scan_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alert_count", b"alert_count", "alert_jobs", b"alert_jobs", "dead_letter_count", b"dead_letter_count", "deferred_count", b"deferred_count", "failing_count", b"failing_count", "failures", b"failures", "hours", b"hours", "job_count", b"job_count", "late_count", b"late_count", "late_runs", b"late_runs", "namespace_jobs", b"namespace_jobs", "paused_count", b"paused_count", "queue_deferred", b"queue_deferred", "queue_jobs", b"queue_jobs", "queue_waiting", b"queue_waiting", "running_count", b"running_count", "scan_time", b"scan_time", "waiting_count", b"waiting_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alert_count", b"alert_count", "alert_jobs", b"alert_jobs", "dead_letter_count", b"dead_letter_count", "deferred_count", b"deferred_count", "failing_count", b"failing_count", "failures", b"failures", "hours", b"hours", "job_count", b"job_count", "late_count", b"late_count", "late_jobs", b"late_jobs", "late_runs", b"late_runs", "namespace_jobs", b"namespace_jobs", "paused_count", b"paused_count", "queue_deferred", b"queue_deferred", "queue_jobs", b"queue_jobs", "queue_waiting", b"queue_waiting", "running_count", b"running_count", "scan_time", b"scan_time", "waiting_count", b"waiting_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -870,6 +870,8 @@ class Children(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     START_TIME_FIELD_NUMBER: _builtins.int
     LISTING_FIELD_NUMBER: _builtins.int
+    UNFINISHED_FIELD_NUMBER: _builtins.int
+    CANCELLED_FIELD_NUMBER: _builtins.int
     count: _builtins.int
     """The number of children. 0 for an `each_host` run that has yet to select its hosts, and after
     an empty list of parts.
@@ -898,6 +900,16 @@ class Children(_message.Message):
     def start_time(self) -> _timestamp_pb2.Timestamp:
         """When the parent started, or started again after a retry. Unset before command schema 7."""
 
+    @_builtins.property
+    def unfinished(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 10 parts or hosts that have not ended: those that have run longest, then those that wait.
+        Only `GetRun` sets it.
+        """
+
+    @_builtins.property
+    def cancelled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The first 10 that count in `cancelled_count` and are still kept. Only `GetRun` sets it."""
+
     def __init__(
         self,
         *,
@@ -909,10 +921,12 @@ class Children(_message.Message):
         error: Global___AttemptError | None = ...,
         start_time: _timestamp_pb2.Timestamp | None = ...,
         listing: _builtins.bool = ...,
+        unfinished: _abc.Iterable[_builtins.str] | None = ...,
+        cancelled: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "count", b"count", "error", b"error", "failed", b"failed", "failed_count", b"failed_count", "listing", b"listing", "start_time", b"start_time", "succeeded_count", b"succeeded_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "cancelled_count", b"cancelled_count", "count", b"count", "error", b"error", "failed", b"failed", "failed_count", b"failed_count", "listing", b"listing", "start_time", b"start_time", "succeeded_count", b"succeeded_count", "unfinished", b"unfinished"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,6 +14,7 @@ from tocsin.v1.overview_pb2 import GetOverviewResponse
 from tocsin_node.core.model import Job, Run, RunState, namespace_of
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pipelines import needs
+from tocsin_node.core.rules.policies import exclusion
 from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
@@ -46,6 +47,12 @@ class _Hour:
     max_lateness_ms: int = 0
 
 
+@dataclass(slots=True)
+class _LateJob:
+    run: Run  # the one that has waited longest
+    run_count: int = 0
+
+
 class Summary:
     def __init__(self, state: State, caller: Caller, now_ms: int) -> None:
         self._state, self._caller, self._now_ms = state, caller, now_ms
@@ -58,6 +65,7 @@ class Summary:
         self._queue_deferred = Counter[str]()
         self._groups: dict[tuple[str, str], GetOverviewResponse.FailureGroup] = {}
         self._late: list[Run] = []
+        self._late_jobs: dict[str, _LateJob] = {}
 
     def scan(self, jobs: Iterable[Job]) -> Iterator[None]:
         """Adds the jobs and their runs to the summary.
@@ -87,6 +95,7 @@ class Summary:
         groups = nlargest(GROUPS_SHOWN, self._groups.values(), key=lambda group: group.job_count)
         response.failures.extend(groups)
         response.late_runs.extend(_runs.run_summary(run, self._now_ms) for run in self._late)
+        response.late_jobs.extend(map(self._late_job, self._latest_jobs()))
         for number, hour in self._hours.items():
             proto = response.hours.add(
                 succeeded_count=hour.ended[RunState.SUCCEEDED],
@@ -153,10 +162,41 @@ class Summary:
             return
         if _runs.awaits_start(run):
             if _runs.is_late(run, late_ms):
-                self._response.late_count += 1
-                insort(self._late, run, key=lambda late: late.due_time_ms)
-                del self._late[EXAMPLES:]
+                self._add_late(run)
         elif hour := self._hours.get((run.due_time_ms + late_ms) // HOUR_MS):
             hour.started += 1
             hour.total_lateness_ms += late_ms
             hour.max_lateness_ms = max(hour.max_lateness_ms, late_ms)
+
+    def _add_late(self, run: Run) -> None:
+        self._response.late_count += 1
+        insort(self._late, run, key=lambda late: late.due_time_ms)
+        del self._late[EXAMPLES:]
+        if run.job not in self._late_jobs:
+            # Jobs are scanned one after the other, so the counts of the others are final.
+            self._late_jobs = {each.run.job: each for each in self._latest_jobs()}
+            self._late_jobs[run.job] = _LateJob(run)
+        late = self._late_jobs[run.job]
+        late.run_count += 1
+        if run.due_time_ms < late.run.due_time_ms:
+            late.run = run
+
+    def _latest_jobs(self) -> list[_LateJob]:
+        return sorted(self._late_jobs.values(), key=lambda late: late.run.due_time_ms)[:EXAMPLES]
+
+    def _late_job(self, late: _LateJob) -> GetOverviewResponse.LateJob:
+        return GetOverviewResponse.LateJob(
+            run=_runs.run_summary(late.run, self._now_ms),
+            run_count=late.run_count,
+            held_up_by=self._held_up_by(late.run.name),
+        )
+
+    def _held_up_by(self, name: str) -> str:
+        state = self._state
+        run = state.runs.get(name)
+        if run is None or not _runs.awaits_start(run):  # It has moved on during the scan.
+            return ""
+        other = exclusion.excluded_by(state, run)
+        if other is None or self._caller.is_hidden(state, state.runs[other]):
+            return ""
+        return other

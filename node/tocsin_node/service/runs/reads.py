@@ -36,7 +36,7 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.history import export as archived_export
 from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.job_scope import JobScope
-from tocsin_node.service.runs import timers
+from tocsin_node.service.runs import parts, timers
 
 SMALL_PAYLOAD_BYTES = 4096
 SCANNED_AT_ONCE = 128
@@ -90,6 +90,8 @@ class RunReads(ServiceBase):
         if run is None or self._is_hidden(name, context):
             raise RequestError("RUN_NOT_FOUND", f"no run {name}", detail={"run": name})
         proto = self.shown(run, sees)
+        if run.is_parent:
+            parts.name_children(self._replica.state, run, proto.children)
         blockage = self._dispatcher.causes().of_run(run, sees) if run.awaits_needs else None
         if blockage is not None and blockage.is_named:
             proto.blocked_by = blockage.run

@@ -33,6 +33,7 @@ from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.paging.problems import ProblemScan
 from tocsin_node.service.stalls import failing, shebangs, short_leases, undone
+from tocsin_node.service.stalls.central_paging import CentralPaging
 from tocsin_node.service.stalls.reconciling import Reconciling
 from tocsin_node.service.stalls.short_leases import ShortLeases
 from tocsin_node.service.stalls.survey import StallScan, by_namespace
@@ -57,6 +58,7 @@ class Stalls(ServiceBase):
         self._serving = serving
         self._names = names
         self.reconciling = Reconciling(replica, slices, sweeps, names)
+        self.central_paging = CentralPaging(replica)
         self._short_leases = ShortLeases(replica)
         self._scripts = shebangs.Scripts()
         self._by_route = JobsByRoute()
@@ -118,7 +120,8 @@ class Stalls(ServiceBase):
         elif request.undone:
             response = await undone.scan(state, now_ms, scope, pace)
         elif request.notifications:
-            unheard = UnheardScan(state, now_ms, self.diagnosis(caller), scope)
+            is_paged = self.central_paging.is_on()
+            unheard = UnheardScan(state, now_ms, self.diagnosis(caller), scope, is_paged=is_paged)
             await pace.run(unheard.scan())
             response = unheard.response()
         else:

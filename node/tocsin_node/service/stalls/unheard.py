@@ -31,10 +31,14 @@ _NO_BLOCKED = "blocked_unwatched"
 class UnheardScan:
     """Finds why failures go unreported, in one namespace or in all, and groups the jobs by cause.
 
-    A caller with only the monitor role gets the counts, but no job names.
+    A caller with only the monitor role gets the counts, but no job names. With `is_paged`, central
+    paging watches every job, so only subscriptions that cannot deliver are found.
     """
 
-    def __init__(self, state: State, now_ms: int, diagnosis: Diagnosis, scope: JobScope) -> None:
+    def __init__(
+        self, state: State, now_ms: int, diagnosis: Diagnosis, scope: JobScope, *, is_paged: bool
+    ) -> None:
+        self._is_paged = is_paged
         self._state, self._now_ms, self._diagnosis = state, now_ms, diagnosis
         self._scope, self._caller = scope, scope.caller
         self._groups: dict[tuple[str, str], Group] = {}
@@ -71,7 +75,9 @@ class UnheardScan:
                 yield state.job(name) if self._scope.covers(name) else None
 
     def _is_heard(self, watched: str, kind: EventKind, labels: selection.Labels = ()) -> bool:
-        """Whether an active subscription sends an event for a job, a namespace or ALL_WATCHERS."""
+        """Whether anyone hears of an event for a job, a namespace or ALL_WATCHERS."""
+        if self._is_paged:
+            return True
         for each in map(self._state.subscription, selection.watchers(self._state, watched, labels)):
             notify = each.template.notify
             if notify and not each.paused and notifications.receives(notify, kind):

@@ -136,6 +136,8 @@ def overview(responses: list[_Overview]) -> Message:
     _set(merged.failures, failures, _summary.GROUPS_SHOWN)
     late = sorted(_all(responses, "late_runs"), key=lambda run: _ms(run.due_time))
     _set(merged.late_runs, late, _summary.EXAMPLES)
+    late_jobs = sorted(_all(responses, "late_jobs"), key=lambda job: _ms(job.run.due_time))
+    _set(merged.late_jobs, late_jobs, _summary.EXAMPLES)
     _set(merged.alert_jobs, sorted(_all(responses, "alert_jobs")), _summary.EXAMPLES)
     hours = sorted(_all(responses, "hours"), key=lambda hour: hour.start_time.seconds)
     by_hour = grouped(hours, lambda hour: hour.start_time.seconds)

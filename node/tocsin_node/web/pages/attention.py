@@ -26,7 +26,7 @@ class Attention:
     stalls: list[Stalled]
     alert_jobs: list[str]  # those that no other entry names
     has_alerts: bool
-    late_runs: list[overview_pb2.RunSummary]  # those that no other entry explains
+    late_jobs: list[Summary.LateJob]  # those that no other entry explains
     has_late_runs: bool
 
 
@@ -42,22 +42,24 @@ def arrange(
         (blocked.get(group.stall.subject, others) if is_consequence else others).append(group)
     named = {*blocked, *(job for group in stalls for job in group.jobs)}
     alerts = [job for job in summary.alert_jobs if job not in named]
+    examples = _late_jobs(summary)
     late = [
-        run
-        for run in summary.late_runs
-        if run.queue not in unserved and not any(_delays(group, run) for group in stalls)
+        job
+        for job in examples
+        if job.run.queue not in unserved and not any(_delays(group, job.run) for group in stalls)
     ]
     # The summary has only a few examples, so the counts decide whether there are others.
     explained = sum(group.stall.run_count for group in stalls if group.stall.kind != "needs_unmet")
     explained += sum(summary.queue_waiting.get(queue, 0) for queue in unserved)
     explained -= sum(summary.queue_deferred.get(queue, 0) for queue in unserved)
+    in_examples = sum(job.run_count for job in examples)
     return Attention(
         failures,
         others,
         alerts,
         bool(alerts) or summary.alert_count > len(summary.alert_jobs),
         late,
-        bool(late) or summary.late_count > max(explained, len(summary.late_runs)),
+        bool(late) or summary.late_count > max(explained, in_examples),
     )
 
 
@@ -101,6 +103,15 @@ def undone(summary: Summary, groups: Sequence[Stalled]) -> Undone:
         elif stall.kind in ("unrepaired", "failed_runs", "dropped_runs"):
             found.others.append(stall)  # An older leader returns its stalls instead.
     return found
+
+
+def _late_jobs(summary: Summary) -> list[Summary.LateJob]:
+    if summary.late_jobs:
+        return list(summary.late_jobs)
+    jobs: dict[str, Summary.LateJob] = {}
+    for run in summary.late_runs:  # A node before release 0.9.0 lists only runs.
+        jobs.setdefault(_job_of(run.name), Summary.LateJob(run=run)).run_count += 1
+    return list(jobs.values())
 
 
 def _by_queue(stalls: Iterable[Stalled], served: Collection[str]) -> list[Stalled]:

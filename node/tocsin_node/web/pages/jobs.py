@@ -54,7 +54,11 @@ async def search(view: View) -> Response:
             if any(group.stall.kind in ("no_worker", "stranded") for group in groups):
                 found = await view.get(request)  # Only the leader knows the workers.
         return view.render(
-            "jobs", found=found, problem="", only_namespace=_only_namespace(view, found)
+            "jobs",
+            found=found,
+            problem="",
+            only_namespace=_only_namespace(view, found),
+            trigger_warning=trigger.warning,
         )
     except InvalidArgument as error:
         return view.render(
@@ -100,6 +104,7 @@ async def job(view: View) -> Response:
         "job",
         job=found.job,
         subscribers=_subscribers(found),
+        has_central_paging=found.subscribers.central_paging,
         dependants=found.dependants,
         definition=definition_of(found.job, view.settings.config),
         timeline=timeline,
@@ -108,6 +113,7 @@ async def job(view: View) -> Response:
         timers=timers,
         changes=changes,
         backfill=filling.backfill,
+        trigger_warning=trigger.warning(found.job),
         has_input=trigger.has_input(view, found.job),
         params=[describe(from_param(each)) for each in found.job.params],
         preview=preview,

@@ -18,6 +18,7 @@ from markupsafe import Markup
 from tocsin._display import ORDINARY, escape, last_line, params_text, render, shorten
 from tocsin._input.sizes import shown_size
 from tocsin._specs.job_words import input_words
+from tocsin_node.web.pages import links
 
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 # A message may begin with the name of a job, node or host, so only these words are capitalised.
@@ -144,6 +145,7 @@ TEMPLATES.filters.update(
     sentence=_sentence,
     reason=_reason,
     split_at_awaited=_AWAITED.split,
+    split_at_urls=links.pieces,
     counted=_counted,
     size=shown_size,
     pretty=_pretty,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+from collections.abc import Iterable
 
 from starlette.responses import Response
 
@@ -12,6 +13,7 @@ from tocsin._convert.params import key_term
 from tocsin._specs.job_words import input_words
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 50
@@ -87,14 +89,38 @@ async def run(view: View) -> Response:
 
 
 async def _children(view: View, parent: run_pb2.Run) -> list[run_pb2.Run]:
-    """Some children of a run, those that failed first."""
-    found: dict[str, run_pb2.Run] = {}
-    for terms in ("state=FAILED", "") if parent.HasField("children") else ():
-        request = run_pb2.ListRunsRequest(
-            parent=parent.name.rpartition("/")[0],
-            filter=f"parent={parent.name} {terms}",
-            page_size=CHILDREN_SHOWN,
-            with_archived=True,
-        )
-        found |= {child.name: child for child in (await view.get(request)).runs}
-    return list(found.values())[:CHILDREN_SHOWN]
+    """Some children of a run: failed, unfinished and cancelled ones, and then the others."""
+    if not parent.HasField("children"):
+        return []
+    counts = parent.children
+    unfinished = await _named_children(view, parent, counts.unfinished)
+    failed = await _listed_children(view, parent, "state=FAILED")
+    # Many failures must not hide the part that the run still waits for.
+    shown = [*failed[: CHILDREN_SHOWN - len(unfinished)], *unfinished]
+    if counts.cancelled_count and len(shown) < CHILDREN_SHOWN:
+        shown += await _listed_children(view, parent, "state=CANCELLED")
+    if len(shown) < CHILDREN_SHOWN:
+        others = await _listed_children(view, parent)
+        shown += sorted(others, key=lambda child: child.state == run_pb2.RUN_STATE_SUCCEEDED)
+    return list({child.name: child for child in shown}.values())[:CHILDREN_SHOWN]
+
+
+async def _named_children(
+    view: View, parent: run_pb2.Run, parts: Iterable[str]
+) -> list[run_pb2.Run]:
+    found = []
+    for part in parts:
+        request = run_pb2.GetRunRequest(name=parent.name + CHILD_MARK + part)
+        with contextlib.suppress(NotFound):  # It has ended and was evicted meanwhile.
+            found.append((await view.get(request)).run)
+    return found
+
+
+async def _listed_children(view: View, parent: run_pb2.Run, terms: str = "") -> list[run_pb2.Run]:
+    request = run_pb2.ListRunsRequest(
+        parent=parent.name.rpartition("/")[0],
+        filter=f"parent={parent.name} {terms}",
+        page_size=CHILDREN_SHOWN,
+        with_archived=True,
+    )
+    return list((await view.get(request)).runs)

@@ -27,7 +27,17 @@ class Stored(NamedTuple):
 async def form(view: View) -> Response:
     view.require("operator", view.name)
     job = (await view.get(job_pb2.GetJobRequest(name=view.name))).job
-    return view.render("trigger", job=job, stored=stored_of(view, job))
+    return view.render("trigger", job=job, stored=stored_of(view, job), warning=warning(job))
+
+
+def warning(job: job_pb2.Job) -> str:
+    """What to know before triggering a job; "" if there is no reason to ask."""
+    if not job.HasField("parts"):
+        return ""
+    return (
+        f"A trigger runs all parts of {job.name} again, with new idempotency keys, so parts that "
+        "have succeeded repeat their work."
+    )
 
 
 def has_input(view: View, job: job_pb2.Job) -> bool:

@@ -34,7 +34,7 @@ function chosen() {
 }
 
 // Resolves to the chosen fields, or to null if the user goes back.
-function confirmed(question, names = [], rpc = "") {
+export function confirmed(question, names = [], rpc = "") {
   const dialog = $("#confirm");
   const options = $(`template[data-options="${rpc}"]`);
   $("#options").replaceChildren(options?.content.cloneNode(true) ?? "");
@@ -111,7 +111,10 @@ on("click", "[data-bulk]:not([aria-busy])", async (button) => {
   const boxes = selected(only);
   const timers = boxes.filter((box) => "timer" in box.dataset).length;
   const chosenRows = counted(boxes.length, noun) + (timers ? `, including ${timers} future timer${timers === 1 ? "" : "s"}` : "");
-  const fields = await confirmed(confirm.replace("%s", chosenRows), boxes.map((box) => box.value), rpc);
+  const warnings = rpc === "JobService/TriggerJob" ? boxes.map((box) => box.dataset.triggerWarning).filter(Boolean) : [];
+  const others = warnings.length > 1 ? [`${counted(warnings.length - 1, "other job")} may also repeat work.`] : [];
+  const question = [...warnings.slice(0, 1), ...others, confirm.replace("%s", chosenRows)].join(" ");
+  const fields = await confirmed(question, boxes.map((box) => box.value), rpc);
   if (!fields) return;
   button.setAttribute("aria-busy", "true");
   const errors = [];

@@ -1,5 +1,5 @@
 // The form that triggers a job with parameters, arguments or variables.
-import { call, pageOf } from "./actions.js";
+import { call, confirmed, pageOf } from "./actions.js";
 import { $, $$ } from "./common.js";
 import { invalidFields, problemsOf, showProblems } from "./forms.js";
 
@@ -40,10 +40,13 @@ export function startTrigger(form) {
     event.preventDefault();
     $$("[data-kind=json]", form).forEach(checkJson);
     if (!form.checkValidity()) return showProblems(form, invalidFields(form));
+    const body = bodyOf(form);
+    const warning = body.only.length ? "" : form.dataset.warning;
+    if (warning && !(await confirmed(`${warning} Trigger it?`))) return;
     const button = $(".primary", form);
     button.disabled = true;
     try {
-      const { run } = await call("JobService/TriggerJob", bodyOf(form));
+      const { run } = await call("JobService/TriggerJob", body);
       location.assign(pageOf(run));
     } catch (error) {
       showProblems(form, problemsOf(form, error));

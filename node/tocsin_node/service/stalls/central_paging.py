@@ -1,0 +1,30 @@
+"""Whether central paging watches the jobs, so that they need no subscription."""
+
+from __future__ import annotations
+
+from prometheus_client.core import Metric
+from prometheus_client.registry import Collector
+
+from tocsin_node.replica import Replica
+
+UNSCRAPED_MS = 10 * 60_000  # how long a node may go without a scrape, also after it starts
+
+
+class CentralPaging(Collector):
+    """Exports nothing, and notes each scrape of the registry that it is in.
+
+    The setting alone proves little, because every new cluster file has `metrics.jobs`, also where
+    no Prometheus runs.
+    """
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._scrape_ms = replica.clock.elapsed_ms()
+
+    def collect(self) -> list[Metric]:
+        self._scrape_ms = self._replica.clock.elapsed_ms()
+        return []
+
+    def is_on(self) -> bool:
+        unscraped_ms = self._replica.clock.elapsed_ms() - self._scrape_ms
+        return self._replica.config.metrics.jobs and unscraped_ms < UNSCRAPED_MS
