@@ -1,7 +1,7 @@
 """Tracks lease deadlines on the leader: renewal, expiry and confirmation of leadership.
 
 Timely renewals stay in memory and are not written to the Raft log. The end of a lease is logged,
-and core/rules/lease.py decides what that means for the run.
+and core/rules/kernel/lease.py decides what that means for the run.
 
 - Deadlines use "lease time": the leader's monotonic time, of which at most half a second counts
   between two clock readings. After a longer gap, nothing expires until the sockets have been read.

@@ -2,7 +2,7 @@
 
 It applies the misfire policy, and settles a job before an edit: it decides the job's outstanding
 occurrences under the old definition. The current time is always an argument.
-core/rules/occurrences.py checks the decisions against the state and applies the overlap policy.
+core/rules/kernel/occurrences.py checks the decisions against the state, and applies them.
 Jobs with exclusion calendars are planned by exclusions.py. A `calendars` argument holds those of
 the job's definition, in order (`State.calendars_of`). `restored_ms` is the time of the latest
 restore (core/rules/recovery/restores.py), at which a late run's period ends.

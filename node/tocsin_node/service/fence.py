@@ -1,7 +1,7 @@
 """FenceService: reads and advances fences.
 
 A fence records the highest fencing token that has been used for a named resource. This module
-validates the requests, and core/rules/fence.py decides whether a fence may advance.
+validates the requests, and core/rules/kernel/fence.py decides whether a fence may advance.
 """
 
 from __future__ import annotations

@@ -54,8 +54,8 @@ class Release(Command, frozen=True, tag=12):
     token: int
     reason: str
     # True if the worker gave the run back because it had offered the slot to another shard. Such a
-    # release does not count toward `RELEASES_MAX` (rules/lease.py), the number of times that a run
-    # may be given back before it backs off.
+    # release does not count toward `RELEASES_MAX` (kernel/releases.py), the number of times that a
+    # run may be given back before it backs off.
     withdrawn: Annotated[bool, Since(6)] = False
 
 

@@ -84,7 +84,7 @@ def is_covered(state: State, run: Run, time_ms: int) -> bool:
     """Whether one of a job's nominal times was merged into a run for another time.
 
     If the ledger has dropped the time, the run's period decides. Its handler is given that period,
-    which has no gaps (rules/covering.py).
+    which has no gaps (rules/policies/covering.py).
     """
     ledger = state.ledger[run.job]
     if (kept := ledger.range_at(time_ms)) is not None:

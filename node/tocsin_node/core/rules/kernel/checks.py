@@ -1,13 +1,47 @@
-"""Helpers that rules share: detection of repeated requests, and common rejections."""
+"""The tests that rules share, and their rejections.
+
+A command may reach the log late, or twice. These tests make that harmless.
+
+Invariants:
+    - A command about an attempt counts only with the token of the run's live lease.
+    - A command that was planned from a job counts only if the job has not changed since.
+    - A request is applied once. If its id is too old to be recognized, it is rejected.
+"""
 
 from __future__ import annotations
 
-from typing import Any, TypeGuard
+from typing import Any, Protocol, TypeGuard
 
 from tocsin_node.core.command import RequestKey
 from tocsin_node.core.model import FINAL_STATES, Job, Lease, Request, Run
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.store.state import State
+
+
+class PlannedCommand(Protocol):
+    """A command that names the job as the leader saw it."""
+
+    @property
+    def uid(self) -> int: ...
+    @property
+    def version(self) -> int: ...
+    @property
+    def mark_time_ms(self) -> int: ...
+
+
+def has_token(lease: Lease | None, token: int) -> TypeGuard[Lease]:
+    """The fencing test: whether a command's token is that of its run's live lease."""
+    return lease is not None and lease.token == token
+
+
+def is_planned_from(job: Job, command: PlannedCommand) -> bool:
+    """Whether the job has been neither replaced, edited nor fired since the leader read it."""
+    is_same_definition = command.uid == job.uid and command.version == job.version
+    return is_same_definition and command.mark_time_ms == job.mark_time_ms
+
+
+def ended(run: Run) -> bool:
+    return run.state in FINAL_STATES
 
 
 def known_request(
@@ -46,30 +80,10 @@ def known_request(
 
 
 def remember(state: State, key: RequestKey, subject: str) -> None:
+    """Records a request that has been applied, for `known_request`."""
     if key.id:
         request = Request(key.digest, subject, state.index, state.time_ms)
         state.requests.remember(state.requests.id_of(key), request, state.limits, state.schema)
-
-
-def stale(job: Job) -> Rejected:
-    return Rejected(Reason.STALE_PLAN, f"job {job.name} was changed concurrently", etag(job))
-
-
-def ended(run: Run) -> bool:
-    return run.state in FINAL_STATES
-
-
-def etag(job: Job) -> dict[str, str]:
-    return {"current_etag": str(job.version)}
-
-
-def etag_mismatch(job: Job) -> Rejected:
-    return Rejected(Reason.ETAG_MISMATCH, f"job {job.name} is at version {job.version}", etag(job))
-
-
-def has_token(lease: Lease | None, token: int) -> TypeGuard[Lease]:
-    """The fencing test: whether a command's token is that of its run's live lease."""
-    return lease is not None and lease.token == token
 
 
 def fenced(run: Run) -> Rejected:
@@ -78,6 +92,18 @@ def fenced(run: Run) -> Rejected:
         f"the lease on {run.name} has ended or belongs to another worker",
         {"current_token": str(run.last_token)},
     )
+
+
+def stale(job: Job) -> Rejected:
+    return Rejected(Reason.STALE_PLAN, f"job {job.name} was changed concurrently", etag(job))
+
+
+def etag_mismatch(job: Job) -> Rejected:
+    return Rejected(Reason.ETAG_MISMATCH, f"job {job.name} is at version {job.version}", etag(job))
+
+
+def etag(job: Job) -> dict[str, str]:
+    return {"current_etag": str(job.version)}
 
 
 def no_job(name: str) -> Rejected:

@@ -1,13 +1,17 @@
-"""Removes a deleted job and its history, once all its runs have ended."""
+"""Removes a deleted job and its history from the state.
+
+Invariants:
+    - Nothing is removed while one of the job's runs is unfinished.
+    - The job goes last, so every stored run has its job.
+    - One call removes a bounded number of runs, so that no log entry takes long to apply.
+"""
 
 from __future__ import annotations
 
-import itertools
+from itertools import islice
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Job
 from tocsin_node.core.store.jobs import drop_job
-from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.runs import drop_run
 from tocsin_node.core.store.state import State
 
@@ -16,14 +20,27 @@ from tocsin_node.core.store.state import State
 HISTORY_STEP = 2_000
 
 
-def note_schedule(state: State, job: Job) -> None:
-    """Records where a deleted job's times stop, so that a job of its name can report the gap."""
-    if state.schema < schemas.DELETED_SCHEDULES:
+def drop_if_gone(state: State, name: str) -> None:
+    """Removes a deleted job whose runs have all ended. A long history takes several calls."""
+    job = state.jobs.get(name)
+    if job is None or not job.deleted or not state.is_idle(job):
         return
-    state.deleted_schedules.drop(job.name)
-    if job.next_time_ms is not None or job.template.after:
-        record = Removed(job.name, job.uid, state.time_ms, job.next_time_ms or 0)
-        state.deleted_schedules.add(record)
+    child_runs = _child_runs_step(state, name)
+    for run in child_runs:
+        drop_run(state, run)
+    if len(child_runs) == HISTORY_STEP:
+        return
+    for run in history_step(state, name):
+        drop_run(state, run)
+    if not state.runs_by_job.get(name, ()):
+        drop_job(state, name)
+
+
+def _child_runs_step(state: State, job: str) -> list[str]:
+    job_runs = state.run_indexes.get(job)
+    if job_runs is None or job_runs.children is None:
+        return []
+    return list(islice(job_runs.children.runs, HISTORY_STEP))
 
 
 def history_step(state: State, job: str) -> list[str]:
@@ -31,25 +48,5 @@ def history_step(state: State, job: str) -> list[str]:
 
     There are at most `HISTORY_STEP` of them. Before schema 5, all the job's runs are returned.
     """
-    most = HISTORY_STEP if state.schema >= schemas.DELETES_IN_STEPS else None
-    return list(itertools.islice(state.runs_by_job.get(job, ()), most))
-
-
-def drop_if_gone(state: State, name: str) -> None:
-    """Removes a deleted job whose runs have all ended. A long history takes several calls."""
-    job = state.jobs.get(name)
-    if job is None or not job.deleted:
-        return
-    if state.is_idle(job):
-        own = state.run_indexes.get(name)
-        first = (
-            list(itertools.islice(own.children.runs, HISTORY_STEP)) if own and own.children else []
-        )
-        for run in first:
-            drop_run(state, run)
-        if len(first) == HISTORY_STEP:
-            return
-        for run in history_step(state, name):
-            drop_run(state, run)
-        if not state.runs_by_job.get(name, ()):
-            drop_job(state, name)
+    count_max = HISTORY_STEP if state.schema >= schemas.DELETES_IN_STEPS else None
+    return list(islice(state.runs_by_job.get(job, ()), count_max))

@@ -1,4 +1,9 @@
-"""Computes retry backoff. Its jitter is a hash of the run and attempt, so replicas agree."""
+"""Computes how long a run waits before its next attempt.
+
+Invariants:
+    - The jitter is a hash of the run and the attempt, so every replica computes the same wait.
+    - No wait exceeds the policy's maximum, even with jitter.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +27,10 @@ def backoff_ms(policy: RetryPolicy, *, attempt: int, run: str) -> int:
         if wait_ms >= policy.max_backoff_ms:
             break
     wait_ms = min(wait_ms, policy.max_backoff_ms)
-    name = hashlib.blake2b(f"{run}#{attempt}".encode(), digest_size=8).digest()
-    spread = int.from_bytes(name, "big") % (2 * _JITTER_PERMILLE + 1) - _JITTER_PERMILLE
-    return min(wait_ms + wait_ms * spread // 1000, policy.max_backoff_ms)
+    jitter_ms = wait_ms * _jitter_permille(run, attempt) // 1000
+    return min(wait_ms + jitter_ms, policy.max_backoff_ms)
+
+
+def _jitter_permille(run: str, attempt: int) -> int:
+    digest = hashlib.blake2b(f"{run}#{attempt}".encode(), digest_size=8).digest()
+    return int.from_bytes(digest, "big") % (2 * _JITTER_PERMILLE + 1) - _JITTER_PERMILLE
