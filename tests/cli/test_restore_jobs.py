@@ -15,7 +15,6 @@ from tocsin.errors import InvalidArgument
 from tocsin.testing import Cluster
 from tocsin_node.core import snapshot
 from tocsin_node.core.model import DAY_MS
-from tocsin_node.core.rules.definitions.zones import bare
 from tocsin_node.shards.backup import bundle
 from tocsin_node.shards.backup.survey import load_part
 
@@ -248,7 +247,7 @@ def test_every_job_in_the_backup_of_a_release_comes_back(file, tmp_path):
 
 
 def kept(job):
-    spec = structs.replace(job.spec, calendars=(), schedules=tuple(map(bare, job.spec.schedules)))
+    spec = structs.replace(job.spec, calendars=(), schedules=job.spec.written_schedules)
     return spec, job.anchor_time_ms, job.run_count
 
 

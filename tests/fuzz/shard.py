@@ -189,7 +189,7 @@ class Shard(mixed_history.Shard):
             self.store_zone(zones.zone_of(schedule))
         if (versions := state.current_calendars(spec)) is None:
             return None
-        schedules = tuple(zones.with_rules(state, zones.bare(each)) for each in spec.schedules)
+        schedules = tuple(zones.with_rules(state, each.as_written()) for each in spec.schedules)
         spec = replace(spec, schedules=schedules, calendars=versions)
         calendars = state.calendars_of(spec)
         if (job := state.job(name)) is None:

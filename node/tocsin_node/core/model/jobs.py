@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from typing import Annotated
 
-import msgspec
+from msgspec.structs import replace
 
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model.base import DAY_MS, Record
@@ -73,6 +73,12 @@ class Schedule(Record, frozen=True):
     mark_s: int = 0
     decided_by: str = ""
 
+    def as_written(self) -> Schedule:
+        """The schedule as its author wrote it, without the fields that track tzdata updates."""
+        if not self.rules:
+            return self
+        return replace(self, rules="", decided_s=(), late_s=(), mark_s=0, decided_by="")
+
 
 class RetryPolicy(Record, frozen=True):
     max_attempts: int = 3
@@ -133,6 +139,10 @@ class JobSpec(Record, frozen=True):
         return 0 if self.fan_out is None else self.fan_out.max_parallel
 
     @property
+    def written_schedules(self) -> tuple[Schedule, ...]:
+        return tuple(schedule.as_written() for schedule in self.schedules)
+
+    @property
     def is_each_host(self) -> bool:
         return self.fan_out is not None and not self.fan_out.count
 
@@ -169,7 +179,7 @@ class Job(Record, frozen=True):
         """The definition with its payload. Reading `template` is cheaper."""
         if not self.payload:
             return self.template
-        return msgspec.structs.replace(self.template, payload=self.payload)
+        return replace(self.template, payload=self.payload)
 
     @property
     def alert_due_ms(self) -> int | None:

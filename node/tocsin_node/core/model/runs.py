@@ -344,6 +344,14 @@ class Run(Record, frozen=True):
         return self.template.fan_out is not None and self.origin.child is None
 
     @property
+    def lacks_list(self) -> bool:
+        """Whether a parent's only child is, or will be, its listing."""
+        if not self.template.is_listed or self.origin.only:
+            return False
+        family = self.stage.family
+        return family is None or not family.has_list
+
+    @property
     def part_name(self) -> str:
         """The part or host of a child; empty for other runs."""
         return self.name.partition(CHILD_MARK)[2]

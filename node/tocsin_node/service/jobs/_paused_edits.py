@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from tocsin_node.admission import refuse_field
 from tocsin_node.core.model import Job, JobSpec
-from tocsin_node.core.rules.definitions.zones import bare
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import planner
@@ -55,4 +54,4 @@ def resume_warnings(state: State, job: Job) -> list[str]:
 
 
 def _has_same_schedules(job: Job, spec: JobSpec) -> bool:
-    return tuple(map(bare, job.template.schedules)) == spec.schedules
+    return job.template.written_schedules == spec.schedules

@@ -11,7 +11,6 @@ from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations
 from tocsin_node.core import schemas
 from tocsin_node.core.model import CHILD_MARK, LISTING, Run, RunState, namespace_of
-from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.planning.causes import Sees
@@ -203,7 +202,7 @@ class RunReads(ServiceBase):
         progress = 0.0
         if run.state is RunState.LEASED:
             progress = self._dispatcher.progress.get(run.name, 0.0)
-            if run.is_parent and listings.lacks_list(run) and not run.cancel_requested:
+            if run.is_parent and run.lacks_list and not run.cancel_requested:
                 waits_for = self._why_unlisted(run, sees)
         proto = _convert.run(self._replica.state, run, waits_for=waits_for, progress=progress)
         if run.state is RunState.PENDING and run.origin.is_deferred:

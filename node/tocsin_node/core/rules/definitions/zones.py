@@ -52,13 +52,6 @@ def with_rules(state: State, schedule: Schedule) -> Schedule:
     return schedule if key is None else replace(schedule, rules=state.zones.get(key, ""))
 
 
-def bare(schedule: Schedule) -> Schedule:
-    """Returns a schedule as its author wrote it, without the fields that track tzdata updates."""
-    if not schedule.rules:
-        return schedule
-    return replace(schedule, rules="", decided_s=(), late_s=(), mark_s=0, decided_by="")
-
-
 def rules_before(state: State, key: str, release: str) -> str:
     """The newest stored release of a zone's rules other than `release`; "" if there is none."""
     kept = [named[1] for named in state.zone_rules if named[0] == key and named[1] != release]

@@ -10,8 +10,15 @@ from itertools import islice
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Event, EventKind, Incident, Job, JobSpec, Notify, RunState
-from tocsin_node.core.rules.definitions import zones
+from tocsin_node.core.model import (
+    Event,
+    EventKind,
+    Incident,
+    Job,
+    JobSpec,
+    Notify,
+    RunState,
+)
 from tocsin_node.core.store import baselines
 from tocsin_node.core.store.state import State
 
@@ -34,7 +41,7 @@ def job_edited(state: State, job: Job, spec: JobSpec) -> None:
 
 
 def _as_written(spec: JobSpec) -> JobSpec:
-    return replace(spec, schedules=tuple(map(zones.bare, spec.schedules)), calendars=())
+    return replace(spec, schedules=spec.written_schedules, calendars=())
 
 
 def labelled(state: State, notify: Notify | None, incident: Incident) -> Incident:

@@ -28,14 +28,6 @@ def is_listing(run: str) -> bool:
     return run.endswith(_SUFFIX)
 
 
-def lacks_list(parent: Run) -> bool:
-    """Whether a parent's only child is, or will be, its listing."""
-    family = parent.stage.family
-    if not parent.template.is_listed or parent.origin.only:
-        return False
-    return family is None or not family.has_list
-
-
 def packed(names: Sequence[str]) -> str:
     """A list as `Complete.parts` and `Origin.parts` hold it."""
     return " ".join(names)
@@ -43,7 +35,7 @@ def packed(names: Sequence[str]) -> str:
 
 def names_of(parent: Run) -> Sequence[str]:
     """A listed parent's parts by index. They are gone once it has succeeded or been erased."""
-    if lacks_list(parent):
+    if parent.lacks_list:
         return (LISTING,)
     return parent.origin.only or parent.origin.parts.split()
 

@@ -33,7 +33,6 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Applied
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.run_index import RunIndex
@@ -121,7 +120,7 @@ def has_waiting_work(state: State, run: Run) -> bool:
     family = run.stage.family
     if run.state is not RunState.LEASED or family is None:
         return run.lease is None
-    if listings.lacks_list(run):
+    if run.lacks_list:
         return True
     if family.created < family.count or family.unfinished > _running_children(state, run.job):
         return True
