@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from scripts.write_release_archive import write_archive
+from scripts.write_release_billing import write_billing
 from scripts.write_release_blocked import write_blocked
 from scripts.write_release_cluster import write_cluster
 from scripts.write_release_crash import write_crash
@@ -21,7 +22,18 @@ from scripts.write_release_turns import write_turns
 
 from tests.release.single_node import metrics_after_use, single_node
 from tests.support.cron_jobs import cron_job, manifest
-from tests.support.released import RELEASES, ROOT, V0_1, V0_4, V0_6, V0_7, Release, extract, python
+from tests.support.released import (
+    RELEASES,
+    ROOT,
+    V0_1,
+    V0_4,
+    V0_6,
+    V0_7,
+    V0_8,
+    Release,
+    extract,
+    python,
+)
 
 
 def lines(value: Any, depth: int = 3) -> str:
@@ -89,6 +101,11 @@ def save_blocked(release: Release, released: dict[str, str], folder: Path) -> No
         write_blocked(release.data / "blocked.tar.gz", released, folder)
 
 
+def save_billing(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release == V0_8:
+        write_billing(release.data / "billing.tar.gz", released, folder)
+
+
 PARTS = {
     "interface": save_interface,
     "data": save_data,
@@ -98,6 +115,7 @@ PARTS = {
     "handover": save_handover,
     "archive": save_archive,
     "blocked": save_blocked,
+    "billing": save_billing,
 }
 
 

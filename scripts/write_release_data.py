@@ -69,6 +69,11 @@ if c.SCHEMA >= 9:
 elif c.SCHEMA >= 6:
     from tocsin_node.core.rules import notifications
 
+if c.SCHEMA >= 11:
+    from tocsin_node.core import allowances
+
+    MODULES += (allowances,)
+
 START_MS = 1_750_000_000_000
 SEGMENT_BYTES = 32 * 1024
 ZONE = "Europe/Berlin"
@@ -154,6 +159,8 @@ class History:
     async def play(self, namespace: str, tzdata: str) -> None:
         self.namespace, self.operations = namespace, []
         await self.begin_term()
+        if c.SCHEMA >= 11 and self.state.is_time_provisional:
+            await self.agree_on_time()
         if c.SCHEMA >= 6:  # The switch records where the results of existing jobs begin.
             await self.create("before-the-switch")
         await self.do(c.UseSchema(c.SCHEMA))
@@ -199,6 +206,15 @@ class History:
             await self.failing_keys()
             await self.team_pauses()
             await self.returning_grants()
+        if c.SCHEMA >= 11:
+            await self.listed_parts()
+            await self.slow_successes()
+            await self.dropped_work()
+            await self.reconciled_runs()
+            await self.routed_events()
+            await self.gaps()
+            await self.unnamed_teams()
+            await self.provisional_time()
 
     async def calendars(self, tzdata: str) -> None:
         before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
@@ -793,7 +809,7 @@ class History:
         await self.do(c.ApplyAccess(self.key(), namespaces=(policy,), release_runs=True))
 
     async def releases(self) -> None:
-        """From its fourth release, a run uses attempts. The last of these runs has none left."""
+        """At schema 10, a run uses attempts from its fourth release. The last has none left."""
         job = await self.create("released", overlap=m.Overlap.ALLOW, retry=m.RetryPolicy(3, 1_000))
         for count in 3, 4, 6:
             run = await self.trigger(job)
@@ -835,6 +851,97 @@ class History:
         editor = access.Principal(f"{namespace}-editor", (f"editor:{namespace}",))
         token = access.Token(c.digest(self.now_ms).hex().ljust(64, "0"), editor.name)
         await self.do(c.ApplyAccess(self.key(), (editor,), tokens=(token,)))
+
+    async def edit(self, job: str, **fields: Any) -> None:
+        spec = replace(self.state.jobs[job].spec, **fields)
+        await self.do(c.UpdateJob(self.key(), *self.at(job), spec, *self.plan(planner.settle, job)))
+
+    async def listed_parts(self) -> None:
+        """One part has succeeded, one has failed, one is running and one is yet to be created."""
+        job = await self.create("listed", fan_out=m.FanOut(1, (m.LISTING,), max_parallel=1))
+        parent = await self.trigger(job)
+        await self.do(c.AdvanceParent(parent))
+        listing = await self.grant(f"{parent}@{m.LISTING}")
+        await self.do(c.Complete(*listing, m.AttemptOutcome.SUCCEEDED, parts="a b c d"))
+        for part, step in ("a", self.succeed), ("b", self.fail), ("c", self.grant):
+            await self.do(c.AdvanceParent(parent))
+            await step(f"{parent}@{part}")
+
+    async def slow_successes(self) -> None:
+        """The job learns an allowance, and its oldest run is overtaken."""
+        job = await self.create("slow", overlap=m.Overlap.ALLOW)
+        await self.trigger(job)
+        lease = await self.grant(await self.trigger(job))
+        self.now_ms += 1_200_000
+        await self.do(c.Complete(*lease, m.AttemptOutcome.SUCCEEDED))
+
+    async def dropped_work(self) -> None:
+        job = await self.create("owes-overlap", schedules=EVERY, overlap=m.Overlap.SKIP)
+        await self.grant(await self.trigger(job))
+        self.now_ms += 10_000
+        await self.do(self.fire(job))
+        job = await self.create("owes-deadline", schedules=EVERY, start_deadline_ms=9_000)
+        self.now_ms += 10_000
+        await self.do(self.fire(job))
+        self.now_ms += 10_000
+        await self.do(c.Lapse(*self.runs_of(job)))
+        job = await self.create("owes-input", overlap=m.Overlap.PER_KEY)
+        for payload in b"old", b"new":
+            await self.do(c.TriggerJob(self.key(), job, payload, key="k"))
+
+    async def reconciled_runs(self) -> None:
+        """The retry takes the new definition. The running attempt cannot, so the job is held."""
+        job = await self.create("reconciled", overlap=m.Overlap.ALLOW, retry=m.RetryPolicy(3))
+        await self.fail(await self.trigger(job), retryable=True)
+        await self.grant(await self.trigger(job))
+        await self.edit(job, payload=b"corrected")
+        await self.do(c.ReconcileRuns(self.key(), job, tuple(self.runs_of(job)), True, True))
+
+    async def routed_events(self) -> None:
+        """An edited job fails, recovers and fails again, and an incident has its labels."""
+        labels = (("team", "routed"),)
+        job = await self.create("routed", labels=labels, description="see the runbook")
+        events = m.EventKind.DEAD_LETTER, m.EventKind.RECOVERED, *m.INCIDENT_EVENTS
+        notify = m.Notify(tuple(sorted(events)), labels=labels, include_labels=True)
+        name, uid = self.at(await self.create("by-label", notify=notify))[:2]
+        await self.succeed(await self.trigger(job))
+        await self.edit(job, payload=b"edited")
+        for step in self.fail, self.succeed, self.fail:
+            await step(await self.trigger(job))
+        incident = m.Incident(job, "blocked", job, "why", "fix", (job,), 1, 1, self.now_ms)
+        parts = ((self.namespace, (f"blocked {job}",)),)
+        await self.do(c.ReportIncident(incidents.IncidentStep.BEGIN, name, uid, incident, parts))
+
+    async def gaps(self) -> None:
+        """One deleted job stays away, and the other returns after three of its times."""
+        for name in "absent", "returned":
+            job = await self.create(name, schedules=EVERY)
+            await self.do(c.DeleteJob(self.key(), job, 0, True))
+        self.now_ms += 30_000
+        await self.create("returned", schedules=EVERY)
+
+    async def unnamed_teams(self) -> None:
+        """Two teams without tokens lose their policies. Only the first could be reinstated."""
+        for kind in "lost", "left":
+            name = f"{self.namespace}-{kind}"
+            granted, empty = access.NamespacePolicy(name, (name,)), access.NamespacePolicy(name)
+            await self.do(c.ApplyAccess(self.key(), namespaces=(granted,)))
+            await self.do(c.ApplyAccess(self.key(), namespaces=(empty,), offboard=kind == "left"))
+
+    async def provisional_time(self) -> None:
+        """One step to the agreed time moves a lease. The snapshot is taken before the next one."""
+        job = await self.create("provisional", overlap=m.Overlap.ALLOW)
+        unknown = c.BeginTerm(self.engine.term, "n1", LIMITS, "none", "2001a")
+        await self.do(unknown)
+        await self.grant(await self.trigger(job))
+        await self.agree_on_time()
+        if self.namespace == "first":
+            await self.do(unknown)
+            await self.do(c.TriggerJob(self.key(), job, None, delay_ms=9_000 * m.DAY_MS))
+
+    async def agree_on_time(self) -> None:
+        await self.do(c.ClockBase("majority", "", 60_000, self.now_ms + 60_000))
+        self.now_ms += 60_000
 
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""

@@ -32,7 +32,9 @@ UPGRADE = (
     "release/test_interface.py",
     "release/test_newer_fields.py",
     "release/test_rolling_upgrade.py",
-    "release/test_same_state.py",
+    "release/test_same_state.py::test_combined_features_apply_as_in_the_release",
+    "release/test_same_state.py::test_every_entry_applies_as_in_the_release",
+    "release/test_same_state.py::test_more_logs_apply_as_in_the_newest_release",
     "release/test_stored_data.py",
 )
 OUTSIDE_SYSTEMS = (

@@ -79,6 +79,18 @@ async def use_schema_10(client, number):
         assert (namespace.team_pause.note, namespace.admin_pause) == ("migration", None)
 
 
+async def use_schema_11(client, number):
+    """Each leader reconciles a timer that the last one stored, and finds its listed parts."""
+    await client.apply_job(f"listed-{number}", handler="h", parts={"listed": True})
+    await client.trigger(f"listed-{number}")
+    for each in range(number + 1):
+        assert (await client.get_job(f"listed-{each}")).is_listed
+    await client.apply_job("edited", handler="h", args={"version": number}, overlap="allow")
+    changed = (await client.reconcile_runs("default/edited")).jobs
+    assert sum(job.changed_count for job in changed) == number
+    await client.trigger("edited", delay="1d")
+
+
 @contextlib.asynccontextmanager
 async def lost_and_restored(cluster, released, backup):
     """Stops every node. After the block, the release starts from a backup."""
@@ -142,6 +154,8 @@ async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, re
                     await use_schema_9(client, next(rounds))
                 if release.schema >= 10:
                     await use_schema_10(client, len(tomorrow) - 1)
+                if release.schema >= 11:
+                    await use_schema_11(client, len(tomorrow) - 1)
                 await load.progress()
 
         finalize = "cluster", "upgrade", "finalize", "--yes", "-o", "json"

@@ -1,10 +1,14 @@
 """A node stores run logs as an earlier release does while it can return to that release."""
 
-import pytest
-
 from tests.cluster.test_log_faults import talking
 from tests.support.cluster import SETTINGS
-from tests.support.released import V0_6, V0_7, MixedCluster, until_shards_use
+from tests.support.released import (
+    RELEASES,
+    V0_6,
+    MixedCluster,
+    newest_release_in_ci,
+    until_shards_use,
+)
 from tests.support.stored_logs import small_logs
 from tests.support.web_cluster import with_web
 from tocsin_node.core import schemas
@@ -12,7 +16,7 @@ from tocsin_node.core.command import SCHEMA
 from tocsin_node.verify.scratch import Scratch
 
 
-@pytest.mark.parametrize("release", [V0_6, V0_7], ids=str)
+@newest_release_in_ci(RELEASES[5:], also=[V0_6])
 async def test_logs_stay_readable_through_a_rollback_and_an_upgrade(tmp_path, release, released):
     scratch = Scratch(tmp_path, ["n1"], SETTINGS)
     scratch.config.write_text(with_web(scratch.config.read_text()))

@@ -14,7 +14,7 @@ from tests.properties import test_groups
 from tests.release import replay
 from tests.support import histories
 from tests.support.log import single_commands
-from tests.support.released import V0_3, V0_4, V0_5, V0_6, V0_7, each_release, python
+from tests.support.released import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, each_release, python
 from tocsin_node.core import command
 
 HISTORIES = int(os.environ.get("TOCSIN_HISTORIES", "1"))
@@ -24,7 +24,10 @@ WRITERS = {
     V0_5: "timer_history.py",
     V0_6: "turn_history.py",
     V0_7: "team_history.py",
+    V0_8: "listing_history.py",
 }
+*OLDER, NEWEST = WRITERS
+FIRST_SEEDS = range(0, 16 * HISTORIES, 4)
 
 
 def assert_same(released, path):
@@ -36,6 +39,12 @@ def assert_same(released, path):
             _, number, _, index = new.partition(":")[0].split()
             (commands,) = [each[2] for each in logs[int(number)] if each[0] == int(index)]
         assert new == old, [each for payload in commands for each in single_commands(payload)]
+
+
+def assert_same_histories(first_seed, release, released, folder):
+    path, writer = folder / "logs", Path(__file__).with_name(WRITERS[release])
+    python(released, writer, path, *map(str, range(first_seed, first_seed + 4)))
+    assert_same(released, path)
 
 
 @each_release
@@ -50,8 +59,18 @@ def test_every_entry_applies_as_in_the_release(seed, release, released, tmp_path
 
 
 @pytest.mark.parametrize("release", WRITERS, ids=str)
-@pytest.mark.parametrize("first_seed", range(0, 16 * HISTORIES, 4))
+@pytest.mark.parametrize("first_seed", FIRST_SEEDS[:2])
 def test_combined_features_apply_as_in_the_release(first_seed, release, released, tmp_path):
-    path, writer = tmp_path / "logs", Path(__file__).with_name(WRITERS[release])
-    python(released, writer, path, *map(str, range(first_seed, first_seed + 4)))
-    assert_same(released, path)
+    assert_same_histories(first_seed, release, released, tmp_path)
+
+
+@pytest.mark.parametrize("release", [NEWEST], ids=str)
+@pytest.mark.parametrize("first_seed", FIRST_SEEDS[2:])
+def test_more_logs_apply_as_in_the_newest_release(first_seed, release, released, tmp_path):
+    assert_same_histories(first_seed, release, released, tmp_path)
+
+
+@pytest.mark.parametrize("release", OLDER, ids=str)
+@pytest.mark.parametrize("first_seed", FIRST_SEEDS[2:])
+def test_more_logs_apply_as_in_an_older_release(first_seed, release, released, tmp_path):
+    assert_same_histories(first_seed, release, released, tmp_path)
