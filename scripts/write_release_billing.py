@@ -6,7 +6,8 @@ work fails. The team's jobs are left like this:
 | Job | State |
 | --- | --- |
 | `bill`, and `report` after it | One part of night 1 failed. Night 3 is in mid-run. |
-| `export` | It keeps every time. Nights 1 and 2 failed, and night 1 was dismissed. |
+| `export`, and `upload` after it | Nights 1 and 2 failed, and night 1 was dismissed. |
+| `payout` | It keeps every time, and is in no pipeline. Night 1 failed. |
 | `backup` | It has the default policies, and has failed since night 2. |
 | `refund` | Two triggered runs failed, and a later one succeeded. |
 | `sweep` | It was deleted during night 2. |
@@ -44,6 +45,8 @@ JOBS: dict[str, dict[str, Any]] = {
     "bill": EVERY_TIME | BILL | RETRIES_IN_AN_HOUR,
     "report": {"after": ["bill"]},
     "export": EVERY_TIME,
+    "upload": {"after": ["export"]},
+    "payout": EVERY_TIME,
     "backup": NIGHTLY,
     "refund": {"overlap": "allow"},
     "sweep": EVERY_TIME,
@@ -113,13 +116,13 @@ class BillingWriter(ArchiveWriter):
         self.move_clocks(1, 0, 25)
         self.await_calls("slow", "slow")
         self.move_clocks(1, 1, 0)
-        self.await_calls("bill 1 umbrella", "export 1", "backup 1", "sweep 1", "tidy 1")
+        self.await_calls("bill 1 umbrella", "export 1", "payout 1", "backup 1", "sweep 1", "tidy 1")
         for job in "sweep", "tidy":
             self.tocsin("job", "delete", f"pay/{job}", "--yes")
 
     def second_night(self) -> None:
         self.move_clocks(2, 1, 0)
-        self.await_calls("report 2", "export 2", "backup 2")
+        self.await_calls("report 2", "export 2", "payout 2", "backup 2")
         self.move_clocks(2, 9, 0)
         self.tocsin("job", "dismiss", "pay/export", "--to", "2027-02-01T12:00:00Z")
         self.apply("sweep")
@@ -128,7 +131,7 @@ class BillingWriter(ArchiveWriter):
         self.move_clocks(3, 1, 0)
         self.trigger("remind")
         self.trigger("mail")
-        begun = "bill 3 initech", "export 3", "backup 3", "sweep 3", "remind bad"
+        begun = "bill 3 initech", "upload 3", "payout 3", "backup 3", "sweep 3", "remind bad"
         self.await_calls(*begun, "event BLOCKED pay/mail", running=1)
         self.apply("remind", args={"detail": "good"})
         self.tocsin("job", "reconcile", "pay/remind")

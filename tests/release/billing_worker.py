@@ -13,7 +13,8 @@ from tocsin import Context, Worker
 from tocsin.errors import Permanent
 
 CALLS, IS_FAULTY = Path(sys.argv[1]), "--faulty" in sys.argv
-FAILS = {"bill 1 globex", "export 1", "export 2", "backup 2", "backup 3", "refund a", "refund b"}
+FAILS = {"bill 1 globex", "export 1", "export 2", "payout 1", "backup 2", "backup 3"}
+FAILS |= {"refund a", "refund b"}
 FAILS_ONCE = {"bill 3 globex", "slow", "remind bad"}
 HANGS = {"bill 3 initech"}
 
