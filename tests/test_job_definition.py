@@ -65,6 +65,7 @@ SAMPLES = {
         "finish_within": "79s",
         "pause_after_failures": 6,
         "start_paused": True,
+        "latest_only": False,
         "must_succeed_within": "75s",
         "start_deadline": "76s",
         "max_concurrent_runs": 13,

@@ -131,6 +131,7 @@ if typing.TYPE_CHECKING:
         TzdataMove,
         TzdataPlan,
         TzdataStatus,
+        UndoneWork,
         WideChange,
         WorkerInfo,
     )
@@ -258,6 +259,7 @@ __all__ = [
     "TzdataPlan",
     "TzdataStatus",
     "Unavailable",
+    "UndoneWork",
     "WaitTimeout",
     "Weekday",
     "WideChange",

@@ -77,6 +77,9 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     11: {
         "Notify": ("labels", "include_labels"),
     },
+    12: {
+        "Job": ("latest_only",),
+    },
 }
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema

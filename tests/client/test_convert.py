@@ -37,6 +37,7 @@ BUILT_BY_HAND = {
     types.WideChange,
     types.RunUpdate,
     types.Reconciliation,
+    types.UndoneWork,
     types.HandledJob,
 }
 each_type = pytest.mark.parametrize("kind", READ, ids=lambda kind: kind.__name__)

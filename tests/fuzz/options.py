@@ -65,6 +65,7 @@ VALUES = {
     "finish_within_ms": [90_000],
     "pause_after_failures": [1],
     "start_paused": [True],
+    "latest_only": [True, False],
     "needs.job": [UPSTREAM],
     "needs.only_last": [True],
     "needs.offset_ms": [-MINUTE_MS],

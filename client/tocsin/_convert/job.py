@@ -56,7 +56,7 @@ _COMMON = (
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
-    *("needs", "needs_timeout", "fixed_delay"),
+    *("needs", "needs_timeout", "fixed_delay", "latest_only"),
     *("max_parallel", "tolerate", "host_wait", "stop_on_failure"),
 )
 _common = operator.attrgetter(*_COMMON)
@@ -220,6 +220,10 @@ def from_job(message: job_pb2.Job) -> Job:
         fixed_delay=optional_duration(message, "fixed_delay") or None,
         pause_after_failures=message.pause_after_failures,
         start_paused=message.start_paused,
+        latest_only=message.latest_only if message.HasField("latest_only") else None,
+        effective_latest_only=message.effective_latest_only,
+        undone_count=message.undone_count,
+        quiet_undone_count=message.quiet_undone_count,
         params=tuple(map(from_param, message.params)),
         parts=tuple(message.parts.names) or message.parts.count,
         each_host=dict(message.each_host.labels) or message.HasField("each_host"),

@@ -534,6 +534,13 @@ ATTRIBUTE_FIELDS = (
         default="never",
     ),
     Field(
+        "latest_only",
+        Flag(has_false=True),
+        "Whether a success makes up for earlier times that failed or were skipped.",
+        attribute="latest_only",
+        default="yes, unless each time matters, as in a pipeline",
+    ),
+    Field(
         "paused",
         Flag(),
         "Create the job paused. This neither pauses nor resumes a job that exists.",

@@ -83,13 +83,15 @@ class Number:
 class Flag:
     """An option without a value, or true or false in a file."""
 
+    has_false: bool = False  # false differs from leaving it out
+
     def parse(self, text: str) -> bool:
         if text.casefold() not in ("true", "false"):
             raise SpecError(f"got {text!r}, expected true or false")
         return text.casefold() == "true"
 
     def write(self, value: bool) -> bool | None:
-        return value or None
+        return value if self.has_false else value or None
 
 
 @dataclass(frozen=True)

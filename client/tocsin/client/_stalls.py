@@ -11,7 +11,7 @@ from tocsin.client._base import ServiceCalls
 from tocsin.client._names import to_name
 from tocsin.diagnostics import StallGroup
 from tocsin.errors import Unavailable
-from tocsin.types import Job, Reconciliation, RunUpdate
+from tocsin.types import Job, Reconciliation, RunUpdate, UndoneWork
 from tocsin.v1 import job_pb2
 
 UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender", "blocked_unwatched")
@@ -24,10 +24,38 @@ SCRIPT_KINDS = (
     "own_location",
     "only_comments",
 )
+UNDONE_PAGE_SIZE = 1_000
 SCAN_TRIES = 30  # the node waits two seconds for its scan in each
 
 
 class StallCalls(ServiceCalls):
+    async def list_undone(
+        self, parent: str = "", *, skip_quiet: bool = False, stale_ok: bool = False
+    ) -> list[UndoneWork]:
+        """Returns the work that is still undone, by job and then oldest first.
+
+        This is `tocsin job list --undone`. A row leaves when its work succeeds or is dismissed.
+
+        Args:
+            parent: A namespace, or a job as `namespace/job`. Default: all that the caller may view.
+            skip_quiet: Leave out the rows that need no attention.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> client.list_undone("default")
+            []
+        """
+        request = job_pb2.ListUndoneRequest(
+            parent=parent.removesuffix("/"),
+            page_size=UNDONE_PAGE_SIZE,
+            skip_quiet=skip_quiet,
+            stale_ok=stale_ok,
+        )
+        pages = self._pages(lambda s: s.jobs.ListUndone, request)
+        return [_convert.read(UndoneWork, work) async for page in pages for work in page.work]
+
     async def list_stalls(
         self,
         parent: str = "",

@@ -244,6 +244,7 @@ class Client:
     list_demand = _blocking(AsyncClient.list_demand)
     job_graph = _blocking(AsyncClient.job_graph)
     job_grid = _blocking(AsyncClient.job_grid)
+    list_undone = _blocking(AsyncClient.list_undone)
     list_stalls = _blocking(AsyncClient.list_stalls)
     move_runs = _blocking(AsyncClient.move_runs)
     update_runs = _blocking(AsyncClient.update_runs)

@@ -46,6 +46,7 @@ from tocsin.types._runs import (
 )
 from tocsin.types._recovery import HandledJob
 from tocsin.types._reconciling import ReconciledJob, Reconciliation
+from tocsin.types._undone import UndoneWork
 from tocsin.types._repairs import JobRepair, Repair, RepairProblem
 from tocsin.types._history import ArchiveReach, JobChange
 from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange, RunUpdate
@@ -132,6 +133,7 @@ __all__ = [
     "TzdataMove",
     "TzdataPlan",
     "TzdataStatus",
+    "UndoneWork",
     "WideChange",
     "WorkerInfo",
 ]

@@ -317,6 +317,12 @@ class Job:
         pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to
             1,000. 0 for never.
         start_paused: Creates the job paused and held. It has no effect on a job that exists.
+        latest_only: Whether a success makes up for earlier times, so that `list_undone` keeps
+            only the newest one that failed. None for true, unless the job runs all missed times,
+            queues all, has listed parts, or is in a pipeline within its namespace.
+        effective_latest_only: Output only. `latest_only`, or its default for this job.
+        undone_count, quiet_undone_count: Output only. How many items of `list_undone` need
+            attention, and how many are quiet. Stuck runs are not counted.
         params: The values that an operator may set when triggering the job, at most 32.
         parts: Splits each run into children: a number up to 10,000, or up to 1,000 names.
             With `["_list"]`, each run lists its own parts.
@@ -450,6 +456,10 @@ class Job:
     skipped_from_time: datetime | None = None
     skipped_to_time: datetime | None = None
     fixed_delay: timedelta | None = None
+    latest_only: bool | None = None
+    effective_latest_only: bool = field(default=False, compare=False)
+    undone_count: int = 0
+    quiet_undone_count: int = 0
 
     def __post_init__(self) -> None:
         # Policies may be given as strings. An unknown name raises ValueError.

@@ -416,6 +416,10 @@ class Job(_message.Message):
     PAUSE_AFTER_FAILURES_FIELD_NUMBER: _builtins.int
     START_PAUSED_FIELD_NUMBER: _builtins.int
     FIXED_DELAY_FIELD_NUMBER: _builtins.int
+    LATEST_ONLY_FIELD_NUMBER: _builtins.int
+    EFFECTIVE_LATEST_ONLY_FIELD_NUMBER: _builtins.int
+    UNDONE_COUNT_FIELD_NUMBER: _builtins.int
+    QUIET_UNDONE_COUNT_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
     RESUME_TIME_FIELD_NUMBER: _builtins.int
     HELD_RUN_COUNT_FIELD_NUMBER: _builtins.int
@@ -562,6 +566,17 @@ class Job(_message.Message):
     """
     start_paused: _builtins.bool
     """Creates the job paused with a hold. It has no effect on a job that exists. Default: false."""
+    latest_only: _builtins.bool
+    """Whether a success makes up for the job's earlier times, so that ListUndone keeps only the newest
+    one that failed. Default: true, unless the job has MISFIRE_POLICY_ALL, OVERLAP_POLICY_QUEUE_ALL or
+    listed parts, or is in a pipeline within its namespace. Needs command schema 12.
+    """
+    effective_latest_only: _builtins.bool
+    """Output only. `latest_only`, or its default for this job."""
+    undone_count: _builtins.int
+    """Output only. The number of items in ListUndone that are not quiet, without stuck runs."""
+    quiet_undone_count: _builtins.int
+    """Output only. The number of quiet ones, without unfinished runs."""
     held: _builtins.bool
     """Output only. The job's pause also keeps its waiting runs from starting."""
     held_run_count: _builtins.int
@@ -889,6 +904,10 @@ class Job(_message.Message):
         pause_after_failures: _builtins.int = ...,
         start_paused: _builtins.bool = ...,
         fixed_delay: _duration_pb2.Duration | None = ...,
+        latest_only: _builtins.bool | None = ...,
+        effective_latest_only: _builtins.bool = ...,
+        undone_count: _builtins.int = ...,
+        quiet_undone_count: _builtins.int = ...,
         held: _builtins.bool = ...,
         resume_time: _timestamp_pb2.Timestamp | None = ...,
         held_run_count: _builtins.int = ...,
@@ -908,14 +927,18 @@ class Job(_message.Message):
         run_allowance: _duration_pb2.Duration | None = ...,
         idle_allowance: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "finish_within", b"finish_within", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_latest_only", b"_latest_only", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "finish_within", b"finish_within", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_latest_only", b"_latest_only", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__latest_only: _TypeAlias = _typing.Literal["latest_only"]  # noqa: Y015
+    _WhichOneofArgType__latest_only: _TypeAlias = _typing.Literal["_latest_only", b"_latest_only"]  # noqa: Y015
     _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
     _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
     _WhichOneofReturnType__skipped_run_count: _TypeAlias = _typing.Literal["skipped_run_count"]  # noqa: Y015
     _WhichOneofArgType__skipped_run_count: _TypeAlias = _typing.Literal["_skipped_run_count", b"_skipped_run_count"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__latest_only) -> _WhichOneofReturnType__latest_only | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__priority) -> _WhichOneofReturnType__priority | None: ...
     @_typing.overload
@@ -1380,6 +1403,171 @@ class ListStallsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListStallsResponse: _TypeAlias = ListStallsResponse  # noqa: Y015
+
+@_typing.final
+class ListUndoneRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    PAGE_SIZE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    STALE_OK_FIELD_NUMBER: _builtins.int
+    SKIP_QUIET_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """A namespace, a job as `{namespace}/{job}`, or empty for all that the caller may view."""
+    page_size: _builtins.int
+    """At most 1,000. Default: 100."""
+    page_token: _builtins.str
+    """The `next_page_token` of the previous page. Default: the first page."""
+    stale_ok: _builtins.bool
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    skip_quiet: _builtins.bool
+    """Leave out the quiet rows. Default: false."""
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        page_size: _builtins.int = ...,
+        page_token: _builtins.str = ...,
+        stale_ok: _builtins.bool = ...,
+        skip_quiet: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "skip_quiet", b"skip_quiet", "stale_ok", b"stale_ok"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListUndoneRequest: _TypeAlias = ListUndoneRequest  # noqa: Y015
+
+@_typing.final
+class ListUndoneResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WORK_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
+    """Empty on the last page."""
+    @_builtins.property
+    def work(self) -> _containers.RepeatedCompositeFieldContainer[Global___UndoneWork]:
+        """Sorted by job, and then by `from_time`, or by `since_time` where that is unset."""
+
+    def __init__(
+        self,
+        *,
+        work: _abc.Iterable[Global___UndoneWork] | None = ...,
+        next_page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "work", b"work"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListUndoneResponse: _TypeAlias = ListUndoneResponse  # noqa: Y015
+
+@_typing.final
+class UndoneWork(_message.Message):
+    """A run, or consecutive times without one, whose work is not done."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    NOMINAL_TIME_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
+    PART_COUNT_FIELD_NUMBER: _builtins.int
+    QUIET_FIELD_NUMBER: _builtins.int
+    BEFORE_UPGRADE_FIELD_NUMBER: _builtins.int
+    RUNNING_FIELD_NUMBER: _builtins.int
+    SINCE_TIME_FIELD_NUMBER: _builtins.int
+    CREATED_JOBS_FIELD_NUMBER: _builtins.int
+    FIX_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The job, as `{namespace}/{job}`."""
+    kind: _builtins.str
+    """`failed`, `cancelled`, `skipped` (or missed or replaced by a policy), `tolerated` (listed parts of a
+    successful run), `gap` (the job was deleted), `stuck` or `retrying`. `older` counts the entries
+    beyond a job's 1,000, and `dropped` the failed triggered runs that were evicted.
+    """
+    reason: _builtins.str
+    """Why, as text."""
+    error: _builtins.str
+    """The first line of the last error message, up to 200 characters, while the run is kept. It needs the
+    operator role.
+    """
+    run: _builtins.str
+    """The run, even if it was evicted. Empty if there was none."""
+    count: _builtins.int
+    """A lower bound of the number of times. For `older` and `dropped`, the number of entries or runs."""
+    part_count: _builtins.int
+    """The number of unfinished parts or hosts. For a stuck run, of those that are stuck."""
+    quiet: _builtins.bool
+    """It is shown, but neither pages nor fails `tocsin doctor`."""
+    before_upgrade: _builtins.bool
+    """It failed before command schema 12. It is quiet."""
+    running: _builtins.bool
+    """A retry or repair of it is unfinished."""
+    fix: _builtins.str
+    """The command that finishes the work, or else what to check."""
+    @_builtins.property
+    def nominal_time(self) -> _timestamp_pb2.Timestamp:
+        """The scheduled time. Unset for a triggered run."""
+
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
+        """The first time that the row stands for. Unset for a triggered run."""
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """The last such time."""
+
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 100 unfinished parts or hosts. Empty once their names have been erased."""
+
+    @_builtins.property
+    def since_time(self) -> _timestamp_pb2.Timestamp:
+        """When it entered the list, or last failed. For a stuck run, when it started."""
+
+    @_builtins.property
+    def created_jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For a gap, up to 5 jobs that the deleting deploy created. They may have done the work."""
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        kind: _builtins.str = ...,
+        reason: _builtins.str = ...,
+        error: _builtins.str = ...,
+        run: _builtins.str = ...,
+        nominal_time: _timestamp_pb2.Timestamp | None = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
+        count: _builtins.int = ...,
+        parts: _abc.Iterable[_builtins.str] | None = ...,
+        part_count: _builtins.int = ...,
+        quiet: _builtins.bool = ...,
+        before_upgrade: _builtins.bool = ...,
+        running: _builtins.bool = ...,
+        since_time: _timestamp_pb2.Timestamp | None = ...,
+        created_jobs: _abc.Iterable[_builtins.str] | None = ...,
+        fix: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "to_time", b"to_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "job", b"job", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "to_time", b"to_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UndoneWork: _TypeAlias = UndoneWork  # noqa: Y015
 
 @_typing.final
 class MoveRunsRequest(_message.Message):

@@ -171,6 +171,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.ListStallsRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.ListStallsResponse.FromString,
                 _registered_method=True)
+        self.ListUndone = channel.unary_unary(
+                '/tocsin.v1.JobService/ListUndone',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.ListUndoneRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.ListUndoneResponse.FromString,
+                _registered_method=True)
         self.MoveRuns = channel.unary_unary(
                 '/tocsin.v1.JobService/MoveRuns',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
@@ -407,6 +412,15 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListUndone(self, request, context):
+        """Lists the work that is still undone, by job and then oldest first: runs that failed, were
+        cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
+        dismissed. Before command schema 12, it lists only failures and stuck runs.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def MoveRuns(self, request, context):
         """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
         is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
@@ -579,6 +593,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.ListStalls,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.ListStallsRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.ListStallsResponse.SerializeToString,
+            ),
+            'ListUndone': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListUndone,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.ListUndoneRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.ListUndoneResponse.SerializeToString,
             ),
             'MoveRuns': grpc.unary_unary_rpc_method_handler(
                     servicer.MoveRuns,
@@ -1332,6 +1351,33 @@ class JobService(object):
             '/tocsin.v1.JobService/ListStalls',
             tocsin_dot_v1_dot_job__pb2.ListStallsRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.ListStallsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListUndone(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/ListUndone',
+            tocsin_dot_v1_dot_job__pb2.ListUndoneRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.ListUndoneResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -126,6 +126,11 @@ class JobServiceStub:
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
     counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
     """
+    ListUndone: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListUndoneRequest, _job_pb2.ListUndoneResponse]
+    """Lists the work that is still undone, by job and then oldest first: runs that failed, were
+    cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
+    dismissed. Before command schema 12, it lists only failures and stuck runs.
+    """
     MoveRuns: _grpc.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
     is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
@@ -243,6 +248,11 @@ class JobServiceAsyncStub(JobServiceStub):
     ListStalls: _aio.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]  # type: ignore[assignment]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
     counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
+    """
+    ListUndone: _aio.UnaryUnaryMultiCallable[_job_pb2.ListUndoneRequest, _job_pb2.ListUndoneResponse]  # type: ignore[assignment]
+    """Lists the work that is still undone, by job and then oldest first: runs that failed, were
+    cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
+    dismissed. Before command schema 12, it lists only failures and stuck runs.
     """
     MoveRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]  # type: ignore[assignment]
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
@@ -520,6 +530,17 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.ListStallsResponse, _abc.Awaitable[_job_pb2.ListStallsResponse]]:
         """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
         counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
+        """
+
+    @_abc_1.abstractmethod
+    def ListUndone(
+        self,
+        request: _job_pb2.ListUndoneRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.ListUndoneResponse, _abc.Awaitable[_job_pb2.ListUndoneResponse]]:
+        """Lists the work that is still undone, by job and then oldest first: runs that failed, were
+        cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
+        dismissed. Before command schema 12, it lists only failures and stuck runs.
         """
 
     @_abc_1.abstractmethod

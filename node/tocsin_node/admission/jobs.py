@@ -193,6 +193,7 @@ def job_spec(
         finish_within_ms=_finish_within(job, field, faults),
         pause_after_failures=_pause_after_failures(job, field, faults),
         start_paused=job.start_paused,
+        latest_only=job.latest_only if job.HasField("latest_only") else None,
         fixed_delay_ms=_fixed_delay(job, field, faults),
         params=params.declared(job, field, faults),
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),

@@ -71,6 +71,7 @@ TRAITS = {
     "params": Trait.EXECUTION | Trait.GATE,
     "fan_out": Trait.EXECUTION | Trait.GATE,
     "fixed_delay_ms": Trait.LINK,
+    "latest_only": Trait.NONE,
 }
 
 

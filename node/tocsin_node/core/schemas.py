@@ -266,3 +266,5 @@ DELETED_SCHEDULES = 11
 FORMER_REACH = 11
 
 # Release 0.9.0
+# Undone work was not recorded. Only the results of runs and the ledger showed it.
+UNDONE_WORK = 12

@@ -28,7 +28,9 @@ from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.core.movement import ArrivalStep
 from tocsin_node.core.rules.by_request.sweep import Sweep, concerns
 from tocsin_node.core.rules.resources import splitting
-from tocsin_node.core.schemas import MARKS_KEYS
+from tocsin_node.core.schemas import MARKS_KEYS, UNDONE_WORK
+from tocsin_node.leader.dispatch.sessions import Serving
+from tocsin_node.leader.stalls.stuck import StuckRuns
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.runtime.tasks import cancel_and_wait, spawn
@@ -72,7 +74,8 @@ class SweepRequest:
 class Sweeps:
     """The requests to cancel or retry runs by filter ("sweeps") that are running on this node."""
 
-    def __init__(self, replica: Replica, slices: Slices) -> None:
+    def __init__(self, replica: Replica, slices: Slices, serving: Serving) -> None:
+        self._serving = serving
         self._replica = replica
         self._slices = slices
         # The request digest and the task of each running sweep, by request id.
@@ -163,6 +166,15 @@ class Sweeps:
             timer_count += count_timers(self._replica, part)
         return by_job, timer_count
 
+    def stuck(self, names: tuple[str, ...]) -> tuple[str, ...]:
+        """Those of some runs that are stuck, and so stay undone if they are cancelled."""
+        state = self._replica.state
+        if state.schema < UNDONE_WORK:
+            return ()
+        found = StuckRuns(state, self._replica.clock.now_ms(), self._serving)
+        runs = filter(None, map(state.runs.get, names))
+        return tuple(run.name for run in runs if not run.end_index and found.is_stuck(run))
+
     def timer_count(self, key: RequestKey) -> int | None:
         """How many future timers a sweep has cancelled. None unless this node did all of it."""
         return self._timer_counts.get(self._replica.state.requests.id_of(key))
@@ -188,6 +200,7 @@ class Sweeps:
                 current_definition=sweep.current_definition,
                 ignore_needs=sweep.ignore_needs,
                 include_cancelled_keys=sweep.include_cancelled_keys and schema >= MARKS_KEYS,
+                stuck=() if sweep.retry else self.stuck(part),
             )
             if (refused := machine.refusal(self._replica.state, command)) is not None:
                 raise status.of_rejected(refused)

@@ -153,6 +153,13 @@ _ROWS = (
         Scope.SPANS,
         p.of_parent,
     ),
+    Method(
+        "JobService/ListUndone",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.viewer(p.of_parent),
+        Scope.SPANS,
+    ),
     Method("JobService/MoveRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/ReconcileRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_parent)),
     Method("JobService/DismissFailures", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),

@@ -22,7 +22,7 @@ ALLOWED = {
         TEAM: """GetJob ListJobs PreviewFireTimes ListOccurrences AuditJobs ExplainOccurrence
             GetBackfill GetRun ListRuns WatchRuns GetCalendar ListCalendars PreviewCalendar
             GetOverview GetForecast SearchJobs GetTimeline GetJobGraph GetChildGrid ExportRuns
-            GetJobGrid GetDurations ListJobChanges ListJobsAsOf""",
+            GetJobGrid GetDurations ListJobChanges ListJobsAsOf ListUndone""",
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
             TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns RescheduleRun
             DismissFailures GetByKey CancelByKey CountLosses ReconcileRuns

@@ -26,10 +26,16 @@ def field_options(*fields: Field) -> Callable[[Function], Function]:
 
     def decorate(function: Function) -> Function:
         for field in reversed(fields):
-            function = click.option(field.flag, field.key, **_settings(field))(function)
+            function = click.option(_flags(field), field.key, **_settings(field))(function)
         return function
 
     return decorate
+
+
+def _flags(field: Field) -> str:
+    if isinstance(field.kind, values.Flag) and field.kind.has_false:
+        return f"{field.flag}/--no-{field.flag.removeprefix('--')}"
+    return field.flag
 
 
 def _settings(field: Field) -> dict[str, Any]:

@@ -151,6 +151,7 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
                 else []
             ),
             *([("start paused", "yes")] if job.start_paused else []),
+            *_latest_only_field(job),
             ("keep runs", str(job.keep_runs or "-")),
             ("max runs", f"{job.occurrence_run_count} of {job.max_runs}" if job.max_runs else "-"),
             ("labels", shown_labels(job)),
@@ -159,6 +160,11 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
             ("updated", shown_instant(job.update_time)),
         ]
     )
+
+
+def _latest_only_field(job: Job) -> list[tuple[str, str]]:
+    word = "yes" if job.effective_latest_only else "no"
+    return [("latest only", word if job.latest_only is not None else f"{word} (default)")]
 
 
 def _schedule_with_options(schedule: Schedule) -> str:

@@ -18,6 +18,7 @@ from tocsin_node.core.model import (
     Range,
     Record,
 )
+from tocsin_node.core.undone import Entry
 
 
 class RestoredJob(Record, frozen=True):
@@ -40,6 +41,9 @@ class CreateJob(Command, frozen=True, tag=2):
     decisions: tuple[Decision, ...]
     plan: Plan
     restored: Annotated[RestoredJob | None, Since(8)] = None
+    gap: Annotated[
+        tuple[Entry, ...], Since(12)
+    ] = ()  # the times since a job of its name was deleted
 
     @property
     def schema(self) -> int:  # type: ignore[override]

@@ -18,6 +18,9 @@ class CancelRuns(Command, frozen=True, tag=9):
     reason: str
     # Sent by `resume --skip`. A timer that has been set again since the leader chose it is spared.
     is_skip: Annotated[bool, Since(9)] = False
+    stuck: Annotated[
+        tuple[str, ...], Since(12)
+    ] = ()  # those of `names` that the leader found stuck
 
 
 class Grant(Command, frozen=True, tag=10):
@@ -192,6 +195,7 @@ class SweepRuns(Command, frozen=True, tag=25):
     current_definition: Annotated[bool, Since(5)] = False
     ignore_needs: Annotated[bool, Since(6)] = False
     include_cancelled_keys: Annotated[bool, Since(9)] = False
+    stuck: Annotated[tuple[str, ...], Since(12)] = ()  # as in `CancelRuns`
 
 
 class LeaseUsed(Command, frozen=True, tag=22):

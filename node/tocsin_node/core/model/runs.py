@@ -12,6 +12,7 @@ from tocsin_node.core.model.base import Record
 from tocsin_node.core.model.features import (
     CHILD_MARK,
     Child,
+    Disposal,
     Event,
     Extra,
     Family,
@@ -225,6 +226,7 @@ class RunProgress(Record, frozen=True):
     releases: Annotated[Releases | None, Since(11)] = None
     # Set by a manual retry, and by a trigger that replaces a due run; see store/baselines.py.
     due_since_ms: Annotated[int, Since(11)] = 0
+    disposal: Annotated[Disposal, Since(12)] = Disposal.USUAL
 
 
 class Run(Record, frozen=True):

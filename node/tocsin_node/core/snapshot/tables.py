@@ -42,6 +42,7 @@ from tocsin_node.core.store.runs import ENTER, shelve_runs
 from tocsin_node.core.store.shelves import runs_in
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Halt, Transfer
+from tocsin_node.core.undone import Undone
 
 
 def _load_finished(state: State, name: str) -> None:
@@ -334,5 +335,6 @@ TABLES = (
         lambda state: state.deleted_schedules.rows(state.deleted_schedules.by_namespace),
         lambda state, record: state.deleted_schedules.put(record),
     ),
+    _records("undone", Undone, "job"),
     *_JOB_TABLES.values(),  # those that have no place above
 )

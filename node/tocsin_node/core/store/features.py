@@ -35,6 +35,7 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.access import Access
 from tocsin_node.core.store.alerts import Alerts
+from tocsin_node.core.store.by_namespace import ByNamespace
 from tocsin_node.core.store.children import Families, Roster
 from tocsin_node.core.store.counters import LeaseCounters
 from tocsin_node.core.store.extras import Extras
@@ -51,6 +52,7 @@ from tocsin_node.core.store.run_index import Names, OrderedSet
 from tocsin_node.core.store.sharding import Sharding
 from tocsin_node.core.store.successes import SuccessIndex
 from tocsin_node.core.store.transfers import Transfers
+from tocsin_node.core.store.undone import UndoneTable
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
@@ -67,7 +69,8 @@ class FeatureState:
         "last_edits", "last_runs", "limits", "links", "moves", "namespace_leases", "needed_by",
         "outages", "owed", "pause_times", "pauses", "queue_leases", "relay", "removed", "reported",
         "reruns", "restored", "retention", "roster", "run_drops_left", "sharding", "snoozed_count",
-        "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "usage",
+        "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "undone",
+        "unlisted_until", "usage",
         "used_keys", "wide", "wide_active", "withheld", "witnesses", "zone_rules", "zones",
     )  # fmt: skip
 
@@ -110,6 +113,12 @@ class FeatureState:
         self.reruns: dict[int, Rerun] = {}  # by the id of their backfill, oldest first
         # By job, the failed nominal times that an operator chose not to repair.
         self.dismissed: dict[str, tuple[int, ...]] = {}
+
+        # -- undone work; see rules/undone.py
+        self.undone = UndoneTable()
+        # By job, its newest failed time from before the list existed, or 0. It is stored at the
+        # job's first failure since. Until then, all its failed times are from before.
+        self.unlisted_until: dict[str, int] = {}
 
         # -- fan-out
         self.roster = Roster()
@@ -172,9 +181,9 @@ class FeatureState:
         self.extras = Extras(self.usage, versions)
         self.run_drops_left = 0  # how many more finished runs the current log entry may evict
         self.last_runs: dict[str, tuple[LastRun, ...]] = keep_hashes({})  # see last_runs.py
-        self.dropped_runs: dict[str, Dropped] = {}  # by job, the failed triggered runs that it lost
+        self.dropped_runs = ByNamespace[Dropped]()  # by job, the failed triggered runs that it lost
         # `RunIndex.failed` of each job that has a failed run: there, in `extras` or in `last_runs`.
-        self.failed: dict[str, Names] = {}
+        self.failed = ByNamespace[Names]()
         self.failed_count = 0
         self.snoozed_count = 0  # the sum of every `RunIndex.snoozed`
 

@@ -50,4 +50,5 @@ JOB_TABLES = (
         needs_subscription=True,
     ),
     JobTable("last_edits", tuple[str, tuple[int, int]]),
+    JobTable("unlisted_until", tuple[str, int]),
 )

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import Period, Record, RunState
+from tocsin_node.core.store.by_namespace import ByNamespace
 
 RESULTS_MAX = 1_000  # the most stored results for one job, or series for one upstream job
 OUT_OF_DATE_MAX = 20_000  # the most times of one job that are marked; the size of a repair
@@ -163,7 +164,7 @@ class Retention:
     __slots__ = ("evicted", "results", "since_index", "since_ms")
 
     def __init__(self) -> None:
-        self.results: dict[str, Results] = {}
+        self.results = ByNamespace[Results]()
         self.since_index = 0
         self.since_ms = -1
         self.evicted: dict[str, int] = {}

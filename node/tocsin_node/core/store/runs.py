@@ -21,6 +21,7 @@ from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.baselines import keep_baseline
 from tocsin_node.core.store.counters import key_name
 from tocsin_node.core.store.extras import is_undone
+from tocsin_node.core.store.failed_runs import is_listed
 from tocsin_node.core.store.history import leave_version
 from tocsin_node.core.store.keys import index_stray, unindex_stray
 from tocsin_node.core.store.large_dict import STAGGER_EVERY, stagger
@@ -117,7 +118,7 @@ def retire_run(state: State, name: str, *, is_replaced: bool = False) -> None:
     if not (is_success and own.done) or job in state.last_runs or _may_be_last(state, own, run):
         note_eviction(state, run)
         if not (is_success or is_replaced) and is_undone(run):
-            count_dropped(state, job)
+            count_dropped(state, run)
 
 
 def _may_be_last(state: State, own: RunIndex, run: Run) -> bool:
@@ -132,10 +133,13 @@ def _may_be_last(state: State, own: RunIndex, run: Run) -> bool:
     return bool(newest.origin.only) and state.schema >= schemas.RESULT_BEFORE_PARTS
 
 
-def count_dropped(state: State, job: str) -> None:
-    before = state.dropped_runs.get(job)
-    count = before.count + 1 if before else 1
-    state.dropped_runs[job] = Dropped(job, count, state.time_ms, state.index)
+def count_dropped(state: State, run: Run) -> None:
+    job = run.job
+    before = state.dropped_runs.get(job) or Dropped(job, 0, 0, 0)
+    listed_count = before.listed_count + is_listed(run, state.dismissed.get(job, ()))
+    state.dropped_runs[job] = Dropped(
+        job, before.count + 1, state.time_ms, state.index, listed_count
+    )
 
 
 def leave_history(state: State, name: str) -> None:

@@ -91,6 +91,7 @@ SECTIONS = {
     "tokens": COPIED,
     "transfer_pieces": LOCAL,
     "transfers": LOCAL,
+    "undone": MOVED,
     "versions": MOVED,
     "wide": MOVED,
     "zone_rules": MOVED,  # only the rules that the moved data uses; the source keeps them too
@@ -236,6 +237,10 @@ FIELDS = {
     "transfers.pieces": LOCAL,
     "transfers.purging": DERIVED,
     "tzdata": LOCAL,  # a new shard starts with the home shard's tzdata release
+    "undone": MOVED,
+    "undone.deleted": DERIVED,
+    "undone.name_bytes": DERIVED,
+    "undone.named": DERIVED,
     "untriggered": DERIVED,
     "usage": DERIVED,  # except for the lists of eviction candidates, which are LOCAL
     "versions": MOVED,

@@ -46,6 +46,7 @@ from tocsin_node.core.store.job_tables import JOB_TABLES
 from tocsin_node.core.store.retention import EVERY_NAMESPACE, Results
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest
+from tocsin_node.core.store.undone import name_bytes
 from tocsin_node.core.store.usage import output_size
 
 PIECE_BYTES = 256 * 1024
@@ -75,6 +76,7 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "jobs": lambda job: len(job.payload),
     **{table.name: table.size for table in JOB_TABLES if table.size},
     "ledger": lambda row: 100 * len(row[2]),
+    "undone": lambda record: 400 * len(record.entries) + name_bytes(record),
     "results": lambda results: results.size,
     "runs": lambda run: (
         len(run.payload or b"") + len(run.origin.parts) + len(run.checkpoint) + output_size(run)
@@ -157,6 +159,10 @@ class _Reader:
         yield from self._section("removed", list(state.removed.rows(self._namespaces)))
         deleted = list(state.deleted_schedules.rows(self._namespaces))
         yield from self._section("deleted_schedules", deleted)
+        undone = [
+            state.undone[job] for name in self._namespaces for job in state.undone.within(name)
+        ]
+        yield from self._section("undone", undone)
         yield from self._requests()
         yield from self._shared()
 

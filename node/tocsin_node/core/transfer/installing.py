@@ -243,6 +243,7 @@ INSTALLERS: dict[str, _Installer] = {
     **dict.fromkeys(("calendar_versions", "versions", "templates", "ledger", "results"), _plain),
     **dict.fromkeys(("pauses", "deadlines", "gates", "halts", "incidents", "removed"), _plain),
     "deleted_schedules": _plain,
+    "undone": _plain,
     **{each.name: _while_subscribed if each.needs_subscription else _plain for each in JOB_TABLES},
     "evicted": _evicted,
     "wide": _operations,

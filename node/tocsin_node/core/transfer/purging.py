@@ -8,6 +8,7 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from tocsin_node.core.model import ScopeKind
+from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.sharding import fence_ties
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.store.history import drop_calendar
@@ -31,6 +32,7 @@ def has_data(state: State, namespace: str) -> bool:
         or namespace in state.requests.floors
         or namespace in state.removed.by_namespace
         or namespace in state.deleted_schedules.by_namespace
+        or bool(state.undone.within(namespace))
         or any(_request_ids(state, namespace))
         or any(_operations(state, namespace))
         or any(_fences(state, namespace))
@@ -104,6 +106,7 @@ def _removals(state: State, namespace: str) -> Iterator[None]:
     state.requests.floors.pop(namespace, None)
     state.removed.drop(prefix)
     state.deleted_schedules.drop(prefix)
+    undone.erase(state, prefix)
     state.transfers.halts.pop(namespace, None)
     state.incidents.by_namespace.pop(namespace, None)
     state.retention.evicted.pop(namespace, None)

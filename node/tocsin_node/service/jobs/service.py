@@ -68,6 +68,7 @@ class JobService:
         self.ExplainOccurrence = reads.ExplainOccurrence
 
         self.ListStalls = stalls.ListStalls
+        self.ListUndone = stalls.undone.ListUndone
         self.MoveRuns = stalls.MoveRuns
         self.ReconcileRuns = self._copied(stalls.reconciling.ReconcileRuns)
         self.DismissFailures = stalls.DismissFailures

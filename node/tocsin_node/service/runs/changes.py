@@ -23,6 +23,7 @@ from tocsin_node.core.result import Reason, Rejected
 from tocsin_node.core.rules.by_request import cancel_retry
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.planning.downstream import unmet_because_of
 from tocsin_node.replica import Replica
 from tocsin_node.service import status
@@ -48,11 +49,11 @@ log = logging.getLogger(__name__)
 class RunChanges(ServiceBase):
     """Changes runs by name, or hands a request with a filter to `Sweeps`."""
 
-    def __init__(self, replica: Replica, slices: Slices, reads: RunReads) -> None:
+    def __init__(self, replica: Replica, slices: Slices, reads: RunReads, serving: Serving) -> None:
         super().__init__(replica)
         self._slices = slices
         self._reads = reads
-        self.sweeps = Sweeps(replica, slices)
+        self.sweeps = Sweeps(replica, slices, serving)
 
     async def CancelRuns(  # noqa: N802
         self, request: run_pb2.CancelRunsRequest, context: CallContext
@@ -71,7 +72,9 @@ class RunChanges(ServiceBase):
                 **await self._change_named(
                     request.request_id,
                     names,
-                    lambda key, part: commands.CancelRuns(key, part, reason),
+                    lambda key, part: commands.CancelRuns(
+                        key, part, reason, stuck=self.sweeps.stuck(part)
+                    ),
                     lambda names: digest("CancelRuns", names, reason),
                     context,
                 )

@@ -34,7 +34,7 @@ class RunService:
         self.ListRuns = reads.ListRuns
         self.ExportRuns = reads.ExportRuns
 
-        self.changes = changes = RunChanges(replica, slices, reads)
+        self.changes = changes = RunChanges(replica, slices, reads, dispatcher.serving)
         self.CancelRuns = changes.CancelRuns
         self.RetryRuns = changes.RetryRuns
         self.RescheduleRun = changes.RescheduleRun

@@ -32,11 +32,12 @@ from tocsin_node.service.job_scope import JobScope, batches
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.paging.problems import ProblemScan
-from tocsin_node.service.stalls import failing, shebangs, short_leases, undone
+from tocsin_node.service.stalls import failed_work, failing, shebangs, short_leases
 from tocsin_node.service.stalls.central_paging import CentralPaging
 from tocsin_node.service.stalls.reconciling import Reconciling
 from tocsin_node.service.stalls.short_leases import ShortLeases
 from tocsin_node.service.stalls.survey import StallScan, by_namespace
+from tocsin_node.service.stalls.undone import UndoneList
 from tocsin_node.service.stalls.unheard import UnheardScan
 from tocsin_node.service.stalls.updates import Update
 
@@ -59,6 +60,7 @@ class Stalls(ServiceBase):
         self._names = names
         self.reconciling = Reconciling(replica, slices, sweeps, names)
         self.central_paging = CentralPaging(replica)
+        self.undone = UndoneList(replica, slices, serving, names)
         self._short_leases = ShortLeases(replica)
         self._scripts = shebangs.Scripts()
         self._by_route = JobsByRoute()
@@ -118,7 +120,7 @@ class Stalls(ServiceBase):
             problems = ProblemScan(state, now_ms, self._serving, caller)
             response = await failing.scan(state, problems, scope, pace)
         elif request.undone:
-            response = await undone.scan(state, now_ms, scope, pace)
+            response = await failed_work.scan(state, now_ms, scope, pace)
         elif request.notifications:
             is_paged = self.central_paging.is_on()
             unheard = UnheardScan(state, now_ms, self.diagnosis(caller), scope, is_paged=is_paged)

@@ -1,106 +1,229 @@
-"""Lists work that is still undone: unrepaired times, and failed or dropped triggered runs."""
+"""ListUndone: the list of undone work as one caller may see it, with the runs that are stuck."""
 
 from __future__ import annotations
 
-from bisect import insort
-from collections.abc import Iterator
-from datetime import UTC
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Callable
+from heapq import nsmallest
 
-from tocsin import _failed_runs
 from tocsin.v1 import job_pb2
-from tocsin_node.core.model import Job
+from tocsin_node import admission
+from tocsin_node.admission import Violations
+from tocsin_node.core.model import LISTING, Job, Run, namespace_of
 from tocsin_node.core.rules.events import failed_runs
-from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.store.state import State
-from tocsin_node.planning.needs import time_text
+from tocsin_node.core.undone import Kind
+from tocsin_node.leader.dispatch.sessions import Serving
+from tocsin_node.leader.stalls.stuck import Stuck, StuckRuns, Why
+from tocsin_node.planning import undone
+from tocsin_node.planning.undone import Row
+from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
-from tocsin_node.service.access.caller import Caller
-from tocsin_node.service.access.earlier import hides_failed_runs
+from tocsin_node.service._pages import (
+    Page,
+    Position,
+    Slices,
+    SortedNames,
+    decode_token,
+    encode_token,
+)
+from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.base import ServiceBase
+from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import JobScope
-from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
+from tocsin_node.service.jobs._lookup import require_job
 
-# By kind, the message and the fix for a caller who may see counts but no job names.
-_UNNAMED = {
-    "unrepaired": ("pipelines have unrepaired times", "tocsin job list --filter unrepaired=true"),
-    "failed_runs": ("triggered runs are still failed", "tocsin job list --filter failed_runs=true"),
-    "dropped_runs": (
-        "failed triggered runs were dropped",
-        "tocsin job list --filter dropped_runs=true",
-    ),
+PARTS_SHOWN = 100
+ERROR_CHARS_MAX = 200
+
+_REASONS = {
+    Why.RUNNING: "it has run for too long",
+    Why.RETRYING: "it keeps failing",
+    Why.SNOOZING: "it keeps snoozing",
+    Why.HANDED_BACK: "workers keep handing it back",
+    Why.WAITING: "it has waited for too long",
+    Why.BACKOFF: "it waits for its next attempt",
+    Why.MOVING: "it is slow, but makes progress",
 }
 
 
-async def scan(
-    state: State, now_ms: int, scope: JobScope, pace: TimeSlice
-) -> job_pb2.ListStallsResponse:
-    response, groups, unnamed = job_pb2.ListStallsResponse(), list[Group](), dict[str, Group]()
-    caller = scope.caller
-    for name in scope.among(state.failed, state.retention.results, state.dropped_runs):
-        await pace.pause_if_expired()
-        job = state.job(name)
-        if job is None:
-            continue
-        stalls = list(_of_job(state, job))
-        stalls += await _still_failed(state, name, caller, pace)
-        response.job_count += bool(stalls)
-        for stall in stalls:
-            if caller.sees(name):
-                insort(groups, Group(stall=stall, job_count=1, jobs=[name]), key=order)
-                del groups[GROUPS_SHOWN:]
-            else:
-                message, fix = _UNNAMED[stall.kind]
-                empty = Group(stall=job_pb2.Stall(kind=stall.kind, message=message, fix=fix))
-                group = unnamed.setdefault(stall.kind, empty)
-                group.job_count += 1
-                group.stall.run_count += stall.run_count
-    response.groups.extend(sorted([*groups, *unnamed.values()], key=order)[:GROUPS_SHOWN])
-    put_time(response.scan_time, now_ms)
-    return response
+class UndoneList(ServiceBase):
+    def __init__(
+        self, replica: Replica, slices: Slices, serving: Serving, names: Callable[[], SortedNames]
+    ) -> None:
+        super().__init__(replica)
+        self._slices, self._serving, self._names = slices, serving, names
+
+    async def ListUndone(  # noqa: N802
+        self, request: job_pb2.ListUndoneRequest, context: CallContext
+    ) -> job_pb2.ListUndoneResponse:
+        faults = Violations()
+        parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
+        size = admission.page_size(request.page_size, faults)
+        faults.refuse_if_any()
+        after = (decode_token(request.page_token, *parameters(request)) or (0, ""))[1]
+        await self._fresh(request.stale_ok, context)
+        state, caller, pace = self._replica.state, context.caller, self._slices.begin()
+        reader = Reader(state, self._replica.clock.now_ms(), self._serving, caller, pace)
+        if parent.job:
+            jobs = [require_job(state, parent.job).name]
+        else:
+            jobs = await reader.jobs(JobScope(state, self._names(), caller, parent.namespace))
+        response, page = job_pb2.ListUndoneResponse(), Page(size)
+        async for row in reader.rows(jobs, after, most=size + 1, skip_quiet=request.skip_quiet):
+            work = _message(state, row, caller)
+            if not page.takes(work.ByteSize()):
+                last = position(response.work[-1])
+                response.next_page_token = encode_token(last, *parameters(request))
+                break
+            response.work.append(work)
+        return response
 
 
-async def _still_failed(
-    state: State, job: str, caller: Caller, pace: TimeSlice
-) -> list[job_pb2.Stall]:
-    count = failed_runs.count(state, job)
-    if not count:
-        return []
-    stall = job_pb2.Stall(kind="failed_runs", subject=job)
-    put_time(stall.since_time, failed_runs.first_end_ms(state, job))
-    is_outdated = failed_runs.are_outdated(state, state.jobs[job])
-    async for hidden in pace.parts(hides_failed_runs(state, job, caller)):
-        count -= sum(hidden)
-    stall.run_count = count
-    stall.message = f"job {job} has {_failed_runs.counted(count)} still failed"
-    stall.fix = _failed_runs.retry_command(
-        job, stall.since_time.ToDatetime(UTC), current=is_outdated
+def parameters(request: job_pb2.ListUndoneRequest) -> tuple[str, ...]:
+    return "ListUndone", request.parent, str(request.skip_quiet)
+
+
+def position(work: job_pb2.UndoneWork) -> Position:
+    time = work.from_time if work.HasField("from_time") else work.since_time
+    return 0, _key(work.job, time.ToMilliseconds(), work.run, work.kind)
+
+
+def _key(job: str, time_ms: int, run: str, kind: str) -> str:
+    return f"{job} {time_ms:020} {run} {kind}"
+
+
+def _key_of(row: Row) -> str:
+    return _key(row.job, row.period.from_ms if row.period else row.time_ms, row.run, row.kind)
+
+
+class Reader:
+    """Reads the list at one instant. The state may change whenever it pauses."""
+
+    def __init__(
+        self, state: State, now_ms: int, serving: Serving, caller: Caller, pace: TimeSlice
+    ) -> None:
+        self._state, self._caller, self._pace = state, caller, pace
+        self._stuck = StuckRuns(state, now_ms, serving)
+
+    async def jobs(self, scope: JobScope) -> list[str]:
+        """The sorted names of the jobs that may have a row."""
+        state, found = self._state, SortedNames()
+        for namespace in [""] if scope.namespaces is None else scope.namespaces:
+            names = undone.names(state, namespace) + undone.names_with_failures(state, namespace)
+            async for part in self._pace.parts(names):
+                for name in filter(scope.covers, part):
+                    found.add(name)
+        for stuck in self._stuck.scan(scope.batches(), is_narrow=scope.is_narrow):
+            if stuck is not None and scope.covers(stuck[0].name):
+                found.add(stuck[0].name)
+            await self._pace.pause_if_expired()
+        return list(found)
+
+    async def rows(
+        self, jobs: list[str], after: str = "", *, most: int, skip_quiet: bool = False
+    ) -> AsyncIterator[Row]:
+        """Yields the rows after a position in order, with `most` of each job at least."""
+        for name in jobs[bisect_left(jobs, after.partition(" ")[0]) :]:
+            await self._pace.pause_if_expired()
+            if (job := self._state.job(name)) is None or not self._caller.sees(name):
+                continue
+            found: dict[str, Row] = {}
+            failed = await self._failed_runs(name, after, most, skip_quiet=skip_quiet)
+            for row in await self.of_job(job, failed):
+                for piece in () if skip_quiet and row.quiet else undone.pieces(job, row):
+                    if piece is not None and (key := _key_of(piece)) > after:
+                        found[key] = piece
+                    await self._pace.pause_if_expired()
+            for key in sorted(found)[:most]:
+                yield found[key]
+                await self._pace.pause_if_expired()
+
+    async def of_job(self, job: Job, failed: list[str] | None = None) -> list[Row]:
+        """A job's rows in no order. A stuck run's row replaces that of its entry."""
+        stuck, found = self._stuck_rows(job), []
+        for row in undone.rows(self._state, job, failed):
+            own = stuck.pop(row.run, None)
+            found.append(row if own is None or own.quiet else own._replace(entry=row.entry))
+            await self._pace.pause_if_expired()
+        return [row for row in (*found, *stuck.values()) if not self._is_hidden(row)]
+
+    async def _failed_runs(self, job: str, after: str, most: int, *, skip_quiet: bool) -> list[str]:
+        """The first failed triggered runs after a position."""
+        state, first = self._state, list[tuple[str, str]]()
+        async for part in self._pace.parts(failed_runs.end_times(state, job)):
+            keyed = ((_key(job, end_ms, name, Kind.FAILED), name) for name, end_ms in part)
+            wanted = (
+                (key, name)
+                for key, name in keyed
+                if key > after and (len(first) < most or key < first[-1][0])
+                if failed_runs.has(state, job, name)
+                if not self._caller.is_hidden(state, state.runs[name])
+                if not skip_quiet or failed_runs.is_listed(state, state.runs[name])
+            )
+            first = nsmallest(most, [*first, *wanted])
+        return [name for _, name in first]
+
+    def _stuck_rows(self, job: Job) -> dict[str, Row]:
+        """One row for each stuck run, with its stuck parts. Those that need attention win."""
+        by_run: dict[str, list[Stuck]] = {}
+        for each in self._stuck.of(job):
+            by_run.setdefault(each.whole, []).append(each)
+        found = {}
+        for name, stuck in by_run.items():
+            shown = [each for each in stuck if not each.is_quiet] or stuck
+            first, parts = shown[0], tuple(filter(None, (each.run.part_name for each in shown)))
+            found[name] = Row(
+                job.name,
+                Kind.RETRYING if first.why is Why.BACKOFF else Kind.STUCK,
+                first.since_ms,
+                _REASONS[first.why],
+                self._state.runs.get(name, first.run).origin.period,
+                name,
+                parts,
+                len(parts),
+                quiet=first.is_quiet,
+            )
+        return found
+
+    def _is_hidden(self, row: Row) -> bool:
+        state, run = self._state, self._state.runs.get(row.run)
+        if run is not None:
+            return self._caller.is_hidden(state, run)
+        return state.access.is_earlier(row.job, row.time_ms) and not self._caller.has(Role.ADMIN)
+
+
+def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
+    work = job_pb2.UndoneWork(
+        job=row.job,
+        kind=row.kind,
+        reason=row.reason,
+        run=row.run,
+        count=row.count,
+        parts=row.parts[:PARTS_SHOWN],
+        part_count=row.part_count,
+        quiet=row.quiet,
+        before_upgrade=row.is_earlier,
+        running=row.is_running,
+        created_jobs=row.entry.created if row.entry else (),
     )
-    return [stall] if count > 0 else []
+    put_time(work.since_time, row.time_ms)
+    if row.period is not None:
+        put_time(work.nominal_time, row.period.nominal_time_ms)
+        put_time(work.from_time, row.period.from_ms)
+        put_time(work.to_time, row.period.to_ms)
+    run = state.runs.get(row.run)
+    if run is not None and caller.has(Role.OPERATOR, namespace_of(row.job)):
+        work.error = _error(state, run, row)[:ERROR_CHARS_MAX].partition("\n")[0]
+    return work
 
 
-def _of_job(state: State, job: Job) -> Iterator[job_pb2.Stall]:
-    if (times := unrepaired.of(state, job)) is not None:
-        first, last, count = time_text(times.first_ms), time_text(times.last_ms), times.time_count
-        which = f"time: {first}" if count == 1 else f"times, from {first} to {last}"
-        stall = job_pb2.Stall(
-            kind="unrepaired",
-            subject=job.name,
-            message=f"job {job.name} has {count} unrepaired {which}",
-            fix=f"tocsin job repair {job.name} --from {first} --to {last}",
-            run_count=count,
-            repairs_failure=True,
-        )
-        put_time(stall.repair_from_time, times.first_ms)
-        put_time(stall.repair_to_time, times.last_ms)
-        yield stall
-    if (dropped := state.dropped_runs.get(job.name)) is not None:
-        runs = f"{dropped.count} failed triggered run{'s' * (dropped.count != 1)}"
-        stall = job_pb2.Stall(
-            kind="dropped_runs",
-            subject=job.name,
-            message=f"job {job.name} lost {runs} to the limits on history",
-            fix=f"trigger that work again if it is needed, then: tocsin job dismiss {job.name}",
-            run_count=dropped.count,
-        )
-        put_time(stall.since_time, dropped.time_ms)
-        yield stall
+def _error(state: State, run: Run, row: Row) -> str:
+    """The last error message of a run, or of its first failed part that is still undone."""
+    if run.is_parent:
+        failure = children.first_failure(state, run)
+        is_listed = failure is not None and failure[0].part_name in (row.parts or (LISTING,))
+        return failure[1].error_message if failure and is_listed else ""
+    return run.attempts[-1].error_message if run.attempts else ""

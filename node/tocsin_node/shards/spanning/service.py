@@ -19,6 +19,7 @@ from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
 from tocsin_node.service.services import Services
+from tocsin_node.service.stalls import undone
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.spanning import (
     access_log,
@@ -116,6 +117,7 @@ READS: Mapping[str, Read] = {
     "JobService/ListJobs": Read("jobs", _JOBS),
     "JobService/AuditJobs": Read("jobs", pages.audit, _never),
     "JobService/ListStalls": Read("jobs", _total(totals.stalls)),
+    "JobService/ListUndone": Read("jobs", Listing("work", undone.position, undone.parameters)),
     "RunService/ListRuns": Read("runs", _runs),
     "RunService/ExportRuns": Read("runs", export.merge, _never),
     "CalendarService/ListCalendars": Read("calendars", _CALENDARS),
@@ -138,6 +140,7 @@ BY_NAMESPACE = frozenset(
         "JobService/ListJobs",
         "JobService/AuditJobs",
         "JobService/ListStalls",
+        "JobService/ListUndone",
         "RunService/ListRuns",
         "CalendarService/ListCalendars",
         "OverviewService/GetOverview",

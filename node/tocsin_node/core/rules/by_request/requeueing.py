@@ -7,7 +7,8 @@ from msgspec.structs import replace
 from tocsin_node.core import schemas
 from tocsin_node.core.command import NOTIFY_SCHEMA
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Extra, KeyState, Run, RunState, changed
+from tocsin_node.core.model import Disposal, Extra, KeyState, Run, RunState, changed
+from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
@@ -25,6 +26,8 @@ def requeue(state: State, run: Run, *, current_definition: bool) -> None:
         key_state = _RETRIED_KEY_STATES.get(run.origin.key_state, run.origin.key_state)
         run = replace(run, origin=replace(run.origin, key_state=key_state))
     job, again = state.jobs[run.job], anew(state, run)
+    if run.stage.disposal is Disposal.LIST and run.state is RunState.FAILED:
+        again = changed(again, disposal=undone.retrying(state, run))
     if current_definition and run.version != job.version:
         if run.checkpoint and not same_execution(state.spec_of(run), job.spec):
             # The new handler or payload may not understand the old one's checkpoint.
@@ -68,6 +71,7 @@ def anew(state: State, run: Run) -> Run:
         end_time_ms=None,
         end_index=0,
         extra=Extra.NO,
+        disposal=Disposal.USUAL,
         due_since_ms=state.time_ms if state.schema >= schemas.OUTCOME_CLOCKS else 0,
         hand_retry_count=run.hand_retry_count + 1,
         family=children.for_retry(run.stage.family),

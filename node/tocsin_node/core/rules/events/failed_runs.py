@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from itertools import islice
 
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.model import Job, Run, namespace_of
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.store import failed_runs as index
 from tocsin_node.core.store.state import State
 
 EXAMINED_MAX = 100
@@ -21,6 +22,24 @@ EXAMINED_MAX = 100
 def count(state: State, job: str) -> int:
     ends = state.failed_runs.jobs.get(job)
     return 0 if ends is None else ends.times.count_above(from_ms(state, job) - 1)
+
+
+def listed_count(state: State, job: str) -> int:
+    """How many of them failed since the list of undone work exists."""
+    ends = state.failed_runs.jobs.get(job)
+    return 0 if ends is None else ends.listed.count_above(from_ms(state, job) - 1)
+
+
+def is_listed(state: State, run: Run) -> bool:
+    return index.is_listed(run, state.dismissed.get(run.job, ()))
+
+
+def dropped_count(state: State, job: str) -> int:
+    """How many runs were dropped while they were on the list of undone work."""
+    dropped = state.dropped_runs.get(job)
+    if dropped is None or offboarding.precedes_handover(state, job, dropped.time_ms):
+        return 0
+    return dropped.listed_count
 
 
 def last_end_ms(state: State, job: str) -> int:
@@ -33,6 +52,17 @@ def names(state: State, job: str) -> Iterator[str]:
     if (ends := state.failed_runs.jobs.get(job)) is not None:
         first_ms = from_ms(state, job)
         yield from (name for name, end_ms in ends.by_run.copy().items() if end_ms >= first_ms)
+
+
+def end_times(state: State, job: str) -> list[tuple[str, int]]:
+    """The names and end times of them, and of the dismissed ones, which `has` rejects."""
+    found = state.failed_runs.jobs.get(job)
+    return list(found.by_run.items()) if found is not None and count(state, job) else []
+
+
+def has(state: State, job: str, run: str) -> bool:
+    found = state.failed_runs.jobs.get(job)
+    return found is not None and found.by_run.get(run, -1) >= from_ms(state, job)
 
 
 def first_end_ms(state: State, job: str) -> int | None:

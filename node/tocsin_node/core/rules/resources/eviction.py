@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Extra, KeyState, Run, RunProgress, RunState
+from tocsin_node.core.rules import undone
 from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.runs import (
@@ -62,6 +63,8 @@ def evict_runs(state: State) -> None:
         _evict_orphans(state)
     if state.extras.bytes.total:
         _evict_extra_bytes(state)
+    if state.undone.named or state.undone.deleted:
+        undone.expire(state, _extra_bytes_max(state))
     if len(finished) > most and state.run_drops_left > 0:
         for name in _victims(state, state.usage.finished, partial(shelve_runs, state)):
             leave_history(state, _in_job_order(state, name))
@@ -69,9 +72,13 @@ def evict_runs(state: State) -> None:
                 return
 
 
+def _extra_bytes_max(state: State) -> int:
+    return state.byte_limits.payloads // 4 or EXTRA_BYTES_MAX
+
+
 def _evict_extra_bytes(state: State) -> None:
     """Evicts extra runs, from the largest job of the largest namespace, until their bytes fit."""
-    extras, most = state.extras, state.byte_limits.payloads // 4 or EXTRA_BYTES_MAX
+    extras, most = state.extras, _extra_bytes_max(state)
     while extras.bytes.total > most and state.run_drops_left > 0:
         job = extras.bytes.largest_job()
         aged = oldest_aged(state, state.run_indexes[job])
@@ -145,7 +152,7 @@ def _erase(state: State, run: Run) -> None:
     if has_input:
         origin = replace(origin, payload=None, params=b"", default_args=(), digest=b"", parts="")
         if is_undone(run):
-            count_dropped(state, run.job)
+            count_dropped(state, run)
     extra = Extra.AGED_INPUT if has_input else Extra.AGED
     stage = _erased_stage(run.stage, bool(run.result), extra)
     put_extra(state, replace(run, origin=origin, stage=stage, result=b""))
@@ -190,18 +197,18 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
     """Yields runs in eviction order. The caller evicts each before it asks for the next."""
     spares_left = SPARED_MAX + 3 * len(state.changed_runs)
     shelved_left = SHELVED_MAX + 8 * len(state.changed_runs)
-    is_all_shelved, undone = False, state.extras.counts
+    is_all_shelved, extras = False, state.extras.counts
     state.usage.rank()
     while spares_left:
         shelf = shelves.largest()
         # Undone runs go first while they are over half of a namespace's. Otherwise they would leave
         # no room for history, and a run would be evicted before its caller could read its result.
         if (
-            undone.total
+            extras.total
             and shelves is state.usage.finished
-            and 2 * undone.held_by(shelf.name) > shelf.held
+            and 2 * extras.held_by(shelf.name) > shelf.held
         ):
-            yield next(iter(state.extras.undone[undone.largest_job(shelf.name)]))
+            yield next(iter(state.extras.undone[extras.largest_job(shelf.name)]))
             continue
         name = shelf.oldest()
         first = name or (next(iter(shelf.spared), None) if is_all_shelved else None)

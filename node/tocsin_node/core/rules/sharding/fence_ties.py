@@ -245,6 +245,7 @@ def _has_data(state: State, namespace: str) -> bool:
         or namespace in state.requests.floors
         or namespace in state.removed.by_namespace
         or namespace in state.deleted_schedules.by_namespace
+        or bool(state.undone.within(namespace))
         or namespace in state.retention.evicted
     ):
         return True

@@ -1,0 +1,51 @@
+"""The rows of the list of undone work."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+
+@dataclass(frozen=True, kw_only=True)
+class UndoneWork:
+    """A run, or consecutive times without one, whose work is not done. See `Client.list_undone`.
+
+    Attributes:
+        job: The job's name.
+        kind: `failed`, `cancelled`, `skipped`, `tolerated`, `gap`, `stuck` or `retrying`. `older`
+            counts the entries beyond a job's 1,000, and `dropped` the failed triggered runs that
+            were evicted.
+        reason: Why, as text.
+        error: The first line of the last error, while the run is kept. Empty for a viewer.
+        run: The run's name, even if it was evicted. Empty if there was no run.
+        nominal_time: The scheduled time. None for a triggered run.
+        from_time, to_time: The first and last time that it stands for.
+        count: The number of times, at least. For `older` and `dropped`, that of entries or runs.
+        parts: Up to 100 unfinished parts or hosts. Empty once their names have been erased.
+        part_count: The number of unfinished parts or hosts.
+        quiet: It is shown, but neither pages nor fails `doctor`.
+        before_upgrade: It failed before every node ran 0.9.0. It is quiet.
+        running: A retry or repair of it is unfinished.
+        since_time: When it entered the list, or last failed. For a stuck run, when it started.
+        created_jobs: For a gap, up to 5 jobs that the deleting deploy created. They may have done
+            the work.
+        fix: The command that finishes it, or else what to check.
+    """
+
+    job: str
+    kind: str
+    reason: str = ""
+    error: str = ""
+    run: str = ""
+    nominal_time: datetime | None = None
+    from_time: datetime | None = None
+    to_time: datetime | None = None
+    count: int = 1
+    parts: tuple[str, ...] = ()
+    part_count: int = 0
+    quiet: bool = False
+    before_upgrade: bool = False
+    running: bool = False
+    since_time: datetime | None = None
+    created_jobs: tuple[str, ...] = ()
+    fix: str = ""

@@ -1,0 +1,158 @@
+"""The records of undone work. rules/undone.py writes them, and planning/undone.py reads them.
+
+The state machine cannot evaluate schedules. An entry for several times therefore keeps its period,
+and counts the times in it that need no more work. It is finished when that count is complete.
+"""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+
+from msgspec.structs import replace
+
+from tocsin_node.core.model import LISTING, Cause, JobSpec, Period, Record
+
+# The leader counts consecutive times exactly up to this many. Skips share an entry up to here too.
+TIMES_MAX = 1_000
+
+
+class Kind(enum.StrEnum):
+    """Why work is undone."""
+
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+    SKIPPED = "skipped"  # skipped, missed or replaced by a policy
+    TOLERATED = "tolerated"  # its run succeeded without some listed parts
+    GAP = "gap"  # its job was deleted at the time
+    OLDER = "older"  # stands for the entries beyond a job's bound
+    # The reader computes rows of these kinds. No entry has them.
+    STUCK = "stuck"
+    RETRYING = "retrying"
+    DROPPED = "dropped"
+
+
+class Entry(Record, frozen=True):
+    """The undone work of one run, or of consecutive times that had none."""
+
+    kind: Kind
+    # None for a run without a scheduled time. For OLDER, `count` is the number of entries.
+    period: Period | None
+    time_ms: int  # when it entered, or last failed
+    reason: str = ""
+    run: str = ""  # empty for a gap, and for times that a backfill runs under their plain names
+    uid: int = 0  # the job's uid in that run's idempotency keys
+    cause: Cause | None = None
+    hand_retry_count: int = 0
+    upstream: str = ""  # for a run that `after` started, the run whose end started it
+    key: str = ""  # of a triggered run
+    parts: str = ""  # the unfinished parts or hosts, separated by spaces
+    part_count: int = 0  # how many there are, even after their names are erased
+    done_count: int = 0  # the run's other parts. If 0, running all of it repeats no success.
+    split: str = ""  # see `split_of`
+    quiet: bool = False  # it is shown, but needs no attention
+    latest_only: bool = False  # a success for a later time settles it
+    settled: tuple[Period, ...] = ()  # the times in `period` that need no more work, sorted
+    is_exact: bool = True  # otherwise `period.count` is a lower bound
+    created: tuple[str, ...] = ()  # for a gap, some jobs that the deleting deploy created
+
+    @property
+    def part_names(self) -> tuple[str, ...]:
+        return tuple(self.parts.split())
+
+    @property
+    def lacks_names(self) -> bool:
+        return self.part_count > 0 and not self.parts
+
+    @property
+    def upstream_job(self) -> str:
+        return self.upstream.rpartition("/")[0]
+
+    @property
+    def open_count(self) -> int:
+        """How many of its times are undone, at least."""
+        if self.period is None:
+            return 1
+        return max(1, self.period.count - sum(each.count for each in self.settled))
+
+    @property
+    def weight(self) -> int:
+        """How many entries it stands for."""
+        return self.open_count if self.kind is Kind.OLDER else 1
+
+    def has(self, time_ms: int) -> bool:
+        """Whether one of the job's nominal times is among those that it leaves undone."""
+        if self.period is None or self.kind is Kind.OLDER or not _has(self.period, time_ms):
+            return False
+        return not any(_has(each, time_ms) for each in self.settled)
+
+
+class Undone(Record, frozen=True):
+    """The entries of one job. A job without entries has no record."""
+
+    job: str
+    entries: tuple[Entry, ...]  # oldest first
+    deleted_ms: int = 0  # when the job was deleted, if it has not returned
+
+
+def split_of(spec: JobSpec) -> str:
+    """Identifies how a definition divides a run. Part names mean the same under an equal split."""
+    fan_out = spec.fan_out
+    if fan_out is None:
+        return ""
+    if fan_out.is_listed:
+        return LISTING
+    text = " ".join((str(fan_out.count), *fan_out.names))
+    return hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+
+
+def span(from_ms: int, to_ms: int, count: int) -> Period:
+    return Period(from_ms, from_ms, to_ms, count)
+
+
+def single(time_ms: int) -> Period:
+    return span(time_ms, time_ms, 1)
+
+
+def without(entry: Entry, done: Period) -> Entry | None:
+    """Takes a run's times out of an entry that has a period. Returns None if none is left."""
+    own = entry.period
+    assert own is not None, f"{entry.run} has no scheduled time"
+    if done.is_merged and done.nominal_time_ms != own.nominal_time_ms:
+        done = single(done.nominal_time_ms)  # Its span can include times that it was not for.
+    if _contains(done, own):
+        return None
+    if done.is_merged or not _contains(own, done):
+        done = single(done.nominal_time_ms)
+    if not entry.has(done.nominal_time_ms) or len(entry.settled) >= TIMES_MAX:
+        return entry
+    others = [each for each in entry.settled if not overlaps(each, done)]
+    settled = tuple(sorted([*others, done], key=lambda each: each.from_ms))
+    if entry.is_exact and sum(each.count for each in settled) >= own.count:
+        return None
+    return replace(entry, settled=settled)
+
+
+def outside(entry: Entry, before_ms: int, after_ms: int) -> list[Entry]:
+    """The pieces of an entry up to `before_ms` and from `after_ms` on. Their counts are unknown."""
+    own = entry.period
+    assert own is not None, f"{entry.run} has no scheduled time"
+    pieces = []
+    for from_ms, to_ms in (own.from_ms, before_ms), (after_ms, own.to_ms):
+        if from_ms <= to_ms:
+            period = span(from_ms, to_ms, 1)
+            settled = tuple(each for each in entry.settled if overlaps(each, period))
+            pieces.append(replace(entry, period=period, settled=settled, is_exact=False))
+    return pieces
+
+
+def overlaps(one: Period, other: Period) -> bool:
+    return one.from_ms <= other.to_ms and other.from_ms <= one.to_ms
+
+
+def _contains(outer: Period, inner: Period) -> bool:
+    return outer.from_ms <= inner.from_ms and inner.to_ms <= outer.to_ms
+
+
+def _has(period: Period, time_ms: int) -> bool:
+    return period.from_ms <= time_ms <= period.to_ms
