@@ -5,7 +5,8 @@ A command may reach the log late, or twice. These tests make that harmless.
 Invariants:
     - A command about an attempt counts only with the token of the run's live lease.
     - A command that was planned from a job counts only if the job has not changed since.
-    - A request is applied once. If its id is too old to be recognized, it is rejected.
+    - A request is applied once. If its send time shows that its id may have been forgotten, it is
+      rejected.
 """
 
 from __future__ import annotations

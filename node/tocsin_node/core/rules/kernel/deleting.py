@@ -3,7 +3,7 @@
 Invariants:
     - Nothing is removed while one of the job's runs is unfinished.
     - The job goes last, so every stored run has its job.
-    - One call removes a bounded number of runs, so that no log entry takes long to apply.
+    - From schema 5, one call removes a bounded number of runs, so that no log entry takes long.
 """
 
 from __future__ import annotations

@@ -96,8 +96,11 @@ def _ready_again(state: State, run: Run, reason: str) -> Run:
 
 
 def without_backoff(run: Run, *, ready_time_ms: int) -> Run:
-    """Makes an unassigned run pending, because a request has given it a new time or definition."""
-    if run.stage.releases is None:
+    """Sets the ready time of a run that has never started, and ends any backoff from releases.
+
+    The rules in by_request/ call this when a request gives such a run a new time or definition.
+    """
+    if run.stage.releases is None:  # It is already pending.
         return changed(run, ready_time_ms=ready_time_ms)
     releases = replace(run.stage.releases, backs_off=False)
     return changed(
