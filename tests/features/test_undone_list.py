@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.support.nights import HOURLY, nights  # noqa: F401
+from tocsin.errors import InvalidArgument
 from tocsin.v1 import job_pb2
 
 # ruff: noqa: F811
@@ -289,3 +290,23 @@ async def test_pages_have_each_row_once_in_order(nights):
     paged = [work.run async for page in pages for work in page.work]
     assert paged == [work.run for work in await nights.client.list_undone()]
     assert len(set(paged)) == 8
+
+
+async def test_a_list_can_have_only_quiet_rows_or_a_few_of_each_job(nights):
+    async def listed(**fields):
+        request = job_pb2.ListUndoneRequest(page_size=1, **fields)
+        pages = nights.client._pages(lambda stubs: stubs.jobs.ListUndone, request)
+        return [(work.run, work.has_more) async for page in pages for work in page.work]
+
+    await nights.job("a", HOURLY, **EACH_TIME)
+    await nights.job("b", listed=True)
+    await nights.client.update_job("pay/b", tolerate=1)
+    nights.broken |= {"a 01T01", "a 01T02", "a 01T03", "b 01T01 acme"}
+    await nights.to("01T03:10")
+    oldest, quiet = [(run_of("a", 1), False), (run_of("a", 1, 2), True)], [(run_of("b", 1), False)]
+    assert await listed(rows_per_job=2) == oldest + quiet
+    assert await listed(rows_per_job=2, skip_quiet=True) == oldest
+    assert await listed(only_quiet=True) == quiet
+    for fields in {"rows_per_job": -1}, {"only_quiet": True, "skip_quiet": True}:
+        with pytest.raises(InvalidArgument):
+            await listed(**fields)

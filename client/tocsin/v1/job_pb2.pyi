@@ -1413,6 +1413,8 @@ class ListUndoneRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
     SKIP_QUIET_FIELD_NUMBER: _builtins.int
+    ONLY_QUIET_FIELD_NUMBER: _builtins.int
+    ROWS_PER_JOB_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, a job as `{namespace}/{job}`, or empty for all that the caller may view."""
     page_size: _builtins.int
@@ -1423,6 +1425,10 @@ class ListUndoneRequest(_message.Message):
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
     skip_quiet: _builtins.bool
     """Leave out the quiet rows. Default: false."""
+    only_quiet: _builtins.bool
+    """Leave out the rows that are not quiet. Not with `skip_quiet`. Default: false."""
+    rows_per_job: _builtins.int
+    """List only this many rows of each job, its oldest. At most 1,000. Default: all."""
     def __init__(
         self,
         *,
@@ -1431,10 +1437,12 @@ class ListUndoneRequest(_message.Message):
         page_token: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
         skip_quiet: _builtins.bool = ...,
+        only_quiet: _builtins.bool = ...,
+        rows_per_job: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "skip_quiet", b"skip_quiet", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_quiet", b"only_quiet", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "rows_per_job", b"rows_per_job", "skip_quiet", b"skip_quiet", "stale_ok", b"stale_ok"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1489,6 +1497,7 @@ class UndoneWork(_message.Message):
     SINCE_TIME_FIELD_NUMBER: _builtins.int
     CREATED_JOBS_FIELD_NUMBER: _builtins.int
     FIX_FIELD_NUMBER: _builtins.int
+    HAS_MORE_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job, as `{namespace}/{job}`."""
     kind: _builtins.str
@@ -1516,6 +1525,8 @@ class UndoneWork(_message.Message):
     """A retry or repair of it is unfinished."""
     fix: _builtins.str
     """The command that finishes the work, or else what to check."""
+    has_more: _builtins.bool
+    """The job has later rows, which `rows_per_job` left out."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The scheduled time. Unset for a triggered run."""
@@ -1560,10 +1571,11 @@ class UndoneWork(_message.Message):
         since_time: _timestamp_pb2.Timestamp | None = ...,
         created_jobs: _abc.Iterable[_builtins.str] | None = ...,
         fix: _builtins.str = ...,
+        has_more: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "job", b"job", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "job", b"job", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from heapq import nsmallest
 
 from tocsin.v1 import job_pb2
@@ -37,6 +38,7 @@ from tocsin_node.service.jobs._lookup import require_job
 
 PARTS_SHOWN = 100
 ERROR_CHARS_MAX = 200
+ROWS_PER_JOB_MAX = 1_000
 
 _REASONS = {
     Why.RUNNING: "it has run for too long",
@@ -62,6 +64,10 @@ class UndoneList(ServiceBase):
         faults = Violations()
         parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
         size = admission.page_size(request.page_size, faults)
+        if not 0 <= request.rows_per_job <= ROWS_PER_JOB_MAX:
+            faults.add("rows_per_job", f"expected 0 to {ROWS_PER_JOB_MAX}")
+        if request.only_quiet and request.skip_quiet:
+            faults.add("only_quiet", "it cannot be combined with skip_quiet")
         faults.refuse_if_any()
         after = (decode_token(request.page_token, *parameters(request)) or (0, ""))[1]
         await self._fresh(request.stale_ok, context)
@@ -72,8 +78,9 @@ class UndoneList(ServiceBase):
         else:
             jobs = await reader.jobs(JobScope(state, self._names(), caller, parent.namespace))
         response, page = job_pb2.ListUndoneResponse(), Page(size)
-        async for row in reader.rows(jobs, after, most=size + 1, skip_quiet=request.skip_quiet):
+        async for row, has_more in _selected(reader, jobs, request, after, most=size + 1):
             work = _message(state, row, caller)
+            work.has_more = has_more
             if not page.takes(work.ByteSize()):
                 last = position(response.work[-1])
                 response.next_page_token = encode_token(last, *parameters(request))
@@ -82,8 +89,30 @@ class UndoneList(ServiceBase):
         return response
 
 
+async def _selected(
+    reader: Reader, jobs: list[str], request: job_pb2.ListUndoneRequest, after: str, *, most: int
+) -> AsyncIterator[tuple[Row, bool]]:
+    """Yields the requested rows after a position, each with its `has_more`."""
+    rows = partial(reader.rows, skip_quiet=request.skip_quiet, only_quiet=request.only_quiet)
+    if not request.rows_per_job:
+        async for row in rows(jobs, after, most=most):
+            yield row, False
+        return
+    for name in _jobs_from(jobs, after):
+        oldest = [row async for row in rows([name], most=request.rows_per_job + 1)]
+        shown = oldest[: request.rows_per_job]
+        for row in shown:
+            if _key_of(row) > after:
+                yield row, row is shown[-1] and len(oldest) > len(shown)
+
+
+def _jobs_from(jobs: list[str], after: str) -> list[str]:
+    return jobs[bisect_left(jobs, after.partition(" ")[0]) :]
+
+
 def parameters(request: job_pb2.ListUndoneRequest) -> tuple[str, ...]:
-    return "ListUndone", request.parent, str(request.skip_quiet)
+    selection = request.skip_quiet, request.only_quiet, request.rows_per_job
+    return "ListUndone", request.parent, str(selection)
 
 
 def position(work: job_pb2.UndoneWork) -> Position:
@@ -123,17 +152,27 @@ class Reader:
         return list(found)
 
     async def rows(
-        self, jobs: list[str], after: str = "", *, most: int, skip_quiet: bool = False
+        self,
+        jobs: list[str],
+        after: str = "",
+        *,
+        most: int,
+        skip_quiet: bool = False,
+        only_quiet: bool = False,
     ) -> AsyncIterator[Row]:
         """Yields the rows after a position in order, with `most` of each job at least."""
-        for name in jobs[bisect_left(jobs, after.partition(" ")[0]) :]:
+
+        def is_wanted(is_quiet: bool) -> bool:
+            return not (skip_quiet if is_quiet else only_quiet)
+
+        for name in _jobs_from(jobs, after):
             await self._pace.pause_if_expired()
             if (job := self._state.job(name)) is None or not self._caller.sees(name):
                 continue
             found: dict[str, Row] = {}
-            failed = await self._failed_runs(name, after, most, skip_quiet=skip_quiet)
+            failed = await self._failed_runs(name, after, most, is_wanted)
             for row in await self.of_job(job, failed):
-                for piece in () if skip_quiet and row.quiet else undone.pieces(job, row):
+                for piece in undone.pieces(job, row) if is_wanted(row.quiet) else ():
                     if piece is not None and (key := _key_of(piece)) > after:
                         found[key] = piece
                     await self._pace.pause_if_expired()
@@ -150,8 +189,10 @@ class Reader:
             await self._pace.pause_if_expired()
         return [row for row in (*found, *stuck.values()) if not self._is_hidden(row)]
 
-    async def _failed_runs(self, job: str, after: str, most: int, *, skip_quiet: bool) -> list[str]:
-        """The first failed triggered runs after a position."""
+    async def _failed_runs(
+        self, job: str, after: str, most: int, is_wanted: Callable[[bool], bool]
+    ) -> list[str]:
+        """The first failed triggered runs after a position. `is_wanted` selects by `quiet`."""
         state, first = self._state, list[tuple[str, str]]()
         async for part in self._pace.parts(failed_runs.end_times(state, job)):
             keyed = ((_key(job, end_ms, name, Kind.FAILED), name) for name, end_ms in part)
@@ -161,7 +202,7 @@ class Reader:
                 if key > after and (len(first) < most or key < first[-1][0])
                 if failed_runs.has(state, job, name)
                 if not self._caller.is_hidden(state, state.runs[name])
-                if not skip_quiet or failed_runs.is_listed(state, state.runs[name])
+                if is_wanted(not failed_runs.is_listed(state, state.runs[name]))
             )
             first = nsmallest(most, [*first, *wanted])
         return [name for _, name in first]
