@@ -5,9 +5,10 @@ from __future__ import annotations
 from datetime import timedelta
 
 from tests.support.machine import Machine
-from tests.support.subscriptions import ALL, JOB, SUB, end, subscribe, told
+from tests.support.subscriptions import ALL, JOB, OTHER, SUB, end, subscribe, told
 from tocsin import Context, Job, Notify, RunState, Worker
 from tocsin.testing import Cluster
+from tocsin_node.core.command import SCHEMA, UseSchema
 from tocsin_node.core.model import EventKind
 from tocsin_node.core.model import RunState as CoreState
 from tocsin_node.core.rules.events import notifications
@@ -75,3 +76,14 @@ def test_events_over_the_bound_of_a_subscription_are_counted_and_never_dropped_i
     assert len(told(m)) == notifications.WAITING_MAX == 1_000
     assert m.state.dropped_events[SUB].count == 5
     assert restore(snapshot(m.state)).dropped_events[SUB].count == 5
+
+
+def test_a_flood_of_events_hides_no_other_jobs_failure(m: Machine) -> None:
+    m.done(UseSchema(SCHEMA))
+    m.create(JOB, every_s=0)
+    m.create(OTHER, every_s=0)
+    subscribe(m)
+    for _ in range(notifications.WAITING_MAX + 5):
+        end(m, well=False)
+    failed = end(m, OTHER, well=False)
+    assert [run.event.run for run in m.runs(SUB)[notifications.WAITING_MAX :]] == [failed.name]

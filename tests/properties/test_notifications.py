@@ -106,19 +106,39 @@ class Told(World):
             watches = notify.jobs or (namespace_of(name),)
             for kind, subject, run_name in expected:
                 if kind in notify.events and {subject, namespace_of(subject)} & set(watches):
+                    if kind is EventKind.DEAD_LETTER:
+                        self.check_not_hidden(name, subject)
                     if state.dropped_events.get(name) != dropped.get(name):
                         self.kinds["dropped"] += 1
                         continue
+                    if self.is_held_back(name, kind, subject):
+                        self.kinds["held back"] += 1
+                        continue
                     count = int((name, job.uid, kind, subject) not in unheard)
                     assert told[name, kind, subject, run_name] == count, (name, kind, run_name)
-            indexed = state.run_indexes.get(name)
-            if indexed is not None:
-                by_hand = sum(
-                    state.runs[each].event is None or state.runs[each].hand_retry_count > 0
-                    for each in (*indexed.pending, *indexed.active)
-                )
-                assert len(indexed.pending) + len(indexed.active) - by_hand <= BOUND
+            # Beyond the bound, there is room for one event of each kind about each job.
+            events = [run.event for run in self.unfinished(name) if not run.hand_retry_count]
+            firsts = {(e.kind, e.job) for e in events if e.kind is not EventKind.ATTEMPT_FAILED}
+            assert len(events) <= BOUND + len(firsts)
         assert (not state.failing) or state.subscriptions
+
+    def unfinished(self, subscription: str) -> list[Run]:
+        runs = map(self.state.runs.get, self.state.runs_by_job.get(subscription, ()))
+        return [run for run in runs if run.event and run.state not in FINAL_STATES]
+
+    def is_held_back(self, subscription: str, kind: EventKind, job: str) -> bool:
+        return any(
+            (record.event.kind, each.name) == (kind, subscription)
+            for record in self.state.withheld.get(job, ())
+            for each in record.recipients
+        )
+
+    def check_not_hidden(self, subscription: str, job: str) -> None:
+        """A failure leaves a `dead_letter` of its job to deliver, unless this entry ended one."""
+        ended = [run for run in self.state.ended if run.job == subscription and run.event]
+        events = [run.event for run in self.unfinished(subscription) + ended]
+        is_waiting = any((e.kind, e.job) == (EventKind.DEAD_LETTER, job) for e in events)
+        assert is_waiting or self.is_held_back(subscription, EventKind.DEAD_LETTER, job)
 
     def check_run(self, run: Run) -> None:
         """A run that tells of something tells of this entry, and of no subscription."""
@@ -220,4 +240,4 @@ def test_histories_reach_every_kind_of_event_and_the_bound() -> None:
     kinds: Counter[str] = Counter()
     for seed in range(30):
         kinds += play(seed).kinds
-    assert {*map(str, RELEASED_EVENTS), "dropped"} <= kinds.keys()
+    assert {*map(str, RELEASED_EVENTS), "dropped", "held back"} <= kinds.keys()

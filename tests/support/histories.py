@@ -71,6 +71,7 @@ def indexes(state: State) -> dict[str, object]:
         "failed": {job: list(names) for job, names in state.failed.items()},
         "usage": usage(state),
         "alerts": state.alerts.raised,
+        "undelivered": state.undelivered.subjects,
         "waiting": waiting,
         "held": held_in(state),
         "uses": {key: past.uses for key, past in state.versions.items()},

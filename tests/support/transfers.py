@@ -244,6 +244,7 @@ def derived(state):
         "families": [families.children, families.orphans, families.lanes, families.started],
         "alerts": (state.alerts.raised, +Counter(state.alerts.raised_by_namespace)),
         "successes": (vars(state.successes), state.relay.success_count),
+        "undelivered": (state.undelivered.subjects, state.relay.subjects),
         "waiting": sorted(state.waiting),
         "failed": {job: list(names) for job, names in state.failed.items()},
         "links": (state.links.queue_jobs, state.links.pairs, state.links.deadline_queues),

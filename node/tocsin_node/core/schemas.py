@@ -268,3 +268,7 @@ FORMER_REACH = 11
 # Release 0.9.0
 # Undone work was not recorded. Only the results of runs and the ledger showed it.
 UNDONE_WORK = 12
+# A full subscription dropped every event, even a job's only failure.
+ROOM_FOR_FIRST_EVENTS = 12
+# Other runs could use up the limits of a queue or namespace, and so hold back the alert about them.
+ALERTS_PASS_LIMITS = 12

@@ -1,4 +1,4 @@
-"""The leader loop that sends subscriptions the events that were held back during a pause.
+"""The leader loop that sends subscriptions the events that were held back.
 
 core/rules/events/late_events.py decides which of those events can be sent.
 """

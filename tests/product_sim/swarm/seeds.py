@@ -39,7 +39,6 @@ from tests.product_sim.users import User
 from tests.scheduler_sim.pacing import crowded, paced
 from tocsin import Calendar
 from tocsin.schedule import Cron
-from tocsin_node.core.rules.events.notifications import WAITING_MAX
 from tocsin_node.leader.dispatch import paces, ready
 
 # A seed first draws a group, so that a subject with many actions does not crowd out the others.
@@ -226,8 +225,6 @@ class Swarm(simulation.Simulation):
             sign_on.provider(),
             self.on_call.scale.applied(),
             mock.patch.object(ready, "AGING_MS", oracles.AGING_MS),
-            # Nobody delivers the events here, so they would use up a subscription's reserve.
-            mock.patch("tocsin_node.core.rules.events.notifications.RESERVED", WAITING_MAX),
         ):
             return super().play(script)
 

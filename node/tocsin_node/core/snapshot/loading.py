@@ -234,6 +234,7 @@ def _load_runs(state: State, rows: _Runs) -> None:
             state.keyed.put(run)
         elif run.origin.event and run.origin.child is None:
             state.successes.put(run)
+            state.undelivered.put(run)
         if run.version != job.version:
             use_version(state, run)
         if (child := run.origin.child) is not None:

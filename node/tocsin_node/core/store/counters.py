@@ -20,6 +20,7 @@ class LeaseCounter:
     scope: Scope
     gate: ScopeLimits | None
     leased: int = 0
+    deliveries: int = 0  # how many of a queue's or namespace's leases are of subscriptions
     granted_index: int = 0  # log index of the newest grant
     # The log index of the newest grant that was made while this scope had a concurrency limit of
     # one. The scope gets no second grant in that log entry, because both would have the same

@@ -52,6 +52,7 @@ from tocsin_node.core.store.run_index import Names, OrderedSet
 from tocsin_node.core.store.sharding import Sharding
 from tocsin_node.core.store.successes import SuccessIndex
 from tocsin_node.core.store.transfers import Transfers
+from tocsin_node.core.store.undelivered import Undelivered
 from tocsin_node.core.store.undone import UndoneTable
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
@@ -69,8 +70,8 @@ class FeatureState:
         "last_edits", "last_runs", "limits", "links", "moves", "namespace_leases", "needed_by",
         "outages", "owed", "pause_times", "pauses", "queue_leases", "relay", "removed", "reported",
         "reruns", "restored", "retention", "roster", "run_drops_left", "sharding", "snoozed_count",
-        "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "undone",
-        "unlisted_until", "usage",
+        "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "undelivered",
+        "undone", "unlisted_until", "usage",
         "used_keys", "wide", "wide_active", "withheld", "witnesses", "zone_rules", "zones",
     )  # fmt: skip
 
@@ -128,6 +129,7 @@ class FeatureState:
         # By the name of a job or namespace, the subscriptions that watch it.
         self.subscriptions: dict[str, OrderedSet] = {}
         self.successes = SuccessIndex()
+        self.undelivered = Undelivered()
         self.failed_runs = FailedRuns()
         # For each job that has had a failed run and no success since, the log index of the first
         # such failure. It is maintained only while there are subscriptions.

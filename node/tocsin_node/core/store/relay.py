@@ -6,6 +6,7 @@ from collections import deque
 
 from tocsin_node.core.model import Job
 from tocsin_node.core.relay import Position, Relayed
+from tocsin_node.core.store.undelivered import Subjects
 
 BATCH_LABEL_CHARS = 50_000  # a batch ends once its labels and descriptions have this size
 
@@ -20,6 +21,7 @@ class Relay:
         # The events that the home shard has not yet confirmed receiving, oldest first.
         self.outbox: deque[Relayed] = deque()
         self.success_count = 0  # how many of those are successes
+        self.subjects = Subjects()  # what those events are about
         # By subscription, how many events were dropped because the outbox was full.
         self.dropped: dict[str, int] = {}
         # In the home shard: by shard id, the position of the newest event received from that shard.
@@ -28,6 +30,14 @@ class Relay:
     def append(self, relayed: Relayed) -> None:
         self.outbox.append(relayed)
         self.success_count += relayed.is_success
+        if relayed.event is not None:
+            self.subjects.add(relayed.subscription, [relayed.event])
+
+    def remove_oldest(self) -> None:
+        relayed = self.outbox.popleft()
+        self.success_count -= relayed.is_success
+        if relayed.event is not None:
+            self.subjects.remove(relayed.subscription, [relayed.event])
 
     def batch(self, count: int) -> tuple[Relayed, ...]:
         """The oldest events. Successes do not count, so they put no event in a later batch."""

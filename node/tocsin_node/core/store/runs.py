@@ -55,6 +55,7 @@ def put_run(state: State, run: Run) -> None:
         state.keyed.put(run)
     elif run.origin.event:
         state.successes.put(run)
+        state.undelivered.put(run)
     if before is None:
         own.runs = added(own.runs, name)
         if run.origin.cause is _TRIGGER and not len(state.waiting) % STAGGER_EVERY and own.pending:
@@ -265,6 +266,7 @@ def remove_run(state: State, name: str) -> Run:
         state.keyed.remove(run)
     elif run.origin.event:
         state.successes.remove(run)
+        state.undelivered.remove(run)
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
     state.usage.remove_run(own.namespace, run)
@@ -365,6 +367,9 @@ def enter_leased(state: State, own: RunIndex, run: Run) -> None:
     own.leased += 1
     state.leases[name] = token = run.stage.last_token
     queue.granted_index = namespace.granted_index = own.granted_index = token
+    if spec.notify:
+        queue.deliveries += 1
+        namespace.deliveries += 1
     if spec.concurrency_key:
         key = state.key_leases[key_name(run.job, spec)]
         key.leased += 1
@@ -381,6 +386,9 @@ def leave_leased(state: State, own: RunIndex, run: Run) -> None:
     own.leased -= 1
     own.namespace.leased -= 1
     state.queue_leases[spec.queue].leased -= 1
+    if spec.notify:
+        state.queue_leases[spec.queue].deliveries -= 1
+        own.namespace.deliveries -= 1
     if spec.concurrency_key:
         state.key_leases[key_name(run.job, spec)].leased -= 1
         unindex_stray(state, name)
@@ -456,6 +464,7 @@ def enter_done(state: State, own: RunIndex, run: Run) -> None:
         state.keyed.put(run)
     elif run.origin.event:
         state.successes.remove(run)
+        state.undelivered.remove(run)
     if run.stage.extra:
         _enter_extra(state, run)
 

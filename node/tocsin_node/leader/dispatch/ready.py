@@ -7,7 +7,7 @@ Runs are indexed in four layers, so that the next run for a worker is found with
 
     Offer       what a worker can take: its queues, handlers and features
     Pool        the runs that the same offers can take, and that are under the same queue limit
-    _Level      the runs of a pool with one priority: a heap of `ReadyQueue`s, in turn order
+    _Level      a pool's alerts, or other runs, of one priority: a heap of `ReadyQueue`s, by turn
     ReadyQueue  the runs of a level in one namespace: a heap of `Ticket`s, by due time
 
 A run that some worker can take is in exactly one `ReadyQueue`. For each priority, an offer has a
@@ -54,7 +54,20 @@ UNLIMITED = sys.maxsize
 _BACKFILL = Cause.BACKFILL
 QUEUE, NAMESPACE = ScopeKind.QUEUE, ScopeKind.NAMESPACE
 
+ALERTS_MARK = " alerts"  # No name of a queue or namespace has a space.
+
 Key = tuple[str, str, Features]  # queue, handler, required features
+
+
+def alerts_of(scope: Scope) -> Scope:
+    """The scope under which the alerts of a queue or namespace wait, as they have more room."""
+    kind, name = scope
+    return kind, name + ALERTS_MARK
+
+
+def without_alerts_mark(scope: Scope) -> Scope:
+    kind, name = scope
+    return kind, name.removesuffix(ALERTS_MARK)
 
 
 class Place(enum.Enum):
@@ -99,6 +112,7 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     job_runs: RunIndex | None = None
     features: Features = ()  # the features that a worker needs to take the run
     place: Place = NOWHERE
+    is_alert: bool = False
 
     def rank(self) -> int:
         """The sort key across priorities: the due time, made earlier for a higher priority."""
@@ -134,8 +148,10 @@ class Pool:
 
     signature: _Signature
     keys: list[Key] = field(default_factory=list)
-    levels: dict[int, _Level] = field(default_factory=dict)
+    # By priority, and by whether the runs are alerts.
+    levels: dict[tuple[int, bool], _Level] = field(default_factory=dict)
     unserved: list[Ticket] = field(default_factory=list)  # the runs, if no worker can take them
+    had_alerts: bool = False
     due_time_ms: int = 0  # of the last run that was first in line when it arrived
 
     @property
@@ -145,9 +161,10 @@ class Pool:
 
 @dataclass(slots=True, eq=False)
 class _Level:
-    """The runs of one `Pool` that have the same priority."""
+    """The runs of one `Pool` that have the same priority. Alerts have levels of their own."""
 
     priority: int
+    has_alerts: bool
     limited_queue: Scope | None
     watchers: list[Offer]  # the offers to notify when this level has a new first run
     queues: dict[str, ReadyQueue] = field(default_factory=dict)  # by namespace
@@ -160,7 +177,8 @@ class _Level:
 class _Turn:
     """A namespace's place in the round-robin among namespaces, for all its runs of one priority."""
 
-    namespace: Scope
+    name: str  # of the namespace
+    namespace: Scope  # see `alerts_of`
     number: int
     taken: int = 0  # runs dispatched in the current turn
     queue_count: int = 0
@@ -185,6 +203,14 @@ class ReadyQueue(msgspec.Struct, eq=False):
                 return heapreplace(tickets, sequence[0])
             self.sequence = None
         return heappop(tickets)
+
+
+def _add_level(pool: Pool, priority: int, *, has_alerts: bool) -> _Level:
+    offers, limited, _ = pool.signature
+    if has_alerts and limited is not None:
+        limited = alerts_of(limited)
+    level = pool.levels[priority, has_alerts] = _Level(priority, has_alerts, limited, list(offers))
+    return level
 
 
 class ReadyOrder:
@@ -219,7 +245,7 @@ class ReadyOrder:
         self._pool_by_key: dict[Key, Pool] = {}
         self._keys_by_queue: dict[str, set[Key]] = {}  # the keys of `_pool_by_key`
         self._changed_queues: set[str] = set()  # whose pools `regroup` must check
-        self._turns: dict[tuple[int, str], _Turn] = {}  # by priority and namespace
+        self._turns: dict[tuple[int, Scope], _Turn] = {}  # by priority and namespace
         # For each queue that is paused or at a limit, the groups of runs that are skipped for it.
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}
         self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
@@ -256,7 +282,8 @@ class ReadyOrder:
                     pool = self._pool_by_key[key]
                     turns = (turn for level in pool.levels.values() for turn in level.turns)
                     has_runs = pool.unserved or any(ready.tickets for _, ready in turns)
-                    if has_runs and self._room((QUEUE, queue)):
+                    scope = alerts_of((QUEUE, queue)) if pool.had_alerts else (QUEUE, queue)
+                    if has_runs and self._room(scope):
                         yield pool
 
     # -- offers and pools --------------------------------------------------------------------------
@@ -399,13 +426,13 @@ class ReadyOrder:
             ticket.place, spec, priority = READY, ticket.spec, ticket.priority
             key = spec.queue, spec.handler, ticket.features
             pool = self._pool_by_key.get(key) or self.pool_of(spec, ticket.features)
-            level = pool.levels.get(priority)
+            level = pool.levels.get((priority, ticket.is_alert))
             if level is None:
-                offers, limited, _ = pool.signature
-                if not offers:
+                pool.had_alerts |= ticket.is_alert
+                if not pool.signature[0]:
                     pool.unserved.append(ticket)
                     continue
-                level = pool.levels[priority] = _Level(priority, limited, list(offers))
+                level = _add_level(pool, priority, has_alerts=ticket.is_alert)
             queue = level.queues.get(ticket.namespace) or self._add_queue(level, ticket.namespace)
             if queue.sequence is None:
                 if len(queue.tickets) >= SEQUENCE_MIN:
@@ -421,10 +448,11 @@ class ReadyOrder:
                 self._notify(level)
 
     def _add_queue(self, level: _Level, namespace: str) -> ReadyQueue:
-        turn = self._turns.get((level.priority, namespace))
+        scope = alerts_of((NAMESPACE, namespace)) if level.has_alerts else (NAMESPACE, namespace)
+        turn = self._turns.get((level.priority, scope))
         if turn is None:
-            turn = _Turn((NAMESPACE, namespace), next(self._first_turns))
-            self._turns[level.priority, namespace] = turn
+            turn = _Turn(namespace, scope, next(self._first_turns))
+            self._turns[level.priority, scope] = turn
         turn.queue_count += 1
         self._widest = max(self._widest, turn.queue_count)
         queue = level.queues[namespace] = ReadyQueue(level, turn, [])
@@ -549,7 +577,7 @@ class ReadyOrder:
             tickets, turn = queue.tickets, queue.turn
             if not tickets:
                 heappop(turns)
-                del level.queues[turn.namespace[1]]
+                del level.queues[turn.name]
                 turn.queue_count -= 1
             elif number != turn.number:
                 heapreplace(turns, (turn.number, queue))

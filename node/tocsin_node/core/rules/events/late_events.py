@@ -1,4 +1,4 @@
-"""Sends events that were held back during a pause of their subscription or job (withheld.py).
+"""Sends events that were held back by a pause, or for lack of room (withheld.py).
 
 An event that reports a problem is sent only if the problem still exists. If the subscription has
 too many waiting runs, the event stays held back, so a large backlog is delayed and never dropped.

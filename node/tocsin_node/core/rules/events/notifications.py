@@ -2,9 +2,13 @@
 
 A subscription is a job, and its runs are leased and retried like any others. Each such run is
 created in the log entry that causes its event, so a leader change can neither lose nor repeat it.
-Subscriptions raise no events themselves, so a failed notification cannot cause another. Events
-beyond a subscription's limit of waiting runs are dropped and counted. Events are held back
-(withheld.py) while their subscription is paused, or their job was paused with `--silent`.
+Subscriptions raise no events themselves, so a failed notification cannot cause another. Events are
+held back (withheld.py) while their subscription is paused, or their job was paused with `--silent`.
+
+A subscription has a limit of waiting runs, beyond which events are dropped and counted. So that no
+flood hides a job's problem, a "first" event has room beyond that limit. That is an event about a
+problem, if the subscription has no undelivered event of that kind about that job. Once that room is
+used too, the job's newest event is held back.
 """
 
 from __future__ import annotations
@@ -53,6 +57,7 @@ from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
+from tocsin_node.core.store.undelivered import Subjects
 
 # The most subscriptions that may watch one job or namespace. This bounds the runs that one event
 # creates.
@@ -61,12 +66,17 @@ WAITING_MAX = 1_000  # a subscription with this many unfinished runs gets no fur
 OUTBOX_MAX = 10_000  # the most events that a shard queues for sending to the home shard
 # Successes count toward neither of those. Each subscription, and the outbox, holds this many more.
 SUCCESSES_MAX = 1_000
+# A first event has room until a subscription has undelivered events of its kind about this many
+# jobs. New events get only half of that room, so that they cannot starve those that are held back.
+FIRSTS_MAX = 2_000
+RELAYED_FIRSTS_MAX = 100_000  # likewise for the events of other shards, which cannot be held back
 RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
 _FIRST_LINE_CHARS_MAX = 128  # how much of its first line a shortened message keeps
 
 _CUT = "[...] "
 _URGENT = frozenset({EventKind.ALERT_RAISED, EventKind.ALARM_RAISED})
+_ROUTINE = frozenset({EventKind.ATTEMPT_FAILED, EventKind.SUCCEEDED})
 _OF_STREAKS = frozenset({EventKind.DEAD_LETTER, EventKind.RECOVERED})
 _OF_DELAYS = frozenset({EventKind.ALERT_RAISED, EventKind.OVERDUE})
 _LOST = frozenset({AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED, AttemptOutcome.RELEASED})
@@ -169,22 +179,48 @@ def offer(state: State, subscription: Job, event: Event) -> bool:
 
     An undelivered event is not counted as dropped, because the leader will report it again.
     """
-    notify = subscription.template.notify
-    assert notify is not None, f"{subscription.name} is no subscription"
-    event = job_details.added_to(state, notify, event)
-    return can_take(state, subscription, event) and _deliver(state, subscription, notify, event)
+    event = job_details.added_to(state, _notify(subscription), event)
+    return can_take(state, subscription, event) and _deliver(state, subscription, event, FIRSTS_MAX)
 
 
 def can_take(state: State, subscription: Job, event: Event) -> bool:
     name = subscription.name
-    return not subscription.paused and is_here(state, name) and _has_room(state, name, event)
+    is_active = not subscription.paused and is_here(state, name)
+    return is_active and _fits(state, name, event, FIRSTS_MAX)
+
+
+def _fits(state: State, name: str, event: Event, firsts_max: int) -> bool:
+    """Whether an event fits within a subscription's limits, or into its room for first events."""
+    if _has_room(state, name, event):
+        return True
+    if state.schema < schemas.ROOM_FOR_FIRST_EVENTS or event.kind in _ROUTINE:
+        return False
+    undelivered = _undelivered(state, name)
+    return not undelivered.has(name, event) and undelivered.count(name, event.kind) < firsts_max
+
+
+def _undelivered(state: State, name: str) -> Subjects:
+    return state.relay.subjects if name in state.relay.copies else state.undelivered.subjects
+
+
+def _waits_for_room(state: State, subscription: Job, event: Event) -> bool:
+    """Whether to hold back an event, because it does not fit and no waiting event replaces it."""
+    name = subscription.name
+    if state.schema < schemas.ROOM_FOR_FIRST_EVENTS or event.kind in _ROUTINE:
+        return False
+    if not receives(_notify(subscription), event.kind):
+        return False
+    is_repeat = event.kind is EventKind.DEAD_LETTER and event.streak > 1
+    if is_repeat and _undelivered(state, name).has(name, event):
+        return False
+    return not _fits(state, name, event, FIRSTS_MAX // 2)
 
 
 def _has_room(state: State, name: str, event: Event) -> bool:
     """Whether a subscription may get one more run.
 
     From schema 6, the limit on pending runs does not apply to its first `RESERVED` unfinished runs,
-    nor to `alert_raised` and `alarm_raised` events. `WAITING_MAX` always applies.
+    nor to `alert_raised` and `alarm_raised` events. `WAITING_MAX` applies to all.
     Successes have their own limit and no reserve, and other events are judged without them.
     """
     if name in state.relay.copies:
@@ -339,7 +375,12 @@ def _tell_each(
             # failures, so that event is never a repeat. A subscription that did not ask for
             # `dead_letter` counts as already notified once there are more than N failures.
             has_heard = event.kind not in notify.events and event.streak > notify.after_failures
-        if backlog.passes(job, event, is_silent=is_silent, is_news=is_news, has_heard=has_heard):
+        is_full = _waits_for_room(state, job, event)
+        if is_full and is_news and not (is_silent or job.paused) and backlog.has_same(job, event):
+            _drop(state, name)  # This event replaces the one that is held back.
+        if backlog.passes(
+            job, event, is_silent=is_silent, is_full=is_full, is_news=is_news, has_heard=has_heard
+        ):
             send(state, job, event)
     backlog.store()
 
@@ -351,7 +392,7 @@ def send(state: State, subscription: Job, event: Event) -> None:
     if shown is None:
         return
     shown = job_details.added_to(state, notify, shown)
-    if not (receives(notify, event.kind) and _deliver(state, subscription, notify, shown)):
+    if not (receives(notify, event.kind) and _deliver(state, subscription, shown, FIRSTS_MAX)):
         return
     # A `dead_letter` lists failed work only if its series of failures has already ended.
     has_ended = event.failed_times_ms or event.failed_run_count
@@ -393,18 +434,19 @@ def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> boo
     return reported or (long_enough and EventKind.DEAD_LETTER not in notify.events)
 
 
-def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:
+def _deliver(state: State, job: Job, event: Event, firsts_max: int) -> bool:
     """Puts an event into a run of a subscription. False if it was dropped."""
-    name = job.name
-    if name in state.relay.copies:
-        return _queue_for_home(state, job, event)
-    if notify.summary_ms and summaries.join(state, job, event):
+    name, interval_ms = job.name, _notify(job).summary_ms
+    is_copy = name in state.relay.copies
+    if interval_ms and not is_copy and summaries.join(state, job, event):
         return True
-    if not _has_room(state, name, event):
-        count_dropped(state, name, 1)
+    if not _fits(state, name, event, firsts_max):
+        _drop(state, name)
         return False
     state.entry_events += 1
-    interval_ms = notify.summary_ms
+    if is_copy:
+        state.relay.append(Relayed((state.index, state.entry_events), name, job.uid, event))
+        return True
     due_ms = summaries.due_ms(state, job, event, interval_ms) if interval_ms else state.time_ms
     origin = Origin(
         Cause.EVENT,
@@ -421,21 +463,17 @@ def _deliver(state: State, job: Job, notify: Notify, event: Event) -> bool:
 
 def deliver_relayed(state: State, job: Job, event: Event) -> None:
     """Delivers an event that another shard forwarded for a subscription to all namespaces."""
-    assert job.template.notify is not None, f"{job.name} is not a subscription"
-    _deliver(state, job, job.template.notify, event)
+    _deliver(state, job, event, RELAYED_FIRSTS_MAX)
+
+
+def _drop(state: State, name: str) -> None:
+    if name in state.relay.copies:
+        state.relay.dropped[name] = state.relay.dropped.get(name, 0) + 1
+    else:
+        count_dropped(state, name, 1)
 
 
 def count_dropped(state: State, name: str, count: int) -> None:
     before = state.dropped_events.get(name)
     total = count if before is None else before.count + count
     state.put_dropped(Dropped(name, total, state.time_ms, state.index))
-
-
-def _queue_for_home(state: State, copy: Job, event: Event) -> bool:
-    relay = state.relay
-    if not _has_room(state, copy.name, event):
-        relay.dropped[copy.name] = relay.dropped.get(copy.name, 0) + 1
-        return False
-    state.entry_events += 1
-    relay.append(Relayed((state.index, state.entry_events), copy.name, copy.uid, event))
-    return True

@@ -1,11 +1,11 @@
-"""Holds back events while their job has a silent pause, or their subscription is paused.
+"""Holds back events while their job has a silent pause, or their subscription is paused or full.
 
 A silent pause is one during which a job's new problems are not reported. A problem has an event
 that starts it, such as `dead_letter`, and may have one that ends it, such as `recovered`. For each
 subscription and problem, only the newest event is kept. If a problem ends while its start event is
 held back, neither event is sent, unless the subscription was notified of that problem earlier.
 A success does not end the failure of another scheduled time, so one event then names that time.
-late_events.py sends the kept events after the pause.
+late_events.py sends the kept events after the pause, or when there is room.
 """
 
 from __future__ import annotations
@@ -50,20 +50,33 @@ class Backlog:
             for each in record.recipients
         }
 
+    def has_same(self, subscription: Job, event: Event) -> bool:
+        """Whether an event of the same kind about the same problem is held back."""
+        kept = self._kept.get(_key(subscription.name, subscription.uid, event))
+        return kept is not None and kept[0].kind is event.kind
+
     def passes(
-        self, subscription: Job, event: Event, *, is_silent: bool, is_news: bool, has_heard: bool
+        self,
+        subscription: Job,
+        event: Event,
+        *,
+        is_silent: bool,
+        is_full: bool,
+        is_news: bool,
+        has_heard: bool,
     ) -> bool:
         """Returns whether to send an event to a subscription now, and keeps it if it must wait.
 
         Args:
             is_silent: whether a silent pause applies. It holds back an event that reports the start
                 of a problem, but never one that reports the end.
+            is_full: whether the event must wait until the subscription has room.
             is_news: whether the subscription's `after_failures` setting allows the event.
             has_heard: whether an earlier event reported the same problem. Used only for an event
                 that reports the start of a problem.
         """
         is_end = event.kind in ENDS
-        must_wait = subscription.paused or (is_silent and not is_end)
+        must_wait = subscription.paused or is_full or (is_silent and not is_end)
         if self._state.schema < schemas.WITHHELD_EVENTS or event.kind not in _RELATED:
             return is_news and not must_wait
         if not (is_news or is_end):

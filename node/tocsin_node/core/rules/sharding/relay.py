@@ -64,7 +64,7 @@ def confirm(state: State, command: ConfirmRelayed) -> Result:
     """
     relay = state.relay
     while relay.outbox and relay.outbox[0].position <= command.position:
-        relay.success_count -= relay.outbox.popleft().is_success
+        relay.remove_oldest()
     for name in sorted(relay.dropped):
         state.entry_events += 1
         position, uid = (state.index, state.entry_events), relay.copies[name].uid
