@@ -14,6 +14,7 @@ import pytest
 
 from tests.docs.pages import ROOT
 from tests.support.cluster import PATIENCE_S, running
+from tocsin.cli._paging_route import route_advice
 
 
 class Shell:
@@ -165,6 +166,7 @@ def test_sharing_a_queue_prints_a_plan_once(sh):
     assert "plan:" not in sh("tocsin access grant ops --queue backup 2>&1")
     printed = sh("tocsin access onboard backup 2>&1")
     assert "plan: namespace backup: queues backup" in printed
+    assert route_advice("backup") in printed
     assert "queue backup will be shared by the namespaces backup, ops" in printed
     assert "plan:" not in sh("tocsin access grant ops --queue backup --max-jobs 5 2>&1")
 

@@ -7,6 +7,7 @@ import yaml
 
 from tests.docs.pages import ROOT, block
 from tests.system.test_deploy_files import run
+from tocsin.cli._paging_route import route_advice
 
 MINUTES = 40
 BLOCKED, UNKNOWN = "TocsinJobBlocked", "TocsinJobsUnknown"
@@ -124,3 +125,15 @@ def test_a_label_routes_only_within_its_namespace(namespace, receiver):
 def test_totals_of_the_teams_problems_do_not_page_the_platform(alert, receiver):
     command = block("operations/paging.md", "amtool").partition("tocsin_namespace")[0]
     assert run(*shlex.split(command), f"alertname={alert}", cwd=ROOT).stdout.split() == [receiver]
+
+
+@pytest.mark.parametrize("team", ["billing", "platform", "007"])
+def test_the_route_that_onboarding_prints_reaches_only_its_team(tmp_path, team):
+    added = yaml.safe_load(route_advice(team).partition("\n")[2])
+    config = yaml.safe_load((ROOT / "deploy/prometheus/alertmanager.yml").read_text())
+    config["route"]["routes"] += added["route"]["routes"]
+    config["receivers"] += added["receivers"]
+    (file := tmp_path / "alertmanager.yml").write_text(yaml.safe_dump(config))
+    for namespace, receiver in (team, f"team-{team}"), (f"{team}2", "platform"):
+        words = f"config routes test --config.file={file} tocsin_namespace={namespace}"
+        assert run("amtool", *words.split()).stdout.split() == [receiver]

@@ -24,6 +24,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Function, Settings, global_options, pass_settings
+from tocsin.cli._paging_route import route_advice
 from tocsin.cli.token import expires_option, expiry, issue, show_changes
 from tocsin.client._access import generate_token, team_of
 from tocsin.errors import FailedPrecondition
@@ -120,7 +121,8 @@ def onboard(
 
     The queue is named TEAM unless you pass --queue. Teams that share a queue can run code on each
     other's workers, so the command asks on a terminal if another namespace has the queue.
-    Repeating the command is safe: it keeps the files that have a valid token.
+    Repeating the command is safe: it keeps the files that have a valid token. It also prints the
+    team's Alertmanager route for central paging.
 
     \b
     Examples:
@@ -143,6 +145,7 @@ def onboard(
     _output.note(
         f"Name the team's jobs {team}/NAME. Its jobs and workers need --queue {queues[0]}."
     )
+    _output.note(route_advice(team))
 
 
 @access.command(short_help="Grant queues or fences to a namespace, or set its quotas.")

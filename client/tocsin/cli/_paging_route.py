@@ -1,0 +1,16 @@
+"""The lines that give a team its pages in `alertmanager.yml` (docs/operations/paging.md)."""
+
+from __future__ import annotations
+
+
+def route_advice(team: str) -> str:
+    """The receiver's prefix keeps it apart from the platform's own receivers."""
+    return f"""\
+With central paging, add this route and receiver to alertmanager.yml, with the team's pager:
+route:
+  routes:
+    - matchers: ['tocsin_namespace="{team}"']
+      receiver: team-{team}
+receivers:
+  - name: team-{team}
+    webhook_configs: [{{url: "https://pager.example/{team}"}}]"""
