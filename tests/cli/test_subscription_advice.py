@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from click.testing import CliRunner
 
@@ -10,6 +12,8 @@ from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.cli.doctor import _checks, _work
 from tocsin.testing import Cluster
+from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.web import request_json
 
 
 @pytest.fixture(scope="module")
@@ -103,7 +107,7 @@ async def test_doctor_warns_until_failures_are_heard():
         await client.trigger("data/ingest")
         assert await found() == [("unwatched", "data/ingest")]
         (group,) = await client.list_stalls(notifications=True)
-        assert "--on default,blocked,unblocked" in group.stall.fix
+        assert "--on problems" in group.stall.fix
         notify = Notify(["DEAD_LETTER", "BLOCKED"], all_namespaces=True)
         await client.create_job(
             Job(
@@ -165,3 +169,23 @@ def test_doctor_names_every_worker_of_a_queue_that_also_has_a_subscription():
         fixes = {(each.check, each.subject): each.fix for each in _work.survey_work(settings)}
     for worker in "shell", "notify":
         assert f"tocsin worker {worker} --queue shop" in fixes["queues", "shop"]
+
+
+def test_one_word_subscribes_to_all_problems(tocsin):
+    def events(name):
+        return json.loads(tocsin(f"job get {name} -o json").stdout)["notify"]["events"]
+
+    create(tocsin, "p/spelled --on default,blocked,unblocked")
+    create(tocsin, "p/option --on problems,blocked")
+    tocsin("job create p/job --handler send --notify-on problems")
+    file = "{job: p/file, handler: send, notify_on: [problems]}"
+    tocsin("job apply -f -", file)
+    assert events("p/option") == events("p/job") == events("p/file") == events("p/spelled")
+    assert tocsin("job diff -f -", file).exit_code == 0
+    python = [f"EVENT_KIND_{kind}" for kind in Notify(["problems"]).events]
+    assert sorted(python) == sorted(events("p/spelled"))
+    body = {"notify": {"events": ["problems", "blocked", "EVENT_KIND_RECOVERED"]}}
+    http = request_json.parse(body, job_pb2.Job.DESCRIPTOR).notify.events
+    assert list(map(run_pb2.EventKind.Name, http)) == python
+    create(tocsin, "p/released")
+    assert "EVENT_KIND_BLOCKED" not in events("p/released")

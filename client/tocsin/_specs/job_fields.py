@@ -30,6 +30,7 @@ from tocsin._specs.values import (
 from tocsin.calendar import OnExcluded
 from tocsin.schedule import DstFold, DstGap
 from tocsin.types import EventKind, Job, MisfirePolicy, OverlapPolicy
+from tocsin.types._event_groups import EVENT_GROUPS
 
 
 @dataclass(frozen=True)
@@ -615,7 +616,7 @@ ATTRIBUTE_FIELDS = (
     *EXCLUSION_FIELDS,
     Field(
         "notify_on",
-        Choice(EventKind, without=(EventKind.SUMMARY,)),
+        Choice(EventKind, without=(EventKind.SUMMARY,), groups=tuple(EVENT_GROUPS)),
         "Run on this event from a job in the same namespace; see `tocsin notification`.",
         attribute="notify.events",
         repeated=True,

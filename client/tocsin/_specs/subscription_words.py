@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from tocsin._display import params_text
 from tocsin._specs.times import shown_duration
 from tocsin.types import EventKind, Notify
+from tocsin.types._event_groups import EVENT_GROUPS
 
 # A subscription that names no events stores the first set, and also receives the second.
 _STORED_BY_DEFAULT = {
@@ -16,7 +17,6 @@ _STORED_BY_DEFAULT = {
     EventKind.RECOVERED,
 }
 _IMPLIED = (EventKind.OVERDUE, EventKind.AUTO_PAUSED)
-DEFAULT_EVENTS = (*sorted(_STORED_BY_DEFAULT), *_IMPLIED)
 
 
 def event_names(notify: Notify) -> list[str]:
@@ -26,7 +26,10 @@ def event_names(notify: Notify) -> list[str]:
 
 def add_blocked_command(name: str, events: Iterable[str]) -> str:
     """The command that adds `blocked` and `unblocked` to the events that a subscription sends."""
-    wanted = dict.fromkeys([*map(str.lower, events), "blocked", "unblocked"])
+    wanted = list(dict.fromkeys([*map(str.lower, events), "blocked", "unblocked"]))
+    problems = {kind.lower() for kind in EVENT_GROUPS["problems"]}
+    if problems.issubset(wanted):
+        wanted = ["problems", *(name for name in wanted if name not in problems)]
     return f"tocsin job update {name} --notify-on {' --notify-on '.join(wanted)}"
 
 

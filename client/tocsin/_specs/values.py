@@ -100,15 +100,18 @@ class Choice:
 
     members: type[enum.StrEnum]
     without: tuple[enum.StrEnum, ...] = ()
+    groups: tuple[str, ...] = ()  # words for several members, which `parse` returns unchanged
 
     @property
     def names(self) -> list[str]:
-        return [member.lower() for member in self.members if member not in self.without][1:]
+        members = [member.lower() for member in self.members if member not in self.without]
+        return [*self.groups, *members[1:]]
 
-    def parse(self, text: str) -> enum.StrEnum:
+    def parse(self, text: str) -> str:
         if text.casefold() not in self.names:
             raise SpecError(f"{text!r} is not one of {', '.join(map(repr, self.names))}")
-        return self.members(text.casefold().upper())
+        word = text.casefold()
+        return word if word in self.groups else self.members(word.upper())
 
     def write(self, member: str) -> str | None:
         return member.lower() if member.lower() in self.names else None

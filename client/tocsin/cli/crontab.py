@@ -419,7 +419,7 @@ def _mail_notes(steps: Sequence[_Step], namespace: str) -> dict[str, str]:
             groups.setdefault(key, []).append(step.job.name)
     notes = {}
     for (label, address, mails_successes), jobs in groups.items():
-        destination, events = slugify(address, 63), "default,blocked,unblocked"
+        destination, events = slugify(address, 63), "problems"
         events += ",succeeded --only-with-output --include-output" * mails_successes
         for first in range(0, len(jobs), WATCHED_MAX):
             digest = zlib.crc32(ascii((label, address, mails_successes, first)).encode())

@@ -22,7 +22,6 @@ from tocsin._specs.subscription_defaults import (
     MAX_BACKOFF,
 )
 from tocsin._specs.subscription_words import (
-    DEFAULT_EVENTS,
     add_blocked_command,
     event_names,
     label_words,
@@ -42,6 +41,7 @@ from tocsin.cli._values import DURATION
 from tocsin.cli._workers import missing_worker
 from tocsin.errors import ApiError, NotAllowed, NotFound, WaitTimeout
 from tocsin.types import Applied, EventKind, Job, Notify, RetryPolicy, Run
+from tocsin.types._event_groups import EVENT_GROUPS
 from tocsin.workers.notify_payload import (
     HANDLER,
     QUEUE,
@@ -61,7 +61,6 @@ ADMIN_QUEUE = "admin-notifications"
 _BY_DEFAULT = click.core.ParameterSource.DEFAULT
 TEST_WAIT = timedelta(seconds=30)
 _EVENTS = [kind.lower() for kind in EventKind if kind is not EventKind.SUMMARY][1:]
-_DEFAULT_EVENTS = "all but succeeded, attempt_failed, blocked, unblocked and alarms"
 
 
 class _Events(_Choice):
@@ -84,8 +83,8 @@ def notification() -> None:
     \b
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops \\
-          --on default,blocked,unblocked
-      tocsin notification create chat --on default,blocked,unblocked --destination team
+          --on problems
+      tocsin notification create chat --on problems --destination team
       tocsin notification create pager --on dead_letter --job report -- /usr/local/bin/page
       tocsin worker notify --secret ops=/etc/tocsin/ops.secret
       tocsin notification test ops
@@ -99,9 +98,10 @@ def notification() -> None:
     "--on",
     "events",
     multiple=True,
-    type=_Events([*_EVENTS, "default"], case_sensitive=False),
-    help="Events to send, separated by commas. Without it, or with default: "
-    f"{_DEFAULT_EVENTS}.  [repeatable]",
+    type=_Events([*EVENT_GROUPS, *_EVENTS], case_sensitive=False),
+    help="Events to send, separated by commas. Most subscriptions want problems: all but "
+    "succeeded, attempt_failed and alarms. Without --on, or with default, blocked and unblocked "
+    "are left out too.  [repeatable]",
 )
 @click.option(
     "--job",
@@ -210,11 +210,11 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     \b
     Examples:
       tocsin notification create ops --webhook https://example.com/hook --secret ops \\
-          --on default,blocked,unblocked
+          --on problems
       tocsin notification create chat --destination team-chat --after-failures 1 --summary 5m
       tocsin notification create pay --destination pager --label severity=page --include-labels
       tocsin notification create admin/all --all-namespaces --destination on-call \\
-          --on default,blocked,unblocked,alarm_raised,alarm_cleared
+          --on problems,alarm_raised,alarm_cleared
       tocsin notification create admin/alarms --on alarm_raised --destination on-call
       tocsin notification create billing/slow --on alert_raised --on alert_cleared --job report \\
           --webhook https://example.com/hook --header 'X-Team=pay'
@@ -328,16 +328,13 @@ def _sender_needs(job: Job) -> str:
 
 def _definition(name: str, options: Mapping[str, Any]) -> Job:
     named = dict.fromkeys(event for each in options["events"] for event in each.split(","))
-    events = tuple(EventKind(event.upper()) for event in named if event != "default")
-    if "default" in named:
-        events = tuple(dict.fromkeys((*DEFAULT_EVENTS, *events)))
     return Job(
         name=f"admin/{name}" if options["all_namespaces"] and "/" not in name else name,
         handler=HANDLER,
         payload=_payload(options).to_json_bytes(),
         queue=options["queue"],
         notify=Notify(
-            events,
+            tuple(named),
             options["jobs"],
             options["after_failures"] or 0,
             options["summary"],

@@ -22,6 +22,7 @@ from tocsin.types._enums import (
     PauseCause,
     RunState,
 )
+from tocsin.types._event_groups import event_kinds
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,8 +65,9 @@ class Notify:
     """Makes a job a subscription. Each matching event creates a run of it.
 
     Attributes:
-        events: The kinds of event. If empty, all except SUCCEEDED, ATTEMPT_FAILED, BLOCKED,
-            UNBLOCKED and alarms.
+        events: The kinds of event. Most subscriptions want "problems", which stands for all except
+            SUCCEEDED, ATTEMPT_FAILED and alarms. If empty, or with "default", BLOCKED and UNBLOCKED
+            are left out too.
         jobs: Jobs in the subscription's namespace. If empty, all of them.
         after_failures: Send one DEAD_LETTER per streak, once this many runs of a job have failed in
             a row, and RECOVERED only after that. At most 10,000. 0 sends every DEAD_LETTER.
@@ -91,9 +93,7 @@ class Notify:
     include_labels: bool = False
 
     def __post_init__(self) -> None:
-        object.__setattr__(
-            self, "events", tuple(EventKind(str(each).upper()) for each in items(self.events))
-        )
+        object.__setattr__(self, "events", event_kinds(items(self.events)))
         object.__setattr__(self, "jobs", items(self.jobs))
 
 

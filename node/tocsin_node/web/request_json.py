@@ -19,7 +19,8 @@ from tocsin._specs.job_documents import KEYS, BadDocuments, full_name
 from tocsin.errors import InvalidArgument, NotAllowed
 from tocsin.params import text_of
 from tocsin.schedule import duration
-from tocsin.v1 import job_pb2
+from tocsin.types._event_groups import EVENT_GROUPS, event_kinds
+from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.jobs import SCHEDULES_MAX
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.access.permission import namespaces_of
@@ -31,6 +32,7 @@ BATCH_MAX = 1_000  # jobs or triggers
 # Up to this many schedules are parsed, so that a batch gets the node's error for that job alone.
 SCHEDULES_PARSED_MAX = 100
 
+_EVENT_KIND = run_pb2.EventKind.DESCRIPTOR
 _JOB = job_pb2.Job.DESCRIPTOR
 _APPLY = job_pb2.ApplyJobsRequest.DESCRIPTOR
 _EDITS = job_pb2.CreateJobRequest.DESCRIPTOR, job_pb2.UpdateJobRequest.DESCRIPTOR, _APPLY
@@ -152,10 +154,19 @@ def _message(document: object, kind: Descriptor, path: str) -> dict[str, Any]:
             continue
         name = join(path, field.json_name)
         if isinstance(value, list) and openapi.is_list(kind, field):
-            result[key] = [_value(item, field, name) for item in value]
+            items = _without_groups(value) if field.enum_type is _EVENT_KIND else value
+            result[key] = [_value(item, field, name) for item in items]
         else:
             result[key] = _value(value, field, name)
     return result
+
+
+def _without_groups(events: list[object]) -> list[object]:
+    """Replaces each word such as `problems` by its events."""
+    groups = [word for word in EVENT_GROUPS if word in events]
+    grouped = [kind.lower() for kind in event_kinds(groups)]
+    known = [*groups, *grouped, *(f"EVENT_KIND_{word.upper()}" for word in grouped)]
+    return [*grouped, *(each for each in events if each not in known)]
 
 
 def _value(value: object, field: FieldDescriptor, path: str) -> object:

@@ -46,6 +46,7 @@ EVENTS = {
         r"; see [\w.]*\w", "", " ".join(_HINTS.get(name.upper(), "").replace("`", "").split())
     )
     for name in _KINDS.names
+    if name not in _KINDS.groups
 }
 ALARMS = [name for name in EVENTS if name.startswith("alarm_")]
 _UNSELECTED = ("attempt_failed", "succeeded", *ALARMS)
