@@ -5,21 +5,29 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught
 from tests.mutation.test_swarm import _by
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.leader.stalls.clocks import Clocks
+from tocsin_node.core import allowances
+from tocsin_node.leader.stalls.clocks import JobClocks
 
 MUTATIONS = (
     Mutation(
-        "the first clock is off",
-        Clocks.of,
-        "self._first_clock(job, runs, owed, baseline, allowance)",
+        "no job counts as stopped",
+        JobClocks.expiries,
+        "self.stopped()",
         "None",
         noticed_by=_by("OnCall"),
     ),
     Mutation(
-        "the second clock is off",
-        Clocks.of,
-        "self._second_clock(job, runs, baseline, allowance)",
-        "None",
+        "no run counts as slow",
+        JobClocks.expiries,
+        "self.slow()",
+        "()",
+        noticed_by=_by("OnCall"),
+    ),
+    Mutation(
+        "the time to report a stop is learned from the slowest run",
+        allowances.of,
+        "took.gap_or_due_ms",
+        "took.due_ms",
         noticed_by=_by("OnCall"),
     ),
 )

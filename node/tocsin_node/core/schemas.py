@@ -272,3 +272,6 @@ UNDONE_WORK = 12
 ROOM_FOR_FIRST_EVENTS = 12
 # Other runs could use up the limits of a queue or namespace, and so hold back the alert about them.
 ALERTS_PASS_LIMITS = 12
+# A job had one verdict and one allowance for stopped and slow work. A part's success was no
+# progress, any pause excused all runs, and a partial run settled the times that it had displaced.
+TWO_SIGNALS = 12

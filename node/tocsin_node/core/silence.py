@@ -20,6 +20,12 @@ class PauseTimes(Record, frozen=True):
     job: str
     silent_until_ms: int = 0  # the end of the job's current or last silent pause
     resume_time_ms: int = 0  # when the job was last resumed
+    # When the last pause that held the job's runs ended; None means `resume_time_ms`.
+    hold_end_time_ms: Annotated[int | None, Since(12)] = None
+
+    @property
+    def released_ms(self) -> int:
+        return self.resume_time_ms if self.hold_end_time_ms is None else self.hold_end_time_ms
 
 
 class Recipient(Record, frozen=True):

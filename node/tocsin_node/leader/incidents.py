@@ -35,7 +35,6 @@ from tocsin_node.leader.stalls.findings import (
     Finding,
     FindingScan,
     JobsByRoute,
-    clock_key,
 )
 from tocsin_node.leader.stalls.timers import Timers
 from tocsin_node.replica import Changes, Replica
@@ -237,7 +236,7 @@ class Incidents(LeaderLoop):
     def _begin(self, state: State, audience: Audience, group: dict[str, Finding]) -> ReportIncident:
         name, uid = audience.subscription.name, audience.subscription.uid
         key, main = next(iter(group.items()))
-        timer = (name, key) if key in audience.beginning else clock_key(main.clocks[0])
+        timer = (name, key) if key in audience.beginning else main.clocks[0].clock
         id_ = f"{state.sharding.shard_id}-{state.index}-{next(self._ids)}"
         incident = wording.incident_of(id_, group, self._timers.since_ms(timer))
         incident = wording.with_gone_workers(incident, group, self._sessions, state.time_ms)
@@ -281,11 +280,11 @@ def _by_team(findings: dict[str, Finding]) -> list[dict[str, Finding]]:
 
 
 def _with_clocks(findings: dict[str, Finding]) -> dict[str, Finding]:
-    """Adds a key for each job whose expired clock these problems report, while there is room."""
+    """Adds a key for each expired clock that these problems report, while there is room."""
     clocks = (
-        (clock_key(job), Finding(finding.stall, {namespace_of(job): None}))
+        (expired.clock, Finding(finding.stall, {namespace_of(expired.job): None}))
         for finding in findings.values()
-        for job in finding.clocks
+        for expired in finding.clocks
     )
     return findings | dict(itertools.islice(clocks, max(0, KEYS_MAX - len(findings))))
 

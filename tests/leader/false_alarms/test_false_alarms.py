@@ -1,39 +1,59 @@
-"""Counts the `blocked` events of healthy jobs in 60 days. `pytest -s` prints the counts."""
+"""Healthy jobs raise few events, and a stop is reported soon. `pytest -s` prints the figures."""
 
-import random
-from collections import Counter
+import json
+import statistics
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
-from tests.leader.false_alarms.workloads import DAYS, KINDS
-from tests.support.timeline import DAY, Timeline
-from tocsin_node.core.model import DAY_MS, EventKind
+from tests.leader.false_alarms import measuring
+from tests.leader.false_alarms.workloads import KINDS
+
+pytestmark = pytest.mark.slow
+
+TESTS = Path(__file__).parents[2]
+# An allowance is at most six times the usual length, or an hour. The event follows within minutes.
+FACTOR, LEAST_MINUTES = 6, 65
 
 
-def measure(seed):
-    """Returns the events by kind before and after a job's third success, and the job-days after."""
-    first, later, job_days = Counter(), Counter(), 0
-    for name, set_up in KINDS.items():
-        t = Timeline()
-        set_up(t, random.Random(f"{name} {seed}"))
-        t.until(DAYS * DAY)
-        assert all(len(times) >= 2 for times in t.successes.values()), f"{name} is not healthy"
-        known_ms = {job: [*times, t.now_ms][2] for job, times in t.successes.items()}
-        job_days += sum(t.now_ms - each for each in known_ms.values()) / DAY_MS
-        for event in t.heard["default/ops"]:
-            if event.kind is EventKind.BLOCKED:
-                is_known = any(known_ms[job] < event.time_ms for job in event.incident.jobs)
-                (later if is_known else first)[name] += 1
-    return first, later, round(job_days)
-
-
-@pytest.mark.slow
 def test_healthy_jobs_raise_under_one_event_in_1000_job_days():
-    assert len(KINDS) >= 30
+    assert len(KINDS) >= 40
     event_count = day_count = 0
     for seed in range(2):
-        first, later, job_days = measure(seed)
-        print(f"seed {seed}: {dict(later)} in {job_days} job-days; first runs: {dict(first)}")
-        event_count += later.total()
+        with measuring.quick_scans():
+            found = {n: measuring.false_alarms(measuring.set_up(n, seed), n) for n in KINDS}
+        first = {name: each.first for name, each in found.items() if each.first}
+        later = {name: each.later for name, each in found.items() if each.later}
+        job_days = round(sum(each.job_days for each in found.values()))
+        print(f"seed {seed}: {later} in {job_days} job-days; first runs: {first}")
+        event_count += sum(later.values())
         day_count += job_days
     assert 1_000 * event_count < day_count
+
+
+def test_a_stop_is_reported_within_the_usual_gaps_and_no_later_than_by_release_0_8():
+    # It forks, which is safe only in a process without threads.
+    command = [sys.executable, "-m", measuring.__name__]
+    output = subprocess.run(command, cwd=TESTS.parent, check=True, stdout=subprocess.PIPE).stdout
+    measured = json.loads(output)
+    released = json.loads((TESTS / "data/stops-0.8.0.json").read_text())
+    assert measured.keys() == released.keys() == KINDS.keys()
+    now = {name: row["minutes_to_report"] for name, row in measured.items()}
+    stops = [(name, how) for name in KINDS for how in measuring.STOPS]
+    sooner = [(name, how) for name, how in stops if now[name][how] < released[name][how]]
+    later = [(name, how) for name, how in stops if now[name][how] > released[name][how]]
+    hangs = [row["hang"] for row in now.values()]
+    print(f"of {len(stops)} stops, {len(sooner)} sooner and {len(later)} later than by 0.8.0")
+    print(f"minutes to report a hang: median {statistics.median(hangs)}, longest {max(hangs)}")
+
+    def beyond_the_bound(minutes):
+        return {
+            name
+            for name, how in stops
+            if minutes[name][how] > LEAST_MINUTES + FACTOR * measured[name]["usual_minutes"]
+        }
+
+    assert (later, beyond_the_bound(now)) == ([], set())
+    assert beyond_the_bound(released) >= {"webhooks", "five_hours_of_parts", "rate_limited_bulk"}

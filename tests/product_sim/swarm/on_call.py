@@ -21,6 +21,7 @@ from tocsin.types import Job, Notify
 
 QUEUE = "on-call"
 COMMIT_MS = 300
+CLOCKS = "clock", "slow"  # these keys of an incident stand for one job, and for no cause
 
 
 class Scale(NamedTuple):
@@ -99,25 +100,36 @@ class OnCall:
         for name, job in state.changed_jobs.items():
             if site.team_of(name) in teams:
                 self._job_changed(name, job, now_ms)
+        for name in self.work:
+            if site.team_of(name) in teams:
+                self._note_hold(name, state)
         for name, run in (*((run.name, run) for run in state.ended), *state.changed_runs.items()):
             job = name.rpartition("/")[0]
             if job == site.ON_CALL and run and name not in self._deliveries:
                 self._receive(run)
             elif job in self.work and site.team_of(job) in teams:
                 if run is None:
-                    self.work[job].runs.pop(name, None)  # An edit can remove a fixed delay's run.
+                    self.work[job].forget(name)  # An edit can remove a fixed delay's run.
                 else:
                     self.work[job].run_changed(run, now_ms)
         for name, work in self.work.items():
-            if self.open and set(self._reported_causes(work)) - {f"clock {name}"}:
+            if self.open and set(self._reported_causes(work)) - {f"clock {name}", f"slow {name}"}:
                 self._catch_up_ms[name] = math.inf
             elif self._catch_up_ms.get(name) == math.inf:
                 self._catch_up_ms[name] = now_ms + self.scale.floor_ms
 
     def _note_pauses(self, team, state):
-        paused = {(gate.kind.name, gate.name) for gate in state.gates.values() if gate.paused}
+        gates = {(gate.kind.name, gate.name): gate for gate in state.gates.values()}
         for scope in ("NAMESPACE", team), ("QUEUE", team), ("QUEUE", f"{team}-big"):
-            self.excuses.set_paused(scope, state.time_ms, is_paused=scope in paused)
+            gate = gates.get(scope)
+            self.excuses.set_paused(scope, state.time_ms, is_paused=bool(gate and gate.paused))
+            self.excuses.set_silent(scope, gate.silent_until_ms if gate else 0)
+
+    def _note_hold(self, job, state):
+        pause, times = state.pauses.get(job), state.pause_times.get(job)
+        is_held = bool(pause and pause.hold_index)
+        self.excuses.set_paused(("HOLD", job), state.time_ms, is_paused=is_held)
+        self.excuses.set_silent(("JOB", job), times.silent_until_ms if times else 0)
 
     def _note_stop(self, team, now_ms):
         """An outage lasts until a leader serves with an agreed time."""
@@ -159,7 +171,8 @@ class OnCall:
             if part.subscription == site.ON_CALL and part.incident.id in self.open:
                 for key in part.keys:
                     kind, subject, *_ = key.split(" ")
-                    if kind != "clock" and subject in self.work and self.work[subject].is_running:
+                    work = None if kind in CLOCKS else self.work.get(subject)
+                    if work and work.is_running:
                         return True
         return False
 
@@ -238,7 +251,7 @@ class OnCall:
             if part.subscription == site.ON_CALL and part.incident.id in self.open:
                 for key in part.keys:
                     kind, subject, *_ = key.split(" ")
-                    if subject == work.job.name or (kind != "clock" and subject in used):
+                    if subject == work.job.name or (kind not in CLOCKS and subject in used):
                         yield key
 
     def _upstream(self, specs):

@@ -87,6 +87,9 @@ class NoSilence(Check):
                 self.expect(job, kind, 0)
             if kind == "blocked" and self.sim.fates[job] in ("hung", "snoozing"):
                 self.expect(job, kind, 0)  # No work waits for the run.
+            if kind in ("blocked", "held_up") and self.sim.fates[job] == "paused":
+                assert self.sim.has_stuck_run(job), f"{job} is paused, but raises {kind}"
+                self.expect(job, kind, 0)  # Its pause stops only the schedule.
             owed, run, _ = self.owed.get(job, ("", "", 0))
             assert kind == owed, f"{job} is {self.sim.fates[job]}, but raises {kind}"
             assert not (incident and self.heard[job][kind]), f"{kind} of {job} is repeated"
@@ -163,6 +166,9 @@ class Watching:
         self.inject(self.rng.choice((hand_over, kill_leader)))
         self.run_for(STORY_S - before)
         self.seen.update((fate, *self.silence.heard[job]) for job, fate in self.fates.items())
+
+    def has_stuck_run(self, job):
+        return job in self._stuck
 
     def behaviour_for(self, context):
         if not self.faulty:

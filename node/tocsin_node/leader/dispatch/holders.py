@@ -14,11 +14,13 @@ class Holders:
 
     Attributes:
         progress: each leased run's progress from 0 to 1, as its worker last reported it.
+        progress_times_ms: when that last rose, or was first reported to this leader.
     """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.progress: dict[str, float] = {}
+        self.progress_times_ms: dict[str, int] = {}
         # The job definition of each leased run, by the worker's instance id and the run's name. The
         # definition is needed when the lease ends, and by then the run may have left the state.
         self._held: dict[str, dict[str, JobSpec]] = {}
@@ -34,8 +36,14 @@ class Holders:
         return iter(self._held)
 
     def clear(self) -> None:
+        self.progress_times_ms.clear()
         for table in (self.progress, self._held, self._holder_of, self._cancelled):
             table.clear()
+
+    def note_progress(self, run: str, progress: float) -> None:
+        if progress > self.progress.get(run, 0.0):
+            self.progress_times_ms[run] = self._replica.clock.now_ms()
+        self.progress[run] = progress
 
     def count(self, instance_id: str) -> int:
         return len(self._held.get(instance_id, ()))
@@ -76,7 +84,7 @@ class Holders:
         for instance_id in ended:
             if not self._held[instance_id]:
                 del self._held[instance_id]
-        for table in (self.progress, self._cancelled):
+        for table in (self.progress, self.progress_times_ms, self._cancelled):
             for name in filter(table.__contains__, names) if table else ():
                 del table[name]
         return ended

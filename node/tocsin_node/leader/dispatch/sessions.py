@@ -104,6 +104,8 @@ class Session:
     # When it was sent its last two assignments, on the monotonic clock.
     assigned_ms: tuple[float, float] = (-math.inf, -math.inf)
     stuck: int = 0  # slots taken by handlers that have outlasted their leases
+    # By run, when its reported progress last rose. All sessions share the table of `Holders`.
+    progress_times_ms: Mapping[str, int] = field(default_factory=dict)
     withheld_since_ms: int | None = None  # since when it has had no lease and no credit
     credit: int = 0  # free slots as last reported by the worker; 0 until its first report
     prefetches: bool = False
@@ -265,6 +267,7 @@ class Sessions:
             self.detach(older)
             older.stream.replaced()
         self._sessions[session.instance_id] = session
+        session.progress_times_ms = self._holders.progress_times_ms
         self.returns.forget(session.instance_id)
         self.departures.forget(session.worker_id, session.queues)
         for queue in session.queues if session.host else ():

@@ -1,7 +1,8 @@
-"""Turns expired clocks into the findings of a subscription, so that it hears of each job once.
+"""Turns expired clocks into the findings of a subscription, so that it hears of each once.
 
 The explanation of an expired clock can change from one scan to the next. The delay before a report
-is therefore timed for the job, and the job's `clock_key` then keeps it in its first incident.
+is therefore timed for the clock, whose key then keeps the job in its first incident. A job has one
+clock for a stop and one for its slow runs. They share an incident if they have the same cause.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from tocsin_node.core import allowances
 from tocsin_node.core.model import EventKind, Incident, namespace_of
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls import explanations
-from tocsin_node.leader.stalls.findings import Audience, Expired, Finding, clock_key
+from tocsin_node.leader.stalls.findings import Audience, Expired, Finding, clock_keys
 from tocsin_node.leader.stalls.kinds import Stall
 from tocsin_node.leader.stalls.timers import Timers
 
@@ -25,7 +26,7 @@ DELIVERIES_READ = 100
 
 class ExpiredJobs:
     def __init__(self) -> None:
-        # By subscription and expired job, when another incident stopped reporting the job. It is
+        # By subscription and clock, when another incident stopped reporting the job. It is
         # None while that incident still does.
         self._covered: dict[tuple[str, str], int | None] = {}
         self._before: dict[tuple[str, str], int | None] = {}
@@ -44,13 +45,15 @@ class ExpiredJobs:
             return
         name = audience.subscription.name
         for incident in opened:
-            self._before.update({(name, job): None for job in incident.jobs})
+            self._before.update(
+                {(name, key): None for job in incident.jobs for key in clock_keys(job)}
+            )
         ended = list(_ended(state, name, self._now_ms - allowances.FLOOR_MS))
-        for job, stall, _ in audience.expired:
+        for job, clock, stall, _ in audience.expired:
             for incident, end_ms in ended:
                 may_include = job in incident.jobs or incident.job_count > len(incident.jobs)
                 if may_include and (stall.since_ms or 0) + allowances.FLOOR_MS <= end_ms:
-                    self._before.setdefault((name, job), end_ms)
+                    self._before.setdefault((name, clock), end_ms)
             yield
 
     def add_findings(
@@ -71,19 +74,19 @@ class ExpiredJobs:
         """
         counts = open_counts.copy()
         for expired in audience.expired:
-            job, stall, _ = expired
-            if clock_key(job) in audience.told:
-                for key in {clock_key(job), stall.cause} & audience.told:
+            job, clock, stall, _ = expired
+            if clock in audience.told:
+                for key in {clock, stall.cause} & audience.told:
                     _finding(audience, key, job, stall)
             elif not (self._is_covered(audience, expired, timers) or (is_early and expired.keys)):
                 # A cause with a kind of its own gets the first chance to be reported.
-                is_due = timers.has_lasted(clock_key(job), lasts_ms * (2 if expired.keys else 1))
-                _add(audience, counts, job, stall, is_due=is_due)
+                is_due = timers.has_lasted(clock, lasts_ms * (2 if expired.keys else 1))
+                _add(audience, counts, expired, is_due=is_due)
             yield
 
     def _is_covered(self, audience: Audience, expired: Expired, timers: Timers) -> bool:
         """Whether another incident reports the job, or has ended and the job may be catching up."""
-        pair = audience.subscription.name, expired.job
+        pair = audience.subscription.name, expired.clock
         if any(key in audience.told or key in audience.beginning for key in expired.keys):
             self._covered[pair] = None
             return True
@@ -104,8 +107,9 @@ def _ended(state: State, subscription: str, since_ms: int) -> Iterator[tuple[Inc
 
 
 def _add(
-    audience: Audience, counts: Counter[tuple[str, str]], job: str, stall: Stall, *, is_due: bool
+    audience: Audience, counts: Counter[tuple[str, str]], expired: Expired, *, is_due: bool
 ) -> None:
+    job, stall = expired.job, expired.stall
     if stall.cause not in audience.told and stall.cause not in audience.findings:
         quota = stall.kind.name, namespace_of(job)
         counts[quota] += 1
@@ -115,7 +119,7 @@ def _add(
     if job not in finding.jobs:
         finding.add(job, stall, is_blocking=False)
     if is_due:
-        finding.clocks.append(job)
+        finding.clocks.append(expired)
 
 
 def _finding(audience: Audience, key: str, job: str, stall: Stall) -> Finding:

@@ -14,11 +14,13 @@ meaning:
 A job whose clock has expired adds these; see expired.py:
 
     held_up NAME        the runs of that job do not finish, and block it or others
+    stopped NAME        the same for a stop, if the key above stands for an earlier slow run
     limit KIND NAME     runs wait for a limit
     slots QUEUE [NAME]  workers do not start the runs of the queue, or of one handler
     unfired NAMESPACE   due times do not fire
     blocked NAMESPACE   the cause is unknown
-    clock NAME          that job was reported in the incident, whatever its cause is now
+    clock NAME          that job was reported as stopped in the incident, whatever its cause is now
+    slow NAME           the same for a slow run or part; before schema 12, `clock` stood for both
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ class Finding:
     run_count: int = 0
     last_job: str = ""
     main_job: str = ""  # the job that `stall` came from
-    clocks: list[str] = field(default_factory=list)  # its jobs that are newly reported as expired
+    clocks: list[Expired] = field(default_factory=list)  # those that it newly reports
 
     def add(self, job: str, stall: Stall, *, is_blocking: bool) -> None:
         self.has_variants |= bool(self.jobs) and stall.message != self.stall.message
@@ -92,7 +94,7 @@ class Finding:
 def _order(job: str, stall: Stall) -> tuple[bool, bool, int, str]:
     """The stall that describes a problem best comes first. It is one of the subject's own team."""
     is_foreign = stall.kind.about_job and namespace_of(stall.subject) != namespace_of(job)
-    is_victim = stall.cause not in ("", kinds.own_cause(job))
+    is_victim = stall.cause not in ("", kinds.own_cause(job), kinds.stop_cause(job))
     rank = _ROOTS.index(stall.kind) if stall.kind in _ROOTS else len(_ROOTS)
     return is_foreign, is_victim, rank, stall.message
 
@@ -101,12 +103,14 @@ class Expired(NamedTuple):
     """A job whose clock has expired."""
 
     job: str
+    clock: str  # the key of the signal
     stall: Stall
     keys: tuple[str, ...]  # of the problems that account for it, and are reported without a clock
 
 
-def clock_key(job: str) -> str:
-    return f"clock {job}"
+def clock_keys(job: str) -> tuple[str, str]:
+    """The keys of a job's two signals: stopped, and slow."""
+    return f"clock {job}", f"slow {job}"
 
 
 @dataclass(slots=True)
@@ -127,7 +131,10 @@ class Audience:
 
     def follows(self, job: Job) -> bool:
         """Whether a job matters to it. A change of labels must not end an open incident."""
-        return self.selects(job) or job.name in self.told_jobs or clock_key(job.name) in self.told
+        return self.selects(job) or job.name in self.told_jobs or self.knows_clock(job.name)
+
+    def knows_clock(self, job: str) -> bool:
+        return not self.told.isdisjoint(clock_keys(job))
 
     def add(self, key: str, job: str, stall: Stall, *, is_blocking: bool, is_muted: bool) -> None:
         if (finding := self.findings.get(key)) is None:
@@ -286,12 +293,15 @@ class FindingScan:
         diagnosis = self._diagnosis(viewer)
         verdict = diagnosis.verdict(job)
         conditions = list(self._conditions(job, verdict.stalls, diagnosis))
-        if verdict.expiry is not None:
-            explaining = verdict.explaining
+        for expiry in verdict.expiries:
+            explaining = verdict.explaining(expiry)
             keys = tuple(each.key for each in conditions if each.stall in explaining)
-            expired = Expired(job.name, diagnosis.explain(job, verdict.expiry), keys)
+            stopped, slow = clock_keys(job.name)
+            is_slow = not expiry.is_stop and self._state.schema >= schemas.TWO_SIGNALS
+            clock = slow if is_slow else stopped
+            expired = Expired(job.name, clock, diagnosis.explain(job, expiry), keys)
             for audience in audiences:
-                if audience.selects(job) or clock_key(job.name) in audience.told:
+                if audience.selects(job) or clock in audience.told:
                     audience.expired.append(expired)
         for key, stall, is_blocking, is_hidden in conditions:
             is_quiet = is_hidden or self._is_silenced(job, stall)
@@ -299,7 +309,7 @@ class FindingScan:
                 has_own_event = stall.kind is kinds.AUTO_PAUSED and notifications.receives(
                     audience.notify, EventKind.AUTO_PAUSED
                 )
-                is_known = stall.kind is kinds.HELD_UP and clock_key(job.name) in audience.told
+                is_known = stall.kind is kinds.HELD_UP and audience.knows_clock(job.name)
                 is_muted = is_quiet or has_own_event or is_known or not audience.selects(job)
                 audience.add(key, job.name, stall, is_blocking=is_blocking, is_muted=is_muted)
 

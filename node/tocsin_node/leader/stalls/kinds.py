@@ -147,6 +147,11 @@ def own_cause(job: str) -> str:
     return f"{HELD_UP.name} {job}"
 
 
+def stop_cause(job: str) -> str:
+    """The same for a job that has stopped, if `own_cause` stands for one of its slow runs."""
+    return f"stopped {job}"
+
+
 def of_gate(gate: ScopeLimits, *, is_admin: bool = True) -> Stall:
     """The stall of a paused queue or namespace. Only an admin can end an admin's pause."""
     ask = "" if is_admin else "ask an admin to run: "

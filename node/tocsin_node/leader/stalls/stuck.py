@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from typing import NamedTuple
 
+from tocsin_node.core import allowances
 from tocsin_node.core.model import Job, Run
-from tocsin_node.core.store.baselines import assigned_ms, due_since_ms
+from tocsin_node.core.store.baselines import assigned_ms, due_since_ms, last_failure_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Serving
-from tocsin_node.leader.stalls.clocks import Clocks, is_handed_back
-from tocsin_node.leader.stalls.kinds import RUNS_MAX
+from tocsin_node.leader.stalls.clocks import Clocks, Expiry, JobClocks, is_handed_back
+from tocsin_node.leader.stalls.progress import Progress
 from tocsin_node.leader.stalls.suspects import Seen, suspects, suspects_among
 
 
@@ -56,7 +56,8 @@ class StuckRuns:
     def __init__(self, state: State, now_ms: int, serving: Serving) -> None:
         self._state, self._now_ms, self._serving = state, now_ms, serving
         self._clocks = Clocks(state, now_ms)
-        self._names: dict[str, set[str]] = {}
+        self._progress = Progress(state, now_ms)
+        self._by_job: dict[str, dict[str, Run]] = {}
 
     def scan(
         self, batches: Iterable[list[str]], *, is_narrow: bool
@@ -77,32 +78,74 @@ class StuckRuns:
 
     def is_stuck(self, run: Run) -> bool:
         """Whether a run, or one of its parts, is listed and not quiet."""
-        if run.job not in self._names:
-            job = self._state.job(run.job)
-            found = [each for each in self.of(job) if not each.is_quiet] if job else []
-            self._names[run.job] = {name for each in found for name in (each.run.name, each.whole)}
-        return run.name in self._names[run.job]
+        return run.name in self._blamed(run.job)
+
+    def part_of(self, parent: Run) -> Run | None:
+        """The oldest stuck part of a parent."""
+        run = self._blamed(parent.job).get(parent.name)
+        return None if run is None or run.is_parent else run
+
+    def is_moving(self, run: Run) -> bool:
+        """Whether the progress that a run's handler reports has risen lately."""
+        if (lease := run.lease) is None:
+            return False
+        from_ms = max(lease.grant_time_ms, self._now_ms - allowances.FLOOR_MS // allowances.FACTOR)
+        for session in self._serving(run.template.queue, run.template.handler) or ():
+            if session.instance_id == lease.instance_id:
+                return session.progress_times_ms.get(run.name, 0) > from_ms
+        return False
 
     def of(self, job: Job) -> list[Stuck]:
         """A job's stuck runs and parts, oldest first."""
-        expiry = self._clocks.of(job)
-        if expiry is None or expiry.run is None:
+        if (clocks := self._clocks.of(job)) is None:
             return []
-        run, own = expiry.run, self._state.run_indexes[job.name].children
-        runs = [run]
-        if run.is_parent:
-            parts = map(self._state.runs.__getitem__, islice(own.active if own else (), RUNS_MAX))
-            runs = [
-                part
-                for part in parts
-                if (assigned_ms(part) or self._now_ms) + expiry.allowance_ms // 2 <= self._now_ms
-            ]
-        found = [Stuck(each, ms, self._why(each)) for each in runs if (ms := assigned_ms(each))]
-        return found or [Stuck(run, due_since_ms(run), Why.WAITING)]
+        reported = [*clocks.slow(), *filter(None, [clocks.stopped()])]
+        held_up = self._progress.of(job)
+        rows = list(self._started(clocks, reported, held_up.blocked_by if held_up else ""))
+        if all(row.why is Why.BACKOFF for row in rows):
+            rows += self._waiting(reported)
+        return sorted(rows, key=lambda row: (row.since_ms, row.run.name))
+
+    def _started(
+        self, clocks: JobClocks, reported: list[Expiry], holding_up: str
+    ) -> Iterator[Stuck]:
+        slow = {holding_up, *(each.run.name for each in reported if each.run and not each.is_stop)}
+        # In a stopped job or a reported parent, half the allowance is too long. The report may come
+        # before the run's own clock expires, because the run had to wait first.
+        is_stopped = any(each.is_stop for each in reported)
+        allowance_ms = min([clocks.allowance.work_ms, *(each.allowance_ms for each in reported)])
+        for run in (*clocks.work.parts, *clocks.work.runs):
+            if run.is_parent or (start_ms := assigned_ms(run)) is None:
+                continue
+            child, age_ms = run.origin.child, self._now_ms - start_ms
+            is_in_reported = is_stopped or (child is not None and child.parent in slow)
+            if run.name in slow or (is_in_reported and 2 * age_ms >= allowance_ms):
+                yield Stuck(run, start_ms, self._why(run))
+            elif age_ms >= allowance_ms and last_failure_ms(run):
+                yield Stuck(run, start_ms, Why.BACKOFF)
+
+    def _waiting(self, reported: list[Expiry]) -> Iterator[Stuck]:
+        for run in {each.run.name: each.run for each in reported if each.run}.values():
+            # A run that waits for its needs continues once the upstream job's work is done.
+            if not run.awaits_needs and (run.is_parent or assigned_ms(run) is None):
+                yield Stuck(run, due_since_ms(run), Why.WAITING)
 
     def _why(self, run: Run) -> Why:
+        if self.is_moving(run):
+            return Why.MOVING
         if is_handed_back(run, self._now_ms):
             return Why.HANDED_BACK
         if run.stage.snoozes:
             return Why.SNOOZING
         return Why.RETRYING if run.lease is None or run.attempt_count > 1 else Why.RUNNING
+
+    def _blamed(self, name: str) -> dict[str, Run]:
+        """A job's stuck runs and parts by name. A parent's name gives its oldest stuck part."""
+        if name not in self._by_job:
+            job, found = self._state.job(name), dict[str, Run]()
+            for row in self.of(job) if job else ():
+                if not row.is_quiet:
+                    found[row.run.name] = row.run
+                    found.setdefault(row.whole, row.run)
+            self._by_job[name] = found
+        return self._by_job[name]

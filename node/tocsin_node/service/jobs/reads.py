@@ -119,8 +119,8 @@ class JobReads(ServiceBase):
         state = self._replica.state
         if request.with_allowances and state.schema >= schemas.OUTCOME_CLOCKS:
             allowance = allowances.of(baseline_of(state, name), job.template)
-            proto.due_allowance.FromMilliseconds(allowance.due_ms)
-            proto.run_allowance.FromMilliseconds(allowance.run_ms)
+            proto.due_allowance.FromMilliseconds(allowance.gap_ms)
+            proto.run_allowance.FromMilliseconds(allowance.work_ms)
             proto.idle_allowance.FromMilliseconds(allowance.idle_ms)
         dependants = {*state.dependants.get(name, ()), *state.needed_by.get(name, ())}
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))

@@ -71,7 +71,7 @@ class Heartbeats:
         renewed = self._leases.renew(named, instance_id) if named else []
         for item, (run, _), kept in zip(items, named, renewed, strict=True):
             if kept and (item.progress or progress) and math.isfinite(item.progress):
-                progress[run] = min(max(item.progress, 0.0), 1.0)
+                self._dispatcher.holders.note_progress(run, min(max(item.progress, 0.0), 1.0))
         for each in heartbeat.stopping:
             message = each.message.encode()[:MESSAGE_BYTES_MAX].decode(errors="ignore")
             stack = each.stack.encode()[-STACK_BYTES_MAX:].decode(errors="ignore")

@@ -13,11 +13,15 @@ from tocsin_node.core.command import Decision
 from tocsin_node.core.model import Job, KeyState, Origin, Run, RunState, changed
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.kernel import lease
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.baselines import (
     baseline_of,
     due_since_ms,
     is_paused,
+    is_shut,
     learn,
+    progress_ms,
+    released_time_ms,
     resumed_time_ms,
     stopped_periods,
 )
@@ -63,6 +67,8 @@ def _update_baseline(state: State, run: Run, own: RunIndex, replaced_ms: int) ->
             baseline = replace(baseline, success_time_ms=now_ms)
         if own.pending:
             baseline = _with_pass(state, baseline, run)
+    elif progress_ms(run) > baseline.outcome_time_ms:
+        baseline = replace(baseline, outcome_time_ms=progress_ms(run))
     is_plain = baseline.recent == allowances.ALL_QUICK and not (baseline.spells or own.pending)
     # A job that often has a backlog keeps its record, so that it is not built again and again.
     had_backlog = bool(baseline.passes) and baseline.passes[-1][1] + allowances.FLOOR_MS > now_ms
@@ -84,13 +90,13 @@ def _is_full_success(run: Run) -> bool:
 def _settle(state: State, run: Run) -> int:
     """A success settles what is owed. So does cancelling the key whose inputs were replaced.
 
-    The success of only some parts settles only the times that were skipped for that run.
     Returns since when the work of a run with a key was due, if inputs were replaced; otherwise 0.
     """
     owed, key = state.owed[run.job], run.origin.key
     is_cancelled = run.cancel_requested and run.origin.key_state is not KeyState.REPLACED
     caused_skip = owed.loss is Loss.OVERLAP and due_since_ms(run) <= owed.since_ms
-    is_done = run.state is _SUCCEEDED and (caused_skip or not run.origin.only)
+    stands_in = caused_skip and state.schema < schemas.TWO_SIGNALS
+    is_done = run.state is _SUCCEEDED and (stands_in or not run.origin.only)
     if is_done or (is_cancelled and key and key == owed.key):
         del state.owed[run.job]
     # Learning from another key's wait would let a stuck key lengthen its own allowance.
@@ -101,10 +107,11 @@ def _settle(state: State, run: Run) -> int:
 def time_skipped(state: State, job: Job, decision: Decision, loss: Loss) -> None:
     due_ms, nominal_ms = decision.due_time_ms, decision.occurrence_ms or 0
     # A time from before the job's last change was kept back by a pause.
-    if due_ms >= job.update_time_ms and not _was_stopped(
-        state, job.name, job.template.queue, due_ms
-    ):
-        _owe(state, job.name, job.template.queue, Owed(due_ms, nominal_ms, nominal_ms, loss))
+    if due_ms < job.update_time_ms or is_paused(state, job.name, job.template.queue):
+        return
+    resumed_ms = resumed_time_ms(state, job.name, job.template.queue)
+    if max(resumed_ms, _last_stop_ms(state, job.name)) <= due_ms:
+        _owe(state, job.name, Owed(due_ms, nominal_ms, nominal_ms, loss))
 
 
 def run_dropped(state: State, run: Run, loss: Loss, *, key: str = "") -> None:
@@ -114,10 +121,20 @@ def run_dropped(state: State, run: Run, loss: Loss, *, key: str = "") -> None:
         return
     # An interruption that left the run half of its time did not make it miss its deadline.
     halfway_ms = (max(due_ms, run.due_time_ms) + state.time_ms) // 2
-    if loss is Loss.DEADLINE and _was_stopped(state, run.job, queue, halfway_ms):
+    interrupted_ms = max(released_time_ms(state, run.job, queue), _last_stop_ms(state, run.job))
+    if is_held_by_pause(state, run) or (loss is Loss.DEADLINE and interrupted_ms > halfway_ms):
         return
     from_ms, to_ms = run.covers_from_ms or due_ms, run.covers_to_ms or due_ms
-    _owe(state, run.job, queue, Owed(due_ms, from_ms, to_ms, loss, key))
+    _owe(state, run.job, Owed(due_ms, from_ms, to_ms, loss, key))
+
+
+def is_held_by_pause(state: State, run: Run) -> bool:
+    """Whether a pause of its job, queue or namespace keeps a run from continuing."""
+    if state.schema < schemas.TWO_SIGNALS:
+        return is_paused(state, run.job, run.template.queue)
+    if run.lease is not None:
+        return False
+    return holds.is_held(state, run) or is_shut(state, run.job, run.template.queue)
 
 
 def run_superseded(state: State, run: Run) -> None:
@@ -141,13 +158,13 @@ def inherited_ms(state: State, old: Run, new: Origin) -> int:
     return 0 if is_postponed or offboarding.precedes_handover(state, old.job, due_ms) else due_ms
 
 
-def _was_stopped(state: State, job: str, queue: str, since_ms: int) -> bool:
-    ends = [until_ms for _, until_ms in stopped_periods(state, job)]
-    return max([resumed_time_ms(state, job, queue), *ends]) > since_ms
+def _last_stop_ms(state: State, job: str) -> int:
+    """When the last outage or shard move that stopped a job ended; 0 if none is on record."""
+    return max((until_ms for _, until_ms in stopped_periods(state, job)), default=0)
 
 
-def _owe(state: State, job: str, queue: str, new: Owed) -> None:
-    if state.schema < schemas.OUTCOME_CLOCKS or is_paused(state, job, queue):
+def _owe(state: State, job: str, new: Owed) -> None:
+    if state.schema < schemas.OUTCOME_CLOCKS:
         return
     if (old := owed_by(state, job)) is not None:
         new = Owed(

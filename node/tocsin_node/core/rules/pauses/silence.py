@@ -44,7 +44,7 @@ def job_paused(state: State, job: Job, *, silent_until_ms: int) -> None:
         state.pause_times[job.name] = paused(times, state.time_ms, silent_until_ms=silent_until_ms)
 
 
-def job_resumed(state: State, job: Job) -> None:
+def job_resumed(state: State, job: Job, *, was_holding: bool) -> None:
     own = state.run_indexes.get(job.name)
     may_hold_up = state.schema >= schemas.HELD_UP_JOBS and own is not None and own.active
     has_clock = state.schema >= schemas.OUTCOME_CLOCKS and (
@@ -54,7 +54,16 @@ def job_resumed(state: State, job: Job) -> None:
         job.template.finish_within_ms or job.name in state.pause_times or may_hold_up or has_clock
     ):
         times = state.pause_times.get(job.name) or PauseTimes(job.name)
+        if state.schema >= schemas.TWO_SIGNALS:
+            times = replace(times, hold_end_time_ms=None if was_holding else times.released_ms)
         state.pause_times[job.name] = resumed(times, state.time_ms)
+
+
+def hold_ended(state: State, job: Job) -> None:
+    """Restarts the clocks of the runs that a hold releases, although the job stays paused."""
+    if state.schema >= schemas.TWO_SIGNALS and not state.is_idle(job):
+        times = state.pause_times.get(job.name) or PauseTimes(job.name)
+        state.pause_times[job.name] = replace(times, hold_end_time_ms=state.time_ms)
 
 
 def is_silent(state: State, job: str) -> bool:
