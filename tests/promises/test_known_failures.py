@@ -74,18 +74,18 @@ NEEDS = {
         "test_work_that_nobody_speaks_for_is_given_out_again_and_its_old_report_refused",
     ),
     "a fire time in the spring gap launches thousands, or nothing any more": (
-        "tests.schedule.test_needs:"
+        "tests.schedule.test_clock_changes:"
         "test_next_strictly_increases_and_is_bounded_at_every_change_of_every_zone",
     ),
     "the autumn fold repeats an instant for ever, or a day is skipped": (
-        "tests.schedule.test_needs:test_a_midnight_job_fires_once_on_each_local_date_that_exists",
+        "tests.schedule.test_clock_changes:test_a_midnight_job_fires_once_on_each_local_date_that_exists",
     ),
     "an hour late in spring, an hour lost in autumn": (
-        "tests.schedule.test_needs:"
+        "tests.schedule.test_clock_changes:"
         "test_fixed_times_fire_once_a_day_and_hourly_ones_follow_the_hours_there_are",
     ),
     "a daily job runs twice in autumn": (
-        "tests.schedule.test_needs:"
+        "tests.schedule.test_clock_changes:"
         "test_a_daily_job_at_two_runs_as_its_options_say_and_once_by_default",
     ),
     "runs stay running for weeks, or are leased for hours to nobody": (
@@ -101,7 +101,7 @@ NEEDS = {
         "tests.raft.storage.test_backup:test_a_restore_that_fails_leaves_no_folder_behind",
     ),
     "everything starts at the top of the hour": (
-        "tests.schedule.test_needs:"
+        "tests.schedule.test_clock_changes:"
         "test_ten_thousand_hourly_jobs_spread_evenly_over_their_window_with_unchanged_names",
         "tests.clock.test_simulated:test_jitter_is_the_same_after_a_restart_and_under_every_leader",
     ),
