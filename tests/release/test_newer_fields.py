@@ -17,7 +17,7 @@ EXEMPT = {
         Queue.earlier_resume_time Queue.earlier_pause_note Queue.admin_pause Queue.team_pause
         Stall.repair_from_time Stall.repair_to_time Stall.repairs_failure
         Stall.blocked_by Job.skipped_run_count Job.skipped_timer_count Job.held_for_restore
-        Job.held_for_removal
+        Job.held_for_removal Job.effective_latest_only Job.undone_count Job.quiet_undone_count
         Job.dropped_run_count Job.last_dropped_run_time Job.unrepaired_count
         Job.first_unrepaired_time Job.last_unrepaired_time
         Job.failed_run_count Job.first_failed_run_time Job.failed_runs_outdated

@@ -19,7 +19,7 @@ from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import windows
+from tocsin_node.planning import deletions, windows
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.timeline import skipping_calendars
 from tocsin_node.schedule import BadSchedule, Exclusion, Timetable
@@ -28,6 +28,10 @@ COUNTED_MAX = 200  # times of one stretch
 STRETCHES_MAX = 3  # that one answer names for a job
 UPSTREAM_MAX = 20  # jobs that are followed to the schedule that starts an `after` job
 _END_MS = 2**53
+FINISHED = (
+    "a job of this name had finished its work when it was deleted at {time}; the new job starts "
+    "afresh, so leave it out or create it paused if that work must not run again"
+)
 
 
 class Stretch(NamedTuple):
@@ -53,6 +57,7 @@ class Gap:
         filled: sorted intervals of times that have a run or result, both ends inclusive.
         is_restored: the job came back from a backup, with the anchor of the deleted one.
         is_removed: a deploy has removed the job again, so its definition should not run.
+        created: some jobs that the deleting deploy created, which may have done the work.
     """
 
     job: str
@@ -64,8 +69,9 @@ class Gap:
     filled: Sequence[tuple[int, int]]
     is_restored: bool = False
     is_removed: bool = False
+    created: tuple[str, ...] = ()
 
-    def stretches(self, first_ms: int, last_ms: int) -> Iterator[Stretch]:
+    def stretches(self, first_ms: int = 0, last_ms: int = _END_MS) -> Iterator[Stretch]:
         after_ms, until_ms = max(self.after_ms, first_ms - 1), min(self.until_ms, last_ms)
         for from_ms, to_ms in (*self.filled, (_END_MS, _END_MS)):
             if after_ms >= until_ms:
@@ -119,34 +125,36 @@ def report(state: State, job: Job, first_ms: int = 0, last_ms: int = _END_MS) ->
 
 
 def of_job(state: State, job: Job) -> Gap | None:
-    deletion = _deletion(state, job.name)
+    deletion = deletions.with_gap(state, job.name)
     current = state.job(job.name)
     if deletion is None or current is None or current.uid != job.uid:
         return None
-    # A restored job has its earlier anchor, and its ledger begins when it returned.
-    begin_ms = max(job.anchor_time_ms, state.ledger[job.name].floor_ms)
-    until_ms = min(job.create_time_ms, begin_ms)
+    until_ms = deletions.gap_until_ms(state, job)
     gap = _gap(state, deletion, current.template, anchor_ms=job.anchor_time_ms, until_ms=until_ms)
-    if gap is not None and holds.is_removed(state, job.name):
-        return dataclasses.replace(gap, is_removed=True)
-    return gap
+    is_removed = holds.is_removed(state, job.name)
+    return gap and dataclasses.replace(gap, is_removed=is_removed, created=deletion.created)
 
 
-def creation_warnings(state: State, name: str, spec: JobSpec, now_ms: int) -> tuple[str, ...]:
-    """The notes about the gap that a job has if it is created now."""
-    deletion = _deletion(state, name)
+def of_new_job(
+    state: State, name: str, spec: JobSpec, *, anchor_ms: int, now_ms: int
+) -> Gap | None:
+    """The gap that a job has if it is created now."""
+    deletion = deletions.with_gap(state, name)
     if deletion is None or (calendars := state.current_calendars(spec)) is None:
-        return ()
+        return None
     spec = replace(spec, calendars=calendars)
-    gap = _gap(state, deletion, spec, anchor_ms=now_ms, until_ms=now_ms)
-    return () if gap is None else gap.report().notes
+    return _gap(state, deletion, spec, anchor_ms=anchor_ms, until_ms=now_ms)
 
 
-def _deletion(state: State, name: str) -> Removed | None:
-    # Before schema 11, only a deletion that kept its archived runs left a record.
-    records = (*state.deleted_schedules.of(name), *state.removed.of(name)[-1:])
-    latest = max(records, key=lambda each: each.time_ms, default=None)
-    return None if latest is None or state.access.is_earlier(name, latest.time_ms) else latest
+def creation_warnings(
+    state: State, name: str, spec: JobSpec, now_ms: int, created: tuple[str, ...] = ()
+) -> tuple[str, ...]:
+    """The notes about a job that is created now, if one of its name was deleted."""
+    deletion = deletions.latest(state, name)
+    if deletion is not None and deletion.was_finished:
+        return (FINISHED.format(time=time_text(deletion.time_ms)),)
+    gap = of_new_job(state, name, spec, anchor_ms=now_ms, now_ms=now_ms)
+    return () if gap is None else dataclasses.replace(gap, created=created).report().notes
 
 
 def _gap(
@@ -168,10 +176,8 @@ def _of_schedules(
     schedules = tuple(each for each in spec.schedules if each.kind is not ScheduleKind.AT)
     if not schedules:
         return None
-    after_ms = deletion.time_ms
-    if deletion.next_time_ms:  # The job may have been paused for long before it was deleted.
-        after_ms = min(after_ms, deletion.next_time_ms - 1)
-    is_restored = anchor_ms <= after_ms
+    after_ms = deletions.gap_after_ms(deletion)
+    is_restored = anchor_ms <= min(after_ms, deletion.time_ms)
     intervals = [each.every_ms for each in schedules if each.every_ms and not each.start_time_ms]
     if len(intervals) == len(schedules) and not is_restored:
         # The new job counts from its own creation, so these are the deleted job's times.
@@ -183,6 +189,11 @@ def _of_schedules(
     filled = sorted([*ended, *_unfinished_periods(state, name)])
     table = Timetable.build(schedules, anchor_time_ms=anchor_ms)
     exclusion = skipping_calendars(state, spec)
+    if 0 < deletion.runs_left <= COUNTED_MAX and exclusion is None:
+        allowed = islice(
+            table.between(deletions.gap_after_ms(deletion), until_ms), deletion.runs_left
+        )
+        until_ms = max(allowed, default=until_ms)
     return Gap(name, source, after_ms, until_ms, table, exclusion, filled, is_restored)
 
 

@@ -34,7 +34,7 @@ from tocsin_node.core.rules.pipelines import reruns
 from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.results import ResultReader, is_forgotten
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import windows
+from tocsin_node.planning import deletions, windows
 from tocsin_node.schedule import exclusion_of
 
 COUNTED_MAX = 2_000  # times of a window, for "23 of 24 done"
@@ -62,6 +62,7 @@ _SKIPPED_FOR = {
     "pause": "was skipped during a pause",
     "deadline": "missed its start deadline",
     "misfire": "was missed",
+    deletions.DELETED: "never ran, because that job was deleted",
 }
 
 
@@ -193,6 +194,16 @@ class Judge:
         return sum(each[0] for each in counts), sum(each[1] for each in counts)
 
 
+def _deleted_times(state: State, job: Job) -> tuple[Range, ...]:
+    """The gap of a job that was deleted and has returned, as if its ledger had skipped it."""
+    if (deletion := deletions.with_gap(state, job.name)) is None:
+        return ()
+    from_ms, to_ms = deletions.gap_after_ms(deletion) + 1, deletions.gap_until_ms(state, job)
+    if from_ms > to_ms or job.anchor_time_ms < from_ms:  # A restored job's times are unknown.
+        return ()
+    return (Range(from_ms, to_ms, 1, Outcome.SKIPPED, "", deletions.DELETED, job.version, job.uid),)
+
+
 class _Upstream:
     """What is known of one needed job."""
 
@@ -212,6 +223,7 @@ class _Upstream:
             own.update(time_ms for time_ms in times if time_ms and time_ms <= floor_ms)
         self._special = sorted(own.union(stored.times() if stored else ()))
         self._queued = reruns.queued(state, job)
+        self._deleted = _deleted_times(state, job)
 
     def answer(self, question: Question) -> Answer:
         job, after_ms, until_ms = self._job, question.after_ms, question.until_ms
@@ -239,6 +251,7 @@ class _Upstream:
             or self._has_lost_plan(question)
             or self._ledger.range_at(time_ms) is not None
             or is_forgotten(self._state, self._job, time_ms)
+            or any(each.from_ms <= time_ms <= each.to_ms for each in self._deleted)
         )
 
     def _newest_ms(self, until_ms: int, part: RerunJob | None) -> int | None:
@@ -313,7 +326,7 @@ class _Upstream:
         first_ms = after_ms if needs_all else max(after_ms, self._job.anchor_time_ms)
         if first_ms < (last_ms := min(ledger.floor_ms, until_ms)):
             yield first_ms + 1, last_ms, None
-        ranges = ledger.ranges
+        ranges = ledger.ranges if needs_all else (*self._deleted, *ledger.ranges)
         for kept in ranges[bisect_right(ranges, after_ms, key=lambda each: each.to_ms) :]:
             if kept.from_ms > until_ms:
                 return

@@ -44,6 +44,9 @@ class CreateJob(Command, frozen=True, tag=2):
     gap: Annotated[
         tuple[Entry, ...], Since(12)
     ] = ()  # the times since a job of its name was deleted
+    created: Annotated[
+        tuple[str, ...], Since(12)
+    ] = ()  # some jobs that the deleting deploy created
 
     @property
     def schema(self) -> int:  # type: ignore[override]

@@ -552,7 +552,7 @@ def job_deleted(state: State, job: str) -> None:
 
 def job_created(state: State, job: Job, gap: Sequence[Entry]) -> None:
     """Returns a deleted job's entries to the list, and adds the times that it has missed since."""
-    if gap and not is_latest_only(state, job):
+    if gap:
         new = [replace(entry, time_ms=state.time_ms, uid=job.uid) for entry in gap]
         _put(state, job.name, [*_stored(state, job.name), *new])
     elif job.name in state.undone:

@@ -24,6 +24,14 @@ class Removed(Record, frozen=True):
     time_ms: int
     # In `State.deleted_schedules`, the first nominal time that had not fired; 0 if there was none.
     next_time_ms: Annotated[int, Since(11)] = 0
+    # The rest is also only in `State.deleted_schedules`. See planning/returning.py.
+    was_paused: Annotated[bool, Since(12)] = False  # other than by its removal from a deploy
+    was_finished: Annotated[bool, Since(12)] = False
+    runs_left: Annotated[int, Since(12)] = 0  # under `max_runs`; 0: no limit
+    create_time_ms: Annotated[int, Since(12)] = 0
+    removal_time_ms: Annotated[int, Since(12)] = 0  # when a sync or a prune paused it, if one did
+    inputs: Annotated[tuple[str, ...], Since(12)] = ()  # the jobs whose output it used
+    created: Annotated[tuple[str, ...], Since(12)] = ()  # as in `CreateJob`, once it has returned
 
 
 class RemovedJobs:

@@ -11,12 +11,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import CreateJobs, RequestKey, encode_definition
 from tocsin_node.core.job_traits import has_links
 from tocsin_node.core.model import JobSpec, Schedule
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import zones_of
-from tocsin_node.planning import planner
+from tocsin_node.planning import deletions, planner
 from tocsin_node.schedule import jitter_ms, needs_anchor
 
 SHAPES_MAX = 10_000  # most entries in a cache of shapes (definitions without their payload)
@@ -86,6 +87,8 @@ class Shapes:
         names = [one.name for one in wanted]
         if state.schema < CreateJobs.schema or not state.jobs.keys().isdisjoint(names):
             return None
+        if state.schema >= schemas.UNDONE_WORK and _has_returning(state, names):
+            return None
         places: dict[int, int] = {}  # each definition's index in `definitions`, by its `id()`
         found: list[_Timing] = []
         definitions: list[bytes] = []
@@ -145,6 +148,13 @@ class Shapes:
             kept = _Timing(planned.schedules, rules)
             self._known[shape.schedules] = kept
         return kept
+
+
+def _has_returning(state: State, names: list[str]) -> bool:
+    """Whether a job of one of these names was deleted, so that the new one may have a gap."""
+    if not (state.deleted_schedules.count or state.removed.count):
+        return False
+    return any(deletions.with_gap(state, name) for name in names)
 
 
 def _collapsed(payloads: list[bytes]) -> list[bytes]:

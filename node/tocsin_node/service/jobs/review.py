@@ -38,6 +38,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning import gaps
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
+from tocsin_node.planning.returning import Returns
 from tocsin_node.planning.windows import decided_before, shifted_ms, zone_of
 from tocsin_node.schedule import BadSchedule
 from tocsin_node.service.jobs import rollback_review, script_review
@@ -83,6 +84,7 @@ class Review:
     sees: Callable[[str], bool]
     now_ms: int
     knows_stored: bool = True  # false offline, where the cluster's stored jobs are unknown
+    returns: Returns | None = None
 
     def warnings(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
         """Returns the warnings for a definition.
@@ -101,7 +103,8 @@ class Review:
         earlier = stored.spec if stored else None
         found += script_review.warnings(spec, earlier, schema=schema)
         if stored is None:
-            found += gaps.creation_warnings(self.state, name, spec, self.now_ms)
+            created = self.returns.created(self.state, name) if self.returns else ()
+            found += gaps.creation_warnings(self.state, name, spec, self.now_ms, created)
         stopped = rollback_review.of_stopped_runs(self.state, stored, spec) if stored else []
         found += stopped
         if stored is not None and not same_execution(stored.spec, spec):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from itertools import count
+from collections.abc import Callable, Iterator
+from itertools import chain, count
 
 from google.protobuf.message import Message
 from msgspec.structs import replace
@@ -67,6 +67,9 @@ class Stalls(ServiceBase):
         replica.subscribe(self._by_route.on_changes)
         self._scans = Scans(replica.clock)
         self.close, self.forget = self._scans.close, self._scans.forget
+
+    def names_in(self, namespace: str) -> Iterator[str]:
+        return chain.from_iterable(batches(self._names(), f"{namespace}/"))
 
     def diagnosis(self, caller: Caller) -> Diagnosis:
         replica = self._replica

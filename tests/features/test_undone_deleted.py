@@ -1,0 +1,124 @@
+"""What a job that is deleted and returns still owes, compared with the calls of the handlers."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.support.nights import HOURLY, nights  # noqa: F401
+
+# ruff: noqa: F811
+
+EACH_TIME = {"latest_only": False}
+
+
+def at(hour):
+    return datetime(2027, 1, 1, hour, tzinfo=UTC)
+
+
+async def lose_three_hours(nights, **keys):
+    """The job runs at 01:00 and 05:00, and is deleted between. Returns its creation's warnings."""
+    await nights.job("a", HOURLY, **keys)
+    await nights.to("01T01:30")
+    await nights.client.delete_job("pay/a")
+    await nights.to("01T04:30")
+    warnings = (await nights.job("a", HOURLY, **keys)).job.warnings
+    await nights.to("01T05:30")
+    return " ".join(warnings)
+
+
+async def test_a_returning_job_gets_its_entries_back_and_its_gap(nights):
+    await nights.job("a", HOURLY, **EACH_TIME)
+    nights.broken.add("a 01T01")
+    await nights.to("01T01:30")
+    await nights.client.delete_job("pay/a")
+    await nights.to("01T04:30")
+    assert await nights.listed() == []
+    await nights.job("a", HOURLY, **EACH_TIME)
+    assert await nights.listed() == ["a 01T01: failed", "a 01T02..01T04: gap"]
+    await nights.client.backfill("pay/a", at(2), at(4), again=True)
+    await nights.to("01T04:40")
+    assert nights.done == ["a 01T02", "a 01T03", "a 01T04"]
+    assert await nights.listed() == ["a 01T01: failed"]
+
+
+async def test_the_gap_of_a_latest_only_job_is_not_listed(nights):
+    assert "never ran" in await lose_three_hours(nights)
+    assert await nights.listed() == []
+
+
+async def test_a_run_that_the_deletion_cancels_is_listed_on_return(nights):
+    await nights.job("a", **EACH_TIME)
+    await nights.client.pause_queue("default")
+    await nights.to("01T01:30")
+    await nights.client.delete_job("pay/a", cancel_active_runs=True)
+    await nights.to("01T02:00")
+    await nights.job("a", **EACH_TIME)
+    assert (nights.done, await nights.listed()) == ([], ["a 01T01: cancelled"])
+
+
+async def test_a_pipeline_that_was_deleted_whole_lists_the_gap_at_its_top(nights):
+    for until in "01T01:30", "01T04:40":
+        await nights.job("a", HOURLY)
+        await nights.job("b", after="pay/a")
+        await nights.to(until)
+        if until == "01T01:30":
+            await nights.client.delete_job("pay/b")
+            await nights.client.delete_job("pay/a")
+            await nights.to("01T04:30")
+    assert await nights.listed() == ["a 01T02..01T04: gap"]
+
+
+@pytest.mark.parametrize("is_gone_again", [False, True])
+async def test_a_gap_names_the_jobs_that_the_deleting_deploy_created(nights, is_gone_again):
+    await nights.job("charge", HOURLY, **EACH_TIME)
+    await nights.job("older", HOURLY)
+    await nights.to("01T01:30")
+    await nights.job("bill-cards", HOURLY)
+    await nights.client.delete_job("pay/charge")
+    await nights.to("01T03:30")
+    await nights.job("later", HOURLY)
+    if is_gone_again:
+        await nights.client.delete_job("pay/bill-cards")
+    await nights.job("charge", HOURLY, **EACH_TIME)
+    (gap,) = await nights.client.list_undone("pay/charge")
+    assert (gap.count, gap.created_jobs) == (2, ("pay/bill-cards",))
+
+
+async def test_a_paused_job_has_no_gap(nights):
+    assert await lose_three_hours(nights, paused=True, **EACH_TIME) == ""
+    assert (nights.done, await nights.listed()) == ([], [])
+    assert [each.gap_count for each in await nights.client.audit_jobs("pay/a")] == [0]
+
+
+async def test_a_finished_job_has_no_gap_and_its_return_warns(nights):
+    warnings = await lose_three_hours(nights, max_runs=1, **EACH_TIME)
+    assert "had finished" in warnings
+    assert "tocsin " not in warnings + nights.tocsin("job audit pay/")
+    assert (nights.done, await nights.listed()) == (["a 01T01", "a 01T05"], [])
+
+
+async def test_a_gap_ends_where_max_runs_would_have(nights):
+    await lose_three_hours(nights, max_runs=3, **EACH_TIME)
+    assert await nights.listed() == ["a 01T02..01T03: gap"]
+
+
+@pytest.mark.parametrize("keys", [{}, {"latest_only": True}])
+async def test_a_need_across_a_gap_waits_until_the_gap_has_run(nights, keys):
+    await nights.job("a", HOURLY, **keys)
+    await nights.job("report", "5 6 * * *", needs="pay/a")
+    await lose_three_hours(nights, **keys)
+    await nights.to("01T07:30")
+    assert "report 01T06" not in nights.done
+    await nights.client.backfill("pay/a", at(2), at(4), again=True)
+    await nights.to("01T07:40")
+    assert nights.done[-4:] == ["a 01T02", "a 01T03", "a 01T04", "report 01T06"]
+
+
+@pytest.mark.parametrize(
+    ("need", "starts"), [({"if_skipped": "ignore"}, True), ({"only": "last"}, False)]
+)
+async def test_the_options_of_a_need_treat_a_gap_as_skipped_times(nights, need, starts):
+    await nights.job("a", HOURLY)
+    await nights.job("report", "45 4 * * *", needs=[{"job": "pay/a", **need}])
+    await lose_three_hours(nights)
+    assert ("report 01T04" in nights.done) == starts
