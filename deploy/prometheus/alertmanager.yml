@@ -23,6 +23,12 @@ route:
     - matchers: ['tocsin_namespace="shop"']
       receiver: shop
 
+inhibit_rules:
+  # A job's failure is also undone work, and one page for it is enough.
+  - source_matchers: ['alertname="TocsinJobUndone"']
+    target_matchers: ['alertname="TocsinJobFailing"']
+    equal: [job, tocsin_job]
+
 receivers:
   - name: nobody
   - name: platform

@@ -10,7 +10,7 @@ from tests.support.api import config
 from tests.support.recovery_site import at, running
 from tests.support.timeline import FOREVER, Does, Timeline, ms
 from tests.support.waiting import until
-from tocsin import Snooze, Worker
+from tocsin import Permanent, Snooze, Worker
 from tocsin_node.config import ConfigError
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy
@@ -101,6 +101,42 @@ def test_another_success_does_not_settle_a_failed_triggered_run(t):
     assert problems(t, 5) == []
 
 
+def undone(t, minute):
+    t.until(minute)
+    found = ProblemScan(t.state, t.now_ms, t.fleet.serving).undone()
+    return [(each.undone_count, each.undone_time_ms) for each in found if each]
+
+
+def test_a_failed_time_pages_through_later_successes_and_a_failover_until_it_is_dismissed(t):
+    t.job(A, OFTEN, FAIL, retry=ONCE, overlap=Overlap.QUEUE_ALL)
+    ((count, first_ms),) = undone(t, 2)
+    assert (count, undone(t, 7)) == (1, [(2, first_ms + ms(5))])
+    t.handlers[A] = 1
+    t.until(13)
+    t.fail_over(outage=1)
+    assert (undone(t, 22), problems(t, 22)) == ([(2, first_ms + ms(5))], [])
+    t.done(c.DismissFailures(t.request(), A, None, None))
+    assert undone(t, 23) == []
+
+
+def test_a_latest_only_job_that_keeps_failing_is_news_once_an_hour(t):
+    t.job(A, OFTEN, FAIL, retry=ONCE)
+    ((_, first_ms),) = undone(t, 2)
+    assert undone(t, 57) == [(1, first_ms)]
+    assert undone(t, 62) == [(1, first_ms + ms(60))]
+    t.handlers[A] = 1
+    assert undone(t, 67) == []
+
+
+def test_each_failed_trigger_is_news(t):
+    t.job(A, does=FAIL, retry=ONCE)
+    t.send(A)
+    ((_, first_ms),) = undone(t, 2)
+    t.send(A)
+    ((count, second_ms),) = undone(t, 4)
+    assert (count, second_ms > first_ms) == (2, True)
+
+
 def test_a_running_run_is_overdue_until_it_ends(t):
     t.job(A, does=10, finish_within_ms=ms(5))
     run = t.send(A)
@@ -169,9 +205,27 @@ def test_jobs_beyond_the_limit_are_counted(site, monkeypatch):
         site.job(name, queue="empty")
         site.client.trigger(name)
     site.advance(61)
-    named, (omitted,), _ = exported(site)
+    named, (omitted,), *_ = exported(site)
     assert [each.labels["tocsin_job"] for each in named] == ["big/a", "small/a"]
     assert (omitted.labels, omitted.value) == ({"tocsin_namespace": "big", "kind": "blocked"}, 2)
+
+
+def test_undone_work_has_its_own_budget_and_obeys_a_silent_pause(site, monkeypatch):
+    def fail(ctx):
+        raise Permanent("no")
+
+    monkeypatch.setattr(shares, "SERIES_MAX", 1)
+    worker = Worker()
+    worker.add_handler("fail", fail)
+    asyncio.run(site.cluster.serve(worker))
+    site("job create a --handler fail")
+    site.client.trigger_many(["a", "a"])
+    site.advance(5)
+    named, omitted, (count,), *_ = exported(site)
+    assert (sorted(each.labels["kind"] for each in named), omitted) == (["failing", "undone"], [])
+    assert (count.labels["tocsin_job"], count.value) == (A, 2)
+    site("job pause a --until 2027-03-01T09:00:00Z --silent")
+    assert causes(site) == []
 
 
 @pytest.mark.parametrize(

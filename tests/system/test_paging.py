@@ -24,7 +24,7 @@ SETTINGS = "leases: {default: 5m}\nraft: {segment: 4MiB, disk_reserve: 1MiB}\n"
 OWNER = 'pay",tocsin_namespace="pay"} \\n {{ é }}'
 PROBLEMS = [
     ("data", "TocsinJobBlocked", "data/extract"),
-    ("pay-oncall", "TocsinJobFailing", "pay/close"),
+    ("pay-oncall", "TocsinJobUndone", "pay/close"),
     ("shop", "TocsinJobBlocked", "shop/stock"),
 ]
 

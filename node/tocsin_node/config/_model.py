@@ -141,6 +141,11 @@ class Config:
         """Web URLs by node id, for the nodes that have one."""
         return {node.id: node.web_url for node in self.nodes if node.web_address}
 
+    def dashboard_url(self, node_id: str) -> str:
+        """A dashboard's URL, or "" if there is none. It prefers a node that is known to be up."""
+        urls = self.web_urls()
+        return urls.get(node_id) or next(iter(urls.values()), "")
+
     def api_addresses(self) -> dict[str, str]:
         """API addresses by node id."""
         return {node.id: node.api_address for node in self.nodes}

@@ -26,14 +26,71 @@ groups:
               tocsin_job_needs_attention
             )
             or (
-              ALERTS{alertname=~"TocsinJob(Blocked|Failing|Overdue|NotSucceeding)", alertstate="firing"}
+              ALERTS{alertname=~"TocsinJob(Undone|Blocked|Failing|Overdue|NotSucceeding)", alertstate="firing", again=""}
               and on (job) job:tocsin_jobs_unknown:group
             )
             or (
-              ALERTS{alertname=~"TocsinJob(Blocked|Failing|Overdue|NotSucceeding)", alertstate="firing"}
+              ALERTS{alertname=~"TocsinJob(Undone|Blocked|Failing|Overdue|NotSucceeding)", alertstate="firing", again=""}
               and on (job, tocsin_namespace, kind) tocsin_omitted_jobs
             )
           )
+      # The dashboard that alerts link to. If people reach it at another address, such as a proxy,
+      # add labels: {url: "https://tocsin.example"} to this rule.
+      - record: job:tocsin_dashboard_info:group
+        expr: >-
+          topk by (job) (1, group by (job, url) (tocsin_dashboard_info))
+          or on (job) (job:tocsin_dashboard_info:group and on (job) job:tocsin_jobs_unknown:group)
+      # These three keep their values while a job's alert fires: its count, the time of its newest
+      # failure, and that time as it was when the alert began.
+      - record: tocsin_job:tocsin_job_undone_count:max
+        expr: >-
+          max by (job, tocsin_job) (tocsin_job_undone_count)
+          or (tocsin_job:tocsin_job_undone_count:max and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
+      - record: tocsin_job:tocsin_job_undone_time_seconds:max
+        expr: >-
+          max by (job, tocsin_job) (
+            tocsin_job_undone_time_seconds
+            or (tocsin_job:tocsin_job_undone_time_seconds:max and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
+          )
+      - record: tocsin_job:tocsin_job_undone_time_seconds:first
+        expr: >-
+          (tocsin_job:tocsin_job_undone_time_seconds:first and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
+          or tocsin_job:tocsin_job_undone_time_seconds:max
+      # This comes before TocsinJobFailing, which it inhibits in alertmanager.yml.
+      - alert: TocsinJobUndone
+        expr: >-
+          tocsin_job:tocsin_job_needs_attention:group{kind="undone"}
+          * on (job, tocsin_job) group_left tocsin_job:tocsin_job_undone_count:max
+        keep_firing_for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.tocsin_job }} has undone work ({{ printf "%.0f" $value }} on its list)'
+          description: &verbs >-
+            "tocsin job list {{ $labels.tocsin_namespace }}/ --undone" shows the work and why it is undone.
+            "tocsin job repair {{ $labels.tocsin_job }}" finishes it, and repeats no success.
+          dashboard: &dashboard >-
+            {{ with printf "job:tocsin_dashboard_info:group{job=%q}" $labels.job | query -}}
+            {{ . | first | label "url" }}/?namespace={{ $labels.tocsin_namespace }}#undone
+            {{- end }}
+      # Alertmanager notifies again only for a new alert. So after a further failure, a job has this
+      # second one, whose label "again" is the minute of its newest failure.
+      - alert: TocsinJobUndone
+        expr: >-
+          group without (alertname, alertstate, severity) (ALERTS{alertname="TocsinJobUndone", again=""})
+          * on (job, tocsin_job) group_left tocsin_job:tocsin_job_undone_count:max
+          * on (job, tocsin_job) group_left (again) count_values by (job, tocsin_job) (
+            "again",
+            60 * floor((
+              tocsin_job:tocsin_job_undone_time_seconds:max > tocsin_job:tocsin_job_undone_time_seconds:first
+            ) / 60)
+          )
+        labels: {severity: warning, again: "{{ $labels.again | humanizeTimestamp }}"}
+        annotations:
+          summary: >-
+            {{ $labels.tocsin_job }} got more undone work at {{ $labels.again | humanizeTimestamp }}
+            ({{ printf "%.0f" $value }} on its list)
+          description: *verbs
+          dashboard: *dashboard
       # "for" allows workers to restart, and "keep_firing_for" covers a move between shards.
       - alert: TocsinJobBlocked
         expr: tocsin_job:tocsin_job_needs_attention:group{kind="blocked"}
@@ -43,13 +100,15 @@ groups:
         annotations:
           summary: "{{ $labels.tocsin_job }} is blocked"
           description: "tocsin job get {{ $labels.tocsin_job }} shows the cause and its fix."
+          dashboard: *dashboard
       - alert: TocsinJobFailing
         expr: tocsin_job:tocsin_job_needs_attention:group{kind="failing"}
         keep_firing_for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.tocsin_job }} has failed"
-          description: "tocsin job get {{ $labels.tocsin_job }} shows the error. Retry the failed runs, or dismiss them."
+          description: "tocsin job get {{ $labels.tocsin_job }} shows the error, and what to do."
+          dashboard: *dashboard
       - alert: TocsinJobOverdue
         expr: tocsin_job:tocsin_job_needs_attention:group{kind="overdue"}
         keep_firing_for: 2m
@@ -57,6 +116,7 @@ groups:
         annotations:
           summary: "A run of {{ $labels.tocsin_job }} has not finished in time"
           description: "See tocsin run list {{ $labels.tocsin_job }}."
+          dashboard: *dashboard
       - alert: TocsinJobNotSucceeding
         expr: tocsin_job:tocsin_job_needs_attention:group{kind="alert"}
         keep_firing_for: 2m
@@ -64,6 +124,7 @@ groups:
         annotations:
           summary: "{{ $labels.tocsin_job }} has not succeeded in time or cannot be planned"
           description: "See tocsin job get {{ $labels.tocsin_job }}."
+          dashboard: *dashboard
       - alert: TocsinJobsOmitted
         expr: >-
           group by (job, tocsin_namespace, kind) (
@@ -76,6 +137,7 @@ groups:
         annotations:
           summary: "More jobs{{ with $labels.tocsin_namespace }} of {{ . }}{{ end }} need attention than can be named"
           description: tocsin_omitted_jobs counts them, and tocsin job list shows them.
+          dashboard: *dashboard
       - alert: TocsinJobsUnknown
         expr: >-
           job:tocsin_jobs_unknown:group

@@ -10,6 +10,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.rules import undone as undone_rules
 from tocsin_node.core.rules.events import failed_runs, overdue
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.baselines import due_since_ms
@@ -18,9 +19,11 @@ from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.leader.stalls.suspects import Seen, suspects
+from tocsin_node.planning import undone
 from tocsin_node.service.access.caller import ANONYMOUS, Caller
 from tocsin_node.service.overview._runs import failure_since_success
 
+REMINDER_MS = 3_600_000
 RECENT_MS = 60_000
 RECENT_RUNS_MAX = 10  # a job with more unfinished runs is always diagnosed
 RECENT_PER_STEP = 20  # skipping such a job costs less than a step
@@ -33,6 +36,9 @@ class Problem(NamedTuple):
     job: Job
     kind: str
     cause: str
+    # For undone work: how much there is, and when the newest of it entered the list or failed.
+    undone_count: int = 0
+    undone_time_ms: int = 0
 
 
 class ProblemScan:
@@ -61,6 +67,28 @@ class ProblemScan:
         yield from self._examine([*state.failed, *state.dropped_runs], failing=self._failing)
         alerts = state.alerts
         yield from self._examine([*alerts.raised, *alerts.unplannable], alert=self._alert)
+
+    def undone(self) -> Iterator[Problem | None]:
+        """Like `steps`, for the kind `undone`."""
+        state = self._state
+        for name in undone.names(state):
+            job = state.job(name)
+            if job is not None and self._is_reportable(job):
+                counts = undone.counts(state, job)
+                if counts.loud:
+                    time_ms = self._news_time_ms(job, counts.last_ms)
+                    yield Problem(job, "undone", "undone", counts.loud, time_ms)
+            yield None
+
+    def _news_time_ms(self, job: Job, last_ms: int) -> int:
+        """The time whose rise notifies a team again.
+
+        A latest-only job's failure replaces its last one and adds no work, so it is news only once
+        an hour. Otherwise a broken job that runs every minute would page all the time.
+        """
+        entries = undone_rules.entries(self._state, job.name)
+        is_replaceable = any(each.latest_only and each.time_ms == last_ms for each in entries)
+        return last_ms - last_ms % REMINDER_MS if is_replaceable else last_ms
 
     def failing_or_late(self, names: Iterable[str | None]) -> Iterator[Problem | None]:
         """Like `steps`, for the named jobs and every kind but `blocked`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
@@ -11,10 +11,11 @@ from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.monitoring.metrics import Metrics
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service.job_scope import batches
 from tocsin_node.service.paging.problems import Problem, ProblemScan
-from tocsin_node.service.paging.shares import Shares
+from tocsin_node.service.paging.shares import Share, Shares
 
 EVERY_S = 15.0
 EVERY_S_MAX = 60.0  # The waits in deploy/prometheus/paging.yml must be longer.
@@ -44,12 +45,10 @@ class JobSeries:
         replica = self._replica
         now_ms = replica.clock.now_ms()
         scan = ProblemScan(replica.state, now_ms, self._dispatcher.serving)
-        shares = Shares()
         pace = self._slices.begin()
-        for problem in scan.steps(batches(self._names())):
-            if problem is not None:
-                shares.add(problem)
-            await pace.pause_if_expired()
+        # Undone work can last for weeks, so it must not use up the series of other problems.
+        undone = await _shares_of(scan.undone(), pace)
+        others = await _shares_of(scan.steps(batches(self._names())), pace)
 
         complete = GaugeMetricFamily(
             "tocsin_job_scan_complete",
@@ -64,17 +63,38 @@ class JobSeries:
             "Jobs that need attention, beyond the limits on series (leader only).",
             labels=["tocsin_namespace", "kind"],
         )
+        counts = GaugeMetricFamily(
+            "tocsin_job_undone_count", "A job's undone work that needs attention (leader only)."
+        )
+        times = GaugeMetricFamily(
+            "tocsin_job_undone_time_seconds",
+            "When a job's newest undone work failed or entered its list (leader only).",
+        )
         blocked = set[tuple[str, str]]()
-        for share in shares.divided():
+        for share in undone + others:
             if share.kind == "blocked":
                 blocked.update((each.job.name, each.cause) for each in share.named)
             for problem in share.named:
                 named.add_sample(named.name, self._labels(share.namespace, problem), 1)
+                if problem.undone_count:
+                    labels = {"tocsin_namespace": share.namespace, "tocsin_job": problem.job.name}
+                    counts.add_sample(counts.name, labels, problem.undone_count)
+                    times.add_sample(times.name, labels, problem.undone_time_ms / 1_000)
             if share.count > len(share.named):
                 omitted.add_metric([share.namespace, share.kind], share.count - len(share.named))
             await pace.pause_if_expired()
         await self._record_time(blocked, now_ms)
-        return [named, omitted, complete]
+        return [named, omitted, counts, times, self._dashboard(), complete]
+
+    def _dashboard(self) -> Metric:
+        dashboard = GaugeMetricFamily(
+            "tocsin_dashboard_info",
+            "The dashboard that alerts link to (leader only).",
+            labels=["url"],
+        )
+        if url := self._replica.config.dashboard_url(self._replica.engine.node_id):
+            dashboard.add_metric([url], 1)
+        return dashboard
 
     async def _record_time(self, blocked: set[tuple[str, str]], now_ms: int) -> None:
         """Makes sure that the log has an entry from after these jobs became blocked.
@@ -103,3 +123,13 @@ class JobSeries:
             "cause": problem.cause,
             **{names[key]: value for key, value in problem.job.template.labels if key in names},
         }
+
+
+async def _shares_of(problems: Iterator[Problem | None], pace: TimeSlice) -> list[Share]:
+    """Divides one budget of series among some problems."""
+    shares = Shares()
+    for problem in problems:
+        if problem is not None:
+            shares.add(problem)
+        await pace.pause_if_expired()
+    return list(shares.divided())
