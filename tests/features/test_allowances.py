@@ -51,6 +51,32 @@ async def test_hung_runs_that_fill_the_slots_are_one_incident_across_a_failover(
         assert site.kinds() == [BLOCKED, UNBLOCKED]
 
 
+async def test_no_advice_stops_a_handler_while_its_progress_rises(monkeypatch):
+    monkeypatch.setattr(allowances, "FLOOR_MS", allowances.FLOOR_MS // 30)
+    async with Cluster.embedded() as cluster:
+        worker, steps = Worker(), [0]
+
+        @worker.handler
+        async def work(ctx):
+            for step in range(steps[0]):
+                ctx.progress(step / 100)
+                await cluster.sleep(2)
+            await cluster.sleep(86_000 if steps[0] else 0)
+
+        await cluster.serve(worker)
+        await cluster.client.apply_job("copy", handler="work", lease="9s")
+        await cluster.client.trigger("copy")
+        await cluster.advance(MINUTE)
+        steps[0] = 50
+        run = await cluster.client.trigger("copy")
+        await cluster.advance(40 * MINUTE)
+        (stall,) = (await cluster.client.get_job("copy")).stalls
+        assert (stall.blocked_by, "tocsin" in stall.fix) == ("", False)
+        await cluster.advance(25 * MINUTE)
+        (stall,) = (await cluster.client.get_job("copy")).stalls
+        assert stall.blocked_by == run.name
+
+
 def test_job_get_shows_the_allowance():
     with running() as site:
         site.job("a")

@@ -194,6 +194,27 @@ def test_an_allowance_from_before_an_upgrade_still_holds():
     assert (t.events(), t.allowance(A)) == ([], (9 * HOUR, 9 * HOUR))
 
 
+@pytest.mark.parametrize(
+    ("fault", "day", "minutes"),
+    [(None, 4, []), ("hang", 4, [31]), ("stranded", 4, [4 * HOUR + 1]), ("stranded", 7, [544])],
+)
+def test_a_nightly_wait_from_before_there_were_clocks_raises_no_event(fault, day, minutes):
+    """The job keeps only 20 hours of runs, so the upgrade finds none that waited."""
+    t = Timeline(10)
+    t.job(A, "0 * * * *")
+    t.is_stranded = lambda _: t.minute % DAY < 3 * HOUR
+    t.until(4 * DAY - 1)
+    t.done(c.UseSchema(12))
+    t.fail_over()
+    t.until((noon := day * DAY + 12 * HOUR) - 1)
+    if fault == "hang":
+        t.handlers[A] = FOREVER
+    elif fault == "stranded":
+        t.is_stranded = lambda _: True
+    t.until(9 * DAY)
+    assert [minute - noon for _, minute in t.events()] == minutes
+
+
 def test_a_long_list_whose_parts_succeed_is_not_reported(t):
     billing(t, lambda: 3 if t.minute < 3 * DAY else 100, 0.85)
     t.until(4 * DAY - 1)

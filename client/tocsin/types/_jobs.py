@@ -337,7 +337,7 @@ class Job:
         silent: Output only. Its pause is silent; see `pause_job`.
         due_allowance: Output only. The job is blocked once it has had due work for this long
             without a success or a dead letter. Only `get_job` sets it.
-        run_allowance: Output only. The same for one unfinished run, from its first assignment.
+        run_allowance: Output only. The same for one unfinished run or part, without its backoffs.
         idle_allowance: Output only. The same for due work while none of the job's attempts runs.
         catchup_run_count: Output only. The number of runs for `catchup_count`, which is lower if a
             run would cover several occurrences.

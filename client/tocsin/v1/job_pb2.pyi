@@ -818,7 +818,7 @@ class Job(_message.Message):
 
     @_builtins.property
     def run_allowance(self) -> _duration_pb2.Duration:
-        """Output only. The same for one unfinished run, from its first assignment."""
+        """Output only. The same for one unfinished run or part, without its backoffs."""
 
     @_builtins.property
     def idle_allowance(self) -> _duration_pb2.Duration:

@@ -1,6 +1,7 @@
 """Measures one healthy kind of job: its false events, and how soon a stop on day 30 is reported.
 
-It sees only handler calls, dead letters and delivered events, and imports no rule of the product.
+It sees only handler calls, dead letters, delivered events and the list of undone work, and imports
+no rule of the product.
 As a program, it prints the times to report as JSON. tests/data/stops-0.8.0.json has its
 `minutes_to_report` for that release's code, and needs a row for each new kind.
 
@@ -38,6 +39,7 @@ class Stops(NamedTuple):
 class FalseAlarms(NamedTuple):
     first: int  # events before a job's third success
     later: int
+    pages: int  # for entries of undone work, apart from runs that did fail
     job_days: float  # after the third success
 
 
@@ -61,7 +63,8 @@ def false_alarms(t, name):
     events = [each for each in _blocked(t) if each.incident.kind != TRUE_EVENTS.get(name)]
     later = sum(any(known_ms[job] < each.time_ms for job in each.incident.jobs) for each in events)
     job_days = sum(t.now_ms - each for each in known_ms.values()) / ms(DAY)
-    return FalseAlarms(len(events) - later, later, job_days)
+    pages = sum(kind != "failed" or time_ms not in t.dead_letters for _, kind, time_ms in t.undone)
+    return FalseAlarms(len(events) - later, later, pages, job_days)
 
 
 def usual_minutes(t, job):

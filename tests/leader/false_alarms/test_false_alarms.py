@@ -26,9 +26,11 @@ def test_healthy_jobs_raise_under_one_event_in_1000_job_days():
             found = {n: measuring.false_alarms(measuring.set_up(n, seed), n) for n in KINDS}
         first = {name: each.first for name, each in found.items() if each.first}
         later = {name: each.later for name, each in found.items() if each.later}
+        pages = {name: each.pages for name, each in found.items() if each.pages}
         job_days = round(sum(each.job_days for each in found.values()))
-        print(f"seed {seed}: {later} in {job_days} job-days; first runs: {first}")
-        event_count += sum(later.values())
+        print(f"seed {seed}: events {later} and pages {pages} in {job_days} job-days")
+        print(f"seed {seed}: events before a job's third success: {first}")
+        event_count += sum(later.values()) + sum(pages.values())
         day_count += job_days
     assert 1_000 * event_count < day_count
 

@@ -103,6 +103,10 @@ def _load_backup_time(state: State, time_ms: int) -> None:
     state.backup_time_ms = time_ms
 
 
+def _load_clocks_start(state: State, time_ms: int) -> None:
+    state.clocks_start_time_ms = time_ms
+
+
 class Table(NamedTuple):
     """Describes a snapshot section of immutable rows.
 
@@ -336,5 +340,11 @@ TABLES = (
         lambda state, record: state.deleted_schedules.put(record),
     ),
     _records("undone", Undone, "job"),
+    Table(
+        "clocks_start",
+        int,
+        lambda state: filter(None, [state.clocks_start_time_ms]),
+        _load_clocks_start,
+    ),
     *_JOB_TABLES.values(),  # those that have no place above
 )

@@ -62,7 +62,8 @@ class FeatureState:
     __slots__ = (
         "access", "alarms", "alerts", "alone_index", "backup_time_ms", "baselines", "byte_limits",
         "calendar_jobs", "calendar_uses", "calendar_versions", "calendars", "chains",
-        "changed_calendars", "changed_gates", "changed_wide", "changed_zones", "counters",
+        "changed_calendars", "changed_gates", "changed_wide", "changed_zones",
+        "clocks_start_time_ms", "counters",
         "deadlines", "deleted_schedules",
         "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
         "entry_events", "extras", "failed", "failed_count", "failed_runs", "failing", "families",
@@ -195,6 +196,8 @@ class FeatureState:
         self.outages: tuple[tuple[int, int], ...] = ()  # oldest first; see recovery/outages.py
         self.removed = RemovedJobs()
         self.deleted_schedules = RemovedJobs()  # each job's latest deletion; see planning/gaps.py
+        # When an upgrade turned the clocks on for jobs that already had a history; otherwise 0.
+        self.clocks_start_time_ms = 0
         self.backup_time_ms = 0  # of the newest recorded backup; only the home shard has it
         self.sharding = Sharding()
         self.transfers = Transfers()

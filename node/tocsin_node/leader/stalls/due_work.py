@@ -40,7 +40,8 @@ class DueWork(NamedTuple):
 
 
 def of(state: State, job: Job, watch: Stopwatch) -> DueWork:
-    runs, parts = [], []
+    runs = []
+    parts = []
     if (own := state.run_indexes.get(job.name)) is not None and (own.active or own.pending):
         runs = _due(state, _oldest_names(own), watch)
         if own.children is not None:

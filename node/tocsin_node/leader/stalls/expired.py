@@ -109,7 +109,8 @@ def _ended(state: State, subscription: str, since_ms: int) -> Iterator[tuple[Inc
 def _add(
     audience: Audience, counts: Counter[tuple[str, str]], expired: Expired, *, is_due: bool
 ) -> None:
-    job, stall = expired.job, expired.stall
+    job = expired.job
+    stall = expired.stall
     if stall.cause not in audience.told and stall.cause not in audience.findings:
         quota = stall.kind.name, namespace_of(job)
         counts[quota] += 1

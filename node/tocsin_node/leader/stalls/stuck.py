@@ -10,7 +10,7 @@ from tocsin_node.core import allowances
 from tocsin_node.core.model import Job, Run
 from tocsin_node.core.store.baselines import assigned_ms, due_since_ms, last_failure_ms
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.dispatch.sessions import Serving
+from tocsin_node.leader.dispatch.sessions import Serving, Session
 from tocsin_node.leader.stalls.clocks import Clocks, Expiry, JobClocks, is_handed_back
 from tocsin_node.leader.stalls.progress import Progress
 from tocsin_node.leader.stalls.suspects import Seen, suspects, suspects_among
@@ -54,10 +54,13 @@ class StuckRuns:
     """Finds stuck runs at one instant. It caches results, so create one for each response."""
 
     def __init__(self, state: State, now_ms: int, serving: Serving) -> None:
-        self._state, self._now_ms, self._serving = state, now_ms, serving
+        self._state = state
+        self._now_ms = now_ms
+        self._serving = serving
         self._clocks = Clocks(state, now_ms)
         self._progress = Progress(state, now_ms)
         self._by_job: dict[str, dict[str, Run]] = {}
+        self._sessions: dict[tuple[str, str], dict[str, Session]] = {}
 
     def scan(
         self, batches: Iterable[list[str]], *, is_narrow: bool
@@ -90,10 +93,8 @@ class StuckRuns:
         if (lease := run.lease) is None:
             return False
         from_ms = max(lease.grant_time_ms, self._now_ms - allowances.FLOOR_MS // allowances.FACTOR)
-        for session in self._serving(run.template.queue, run.template.handler) or ():
-            if session.instance_id == lease.instance_id:
-                return session.progress_times_ms.get(run.name, 0) > from_ms
-        return False
+        session = self._workers(run.template.queue, run.template.handler).get(lease.instance_id)
+        return session is not None and session.progress_times_ms.get(run.name, 0) > from_ms
 
     def of(self, job: Job) -> list[Stuck]:
         """A job's stuck runs and parts, oldest first."""
@@ -117,7 +118,8 @@ class StuckRuns:
         for run in (*clocks.work.parts, *clocks.work.runs):
             if run.is_parent or (start_ms := assigned_ms(run)) is None:
                 continue
-            child, age_ms = run.origin.child, self._now_ms - start_ms
+            child = run.origin.child
+            age_ms = self._now_ms - start_ms
             is_in_reported = is_stopped or (child is not None and child.parent in slow)
             if run.name in slow or (is_in_reported and 2 * age_ms >= allowance_ms):
                 yield Stuck(run, start_ms, self._why(run))
@@ -139,10 +141,17 @@ class StuckRuns:
             return Why.SNOOZING
         return Why.RETRYING if run.lease is None or run.attempt_count > 1 else Why.RUNNING
 
+    def _workers(self, queue: str, handler: str) -> dict[str, Session]:
+        if (queue, handler) not in self._sessions:
+            sessions = self._serving(queue, handler) or ()
+            self._sessions[queue, handler] = {each.instance_id: each for each in sessions}
+        return self._sessions[queue, handler]
+
     def _blamed(self, name: str) -> dict[str, Run]:
         """A job's stuck runs and parts by name. A parent's name gives its oldest stuck part."""
         if name not in self._by_job:
-            job, found = self._state.job(name), dict[str, Run]()
+            job = self._state.job(name)
+            found = dict[str, Run]()
             for row in self.of(job) if job else ():
                 if not row.is_quiet:
                     found[row.run.name] = row.run
