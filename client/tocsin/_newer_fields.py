@@ -79,6 +79,7 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     },
     12: {
         "Job": ("latest_only",),
+        "DismissFailuresRequest": ("run", "part", "note"),
     },
 }
 _SCHEMAS = {

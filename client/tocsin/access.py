@@ -178,6 +178,7 @@ class AccessEvent:
     Attributes:
         follows_gap: events were evicted between this one and the one that was read before it.
         display_name: the readable name of a caller who used single sign-on.
+        note: the reason that the caller gave for dismissing work.
     """
 
     sequence: int
@@ -190,3 +191,4 @@ class AccessEvent:
     administrative: bool
     follows_gap: bool = False
     display_name: str = ""
+    note: str = ""

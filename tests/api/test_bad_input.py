@@ -400,6 +400,7 @@ async def test_what_is_refused_at_once_does_not_enter_the_log(
         ("PauseJob", {"name": "a/job"}),
         ("MoveRuns", {"name": "a/job"}),
         ("ReconcileRuns", {"parent": "a"}),
+        ("RepairUndone", {"parent": "a"}),
         ("DismissFailures", {"name": "a/job"}),
         ("CancelByKey", {"name": "a/job", "keys": ["order-7"]}),
         ("CancelRuns", {"names": ["a/job/manual-a"]}),

@@ -58,6 +58,6 @@ async def test_the_run_that_holds_up_a_job_is_named_with_its_fix(site, page, ins
     await site.cluster.advance("45m")
     for name, path in ("overview", "/"), ("job", "/jobs/default/sync"):
         await page.goto(site.url + path)
-        await expect(page.locator("main")).to_contain_text("tocsin run cancel default/sync/2025")
+        await expect(page.locator("main")).to_contain_text("tocsin job repair default/sync --run")
         await inspect(f"held-up-{name}")
     await page.goto("about:blank")

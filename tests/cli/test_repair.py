@@ -72,7 +72,7 @@ def test_it_prints_its_plan_and_reports_until_nothing_more_can_run(tocsin):
     done = tocsin(f"job repair b {PERIOD} -o json")
     assert (done.exit_code, json.loads(done.stdout)["complete"]) == (0, True)
     assert "nothing to run; 4 of 4 times succeeded" in tocsin(f"job repair b {PERIOD}").stdout
-    assert tocsin("job repair b").exit_code == 2
+    assert tocsin("job repair b --to 2027-03-02").exit_code == 2
 
 
 def test_an_edit_counts_the_waiting_runs_that_keep_the_old_definition(tocsin):

@@ -115,7 +115,8 @@ def test_a_pipeline_treats_earlier_times_as_unknown_until_a_backfill(site, tmp_p
     site.advance(at(4))
     assert not site.calls
     (waiting,) = site.client.list_runs("alpha/a-report")
-    site(waiting.state_reason.partition("if it may not have run: tocsin ")[2].removesuffix(")"))
+    assert "backfill" in waiting.state_reason
+    site("job backfill alpha/extract --again --from 2027-03-01T01:00Z --to 2027-03-01T01:00Z")
     site.advance(5)
     assert [ctx.job for ctx, _ in site.calls] == ["alpha/extract", "alpha/a-report"]
 

@@ -166,6 +166,10 @@ EndBackfill                        | = | = | = | = | = | = | = | =
 EndBackfill, cancelled             | = | = | = | = | = | = | = | =
 CancelBackfills                    | = | = | = | = | = | = | = | =
 ReconcileRuns, without an edit     | = | = | = | = | = | = | = | =
+RepairRuns, of no listed run       | = | = | = | = | = | = | = | =
+RepairRuns, restarting             | = | = | = | = | PENDING | = | = | =
+DismissRuns                        | = | = | = | = | = | = | = | =
+DismissRuns, stuck                 | = | CANCELLED | cancelling | = | CANCELLED | = | = | =
 UpdateRuns, without an edit        | = | = | = | = | = | = | = | =
 CancelKey, another key             | = | = | = | = | = | = | = | =
 SetAside, of no withheld run       | = | = | = | = | = | = | = | =
@@ -589,6 +593,10 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "ReconcileRuns, without an edit": lambda m: c.ReconcileRuns(
         m.request(), NAME, (FIRST,), last=True, hold=False
     ),
+    "RepairRuns, of no listed run": lambda m: c.RepairRuns(m.request(), NAME, (FIRST,)),
+    "RepairRuns, restarting": lambda m: c.RepairRuns(m.request(), NAME, stuck=((FIRST, 0),)),
+    "DismissRuns": lambda m: c.DismissRuns(m.request(), NAME, (FIRST,)),
+    "DismissRuns, stuck": lambda m: c.DismissRuns(m.request(), NAME, (FIRST,), (FIRST,)),
     "UpdateRuns, without an edit": lambda m: c.UpdateRuns(m.request(), NAME, (FIRST,), last=True),
     "CancelKey, another key": lambda m: c.CancelKey(m.request(), NAME, "order-7", ""),
     "SetAside, of no withheld run": lambda m: c.SetAside(FIRST),

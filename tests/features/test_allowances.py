@@ -10,6 +10,7 @@ from tocsin import Every, Worker
 from tocsin.testing import Cluster
 from tocsin_node.core import allowances
 from tocsin_node.leader import incidents
+from tocsin_node.planning import advice
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +41,8 @@ async def test_hung_runs_that_fill_the_slots_are_one_incident_across_a_failover(
         await site.advance(3 * MINUTE)
         (incident,), (group,) = site.incidents(), await site.client.list_stalls()
         for each in incident, group.stall:
-            assert sorted(each.fix.removeprefix("tocsin run cancel ").split()) == sorted(runs)
+            assert all(run in each.message for run in runs)
+            assert each.fix == advice.for_slow(each.blocked_by), "a first run may take 4 hours"
 
         await site.change_leader()
         assert (await site.client.get_job("starves")).stalls

@@ -8,7 +8,7 @@ from tests.support.losses import site  # noqa: F401
 # ruff: noqa: F811
 
 pytestmark = pytest.mark.slow
-BACKUP = {"cron": HOURLY, "keep_runs": 1}
+BACKUP = {"cron": HOURLY, "keep_runs": 1, "latest_only": False}
 REPAIR = "job repair shop/backup --from 2027-01-01"
 VIEWS = (REPAIR, "job audit shop/", "job grid shop/ --by hour")
 
@@ -30,7 +30,7 @@ async def lose_three_hours(shop, backup=BACKUP, other=None, *, prunes=True):
 
 @pytest.mark.parametrize("prunes", [True, False], ids=["pruned", "deleted"])
 @pytest.mark.parametrize("view", [None, *VIEWS])
-async def test_each_view_names_the_gap_and_the_backfill_that_fills_it(shop, view, prunes):
+async def test_each_view_names_the_gap_and_the_repair_that_fills_it(shop, view, prunes):
     output = await lose_three_hours(shop, prunes=prunes)
     output = shop.tocsin(view) if view else output
     assert "3 times from 2027-01-01T02:00:00Z to 2027-01-01T04:00:00Z never ran" in output
@@ -43,13 +43,59 @@ async def test_each_view_names_the_gap_and_the_backfill_that_fills_it(shop, view
 
 
 @pytest.mark.parametrize("waits", [False, True])
-async def test_filling_a_gap_twice_warns(shop, waits):
+async def test_pasting_the_advice_twice_runs_each_time_once(shop, waits):
     output = await lose_three_hours(shop)
     if waits:
-        shop.stop()
-    assert "warning" not in shop.follow(output)
+        shop.tocsin("queue pause default")
+    for _ in range(2):
+        shop.follow(output)
+        await shop.cluster.advance(5)
+    if waits:
+        shop.tocsin("queue resume default")
+        await shop.cluster.advance(5)
+    assert shop.hours("backup") == [1, 2, 3, 4, 5]
+
+
+async def test_a_repair_runs_no_gap_unless_it_is_asked_to(shop):
+    await lose_three_hours(shop)
+    assert "--gap" in shop.tocsin("job repair shop/ --yes", code=10)
     await shop.cluster.advance(5)
-    assert "warning: this repeats 3 occurrences that already succeeded or" in shop.follow(output)
+    assert shop.hours("backup") == [1, 5]
+
+
+async def test_a_gap_whose_count_is_a_lower_bound_is_filled(shop):
+    shop.deploy("good", other={}, backup=BACKUP | {"cron": "* * * * *", "overlap": "allow"})
+    shop.deploy("good", other={})
+    await shop.cluster.advance("210m")
+    output = shop.deploy(
+        "good", other={}, backup=BACKUP | {"cron": "* * * * *", "overlap": "allow"}
+    )
+    assert "at least" in output
+    shop.follow(output)
+    await shop.cluster.advance(30)
+    assert len({call.context.nominal_time for call in shop.calls}) == len(shop.calls) == 210
+    assert await shop.client.list_undone("shop") == []
+
+
+@pytest.mark.parametrize("latest_only", [False, True])
+async def test_no_command_is_printed_for_the_gap_of_a_renamed_job(shop, latest_only):
+    job = {"cron": HOURLY, "latest_only": latest_only}
+    shop.deploy("good", charge=job)
+    await shop.cluster.advance("1h")
+    shop.deploy("good", cards=job)
+    await shop.cluster.advance("2h")
+    texts = [shop.deploy("good", charge=job), shop.tocsin("job audit shop/charge")]
+    texts += [work.fix for work in await shop.client.list_undone("shop/charge")]
+    for text in texts:
+        (note,) = (
+            line
+            for line in text.splitlines()
+            if "shop/cards has" in line or "created shop/cards" in line
+        )
+        assert "tocsin " not in note
+    shop.tocsin("job repair shop/ --yes", code=0 if latest_only else 10)
+    await shop.cluster.advance(5)
+    assert (shop.hours("charge"), shop.hours("cards")) == ([1], [2, 3])
 
 
 async def test_a_gap_counts_only_in_the_period_that_was_asked_for(shop):
@@ -95,8 +141,22 @@ async def test_an_after_job_lacks_the_times_of_its_upstream_job(shop):
     assert all("3 times" in shop.tocsin(each) for each in VIEWS)
     shop.follow(output)
     await shop.cluster.advance(5)
-    assert shop.hours("backup") == [1, 2, 3, 4, 5]
+    assert shop.hours("backup") == shop.hours("other") == [1, 2, 3, 4, 5]
     assert not any("deleted" in shop.tocsin(each) for each in VIEWS)
+
+
+async def test_filling_a_followers_gap_runs_neither_its_upstream_job_nor_a_sibling(shop):
+    jobs = {"bill": {"cron": HOURLY}, "mail": {"after": ["shop/bill"]}}
+    report = {"after": ["shop/bill"]}
+    shop.deploy("good", **jobs, report=report)
+    await shop.cluster.advance("1h")
+    shop.deploy("good", **jobs)
+    await shop.cluster.advance("2h")
+    shop.deploy("good", **jobs, report=report)
+    shop.follow(shop.tocsin("job audit shop/"))
+    await shop.cluster.advance(5)
+    assert [shop.hours(job) for job in ("bill", "mail", "report")] == [[1, 2, 3]] * 3
+    assert await shop.client.list_undone("shop") == []
 
 
 @pytest.mark.parametrize("who", ["", "fails"])
@@ -120,13 +180,14 @@ async def test_times_that_an_after_run_covered_are_no_gap_once_its_own_runs_agai
         assert "never ran" not in shop.tocsin("job audit shop/")
 
 
-async def test_an_interval_without_a_start_can_only_be_triggered(shop):
-    output = await lose_three_hours(shop, {"every": "50m"})
+async def test_an_interval_without_a_start_gets_the_times_of_the_deleted_job(shop):
+    output = await lose_three_hours(shop, {"every": "50m", "latest_only": False})
     assert "3 times from 2027-01-01T02:10:00Z to 2027-01-01T03:50:00Z never ran" in output
     shop.calls.clear()
     shop.follow(output)
     await shop.cluster.advance(1)
-    assert shop.seen() == [("backup", "good", "")]
+    times = sorted(f"{call.context.nominal_time:%H:%M}" for call in shop.calls)
+    assert times == ["02:10", "03:00", "03:50"]
 
 
 @pytest.mark.parametrize(

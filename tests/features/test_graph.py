@@ -43,7 +43,7 @@ async def test_a_diamond_is_shown_from_each_end_before_and_after_its_repair(p):
     assert [node.level for node in found.nodes] == [0, 1, 1, 2, 3]
     assert (ingest.from_time, ingest.to_time) == (day(2, 1), day(3))
     assert (report.needs, mail.after) == (("default/orders", "default/visits"), ("default/report",))
-    assert "; run: tocsin job repair default/ingest --from 2027-03-02T" in orders.reason
+    assert "; run: tocsin job repair default/ingest --run default/ingest/20270302T" in orders.reason
     assert {state for state, *_ in (await shown(p, "mail", day(2))).values()} == {"succeeded"}
     assert (await shown(p, "report", day(4)))["ingest"] == ("not_due", 0, 24)
     assert (await shown(p, "report", day(1)))["ingest"] == ("no_run", 0, 0)

@@ -63,7 +63,8 @@ class Shop(Site):
         assert await self.stalls() == [("held_up", name)]
         (group,) = await self.client.list_stalls()
         for each in (incident, group.stall):
-            assert (each.blocked_by, each.fix) == (name, f"tocsin run cancel {name}")
+            fix = f"tocsin job repair default/a --run {name.partition('@')[0]}"
+            assert (each.blocked_by, each.fix) == (name, fix)
             assert name in each.message
 
 

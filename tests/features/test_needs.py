@@ -16,7 +16,7 @@ async def test_a_failed_hour_holds_up_its_day_alone_until_it_is_retried(p):
     p.broken.add("ingest 02 14:00")
     await p.to("04 00:01")
     assert p.of("load") == ["02 00:00", "04 00:00"]
-    repair = "tocsin job repair default/ingest --from {0} --to {0}".format("2027-03-02T14:00:00Z")
+    repair = "tocsin job repair default/ingest --run default/ingest/20270302T140000Z"
     assert await p.reason("load/20270303T000000Z") == (
         "waits for its needs: 23 of 24 done; default/ingest at 2027-03-02T14:00:00Z failed; "
         f"run: {repair}"
@@ -85,9 +85,7 @@ async def test_a_paused_upstream_is_not_met_and_its_skipped_times_need_a_backfil
     await p.client.resume_job("a", skip=True)
     await p.cluster.advance(5)
     assert p.ran == ["relaxed 01 02:00"]
-    assert (await p.reason("b/20270301T020000Z")).endswith(
-        "run: tocsin job repair default/a --from 2027-03-01T01:00:00Z --to 2027-03-01T01:00:00Z"
-    )
+    assert (await p.reason("b/20270301T020000Z")).endswith("run: tocsin job repair default/a")
     await p.client.backfill("a", day(1, 1), day(1, 1), downstream=True)
     await p.cluster.advance(5)
     # The run that was still waiting is released, and not run a second time.
@@ -222,9 +220,7 @@ async def test_the_repair_of_an_unmet_upstream_run_names_the_run_that_failed_fir
     await p.job("d", "0 0 * * *", "c")
     p.broken.add("a 02 00:00")
     await p.to("02 00:01")
-    repair = (
-        "run: tocsin job repair default/a --from 2027-03-02T00:00:00Z --to 2027-03-02T00:00:00Z"
-    )
+    repair = "run: tocsin job repair default/a --run default/a/20270302T000000Z"
     assert (await p.reason("d/20270302T000000Z")).endswith(repair)
 
 

@@ -154,8 +154,8 @@ async def test_a_wait_reason_names_only_needed_jobs_of_another_namespace(p):
     p.broken.add("hidden 01 01:00")
     await p.to("01 01:10")
     (own,), (other,) = await p.cluster.runs("blue/load"), await p.cluster.runs("red/load")
-    assert "run: tocsin job repair blue/hidden --from 2027-03-01T01:00:00Z" in own.state_reason
-    assert "run: tocsin job repair blue/feed --from 2027-03-01T01:00:00Z" in other.state_reason
+    assert "run: tocsin job repair blue/hidden --run blue/hidden/20270301T01" in own.state_reason
+    assert "run: tocsin job repair blue/feed" in other.state_reason
     assert "hidden" not in other.state_reason
 
 

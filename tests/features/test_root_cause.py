@@ -50,9 +50,8 @@ async def test_every_view_of_the_last_job_names_the_run_that_failed(p):
         assert (stall.message, stall.blocked_by, stall.run_count) == (CAUSE, FAILED, count)
     (group,) = await p.client.list_stalls()
     assert (group.job_count, group.stall.run_count, group.stall.blocked_by) == (4, 6, FAILED)
-    repair = "tocsin job repair default/ingest --from 2027-03-01T14:00:00Z --to "
-    assert run.state_reason.endswith(f"{repair}2027-03-01T14:00:00Z")
-    assert group.stall.fix == f"{repair}2027-03-02T02:00:00Z"
+    assert run.state_reason.endswith(f"tocsin job repair default/ingest --run {FAILED}")
+    assert group.stall.fix == "tocsin job repair default/ingest"
     (finding,) = _checks.stalls([group], [])
     assert all(part in finding.message for part in ("6 waiting", "default/report", FAILED))
 

@@ -13,18 +13,19 @@ REPAIR = "job repair shop/ --from 2027-01-01"
 
 
 @pytest.mark.parametrize("view", [REPAIR, "job audit shop/", "job grid shop/ --by hour"])
-async def test_no_backfill_is_advised_for_a_job_that_was_rolled_back_twice(shop, view):
-    shop.deploy("bad", other={}, purge={"cron": HOURLY})
+async def test_no_repair_is_advised_for_a_job_that_was_rolled_back_twice(shop, view):
+    purge = {"cron": HOURLY, "latest_only": False}
+    shop.deploy("bad", other={}, purge=purge)
     shop.deploy("good", other={})
     await shop.cluster.advance("3h")
-    shop.deploy("bad", other={}, purge={"cron": HOURLY})
+    shop.deploy("bad", other={}, purge=purge)
     await shop.client.trigger("shop/purge", delay="1d")
     shop.deploy("good", code=1, other={})
     output = shop.tocsin(view)
     assert "3 times" in output
-    assert "tocsin job backfill" not in output
-    shop.deploy("good", other={}, purge={"cron": HOURLY})
-    shop.follow(shop.tocsin(view), "job backfill")
+    assert "--gap" not in output
+    shop.deploy("good", other={}, purge=purge)
+    shop.follow(shop.tocsin(view), "job repair")
     await shop.cluster.advance(5)
     assert shop.seen() == [("purge", "good", "")] * 3
 

@@ -9,6 +9,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core import schemas
 from tocsin_node.core.access import ADMIN_NAMESPACE
+from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.definitions import zones
 from tocsin_node.core.rules.pipelines import backfill as backfills
 from tocsin_node.planning import downstream, planner
@@ -287,6 +288,31 @@ def dismiss(s):
             s.apply(c.DismissFailures(s.key(), job.name, *period))
 
 
+def _listed_runs(s, job):
+    """Some runs on a job's list of undone work, some of its others, and some unfinished ones."""
+    own = [run for run in s.state.runs.values() if run.job == job.name]
+    listed = (entry.run for entry in undone.entries(s.state, job.name) if entry.run)
+    names = (*s.some(listed, 4), *s.some((run.name for run in own if not run.origin.child), 2))
+    return tuple(dict.fromkeys(names)), s.some((run.name for run in own if not run.end_index), 2)
+
+
+def repair_undone(s):
+    if (job := s.some_job()) and s.state.schema >= c.RepairRuns.schema:
+        names, unfinished = _listed_runs(s, job)
+        stuck = tuple((name, s.state.runs[name].hand_retry_count) for name in unfinished)
+        s.apply(c.RepairRuns(s.key(), job.name, names, stuck))
+
+
+def dismiss_runs(s):
+    if (job := s.some_job()) and s.state.schema >= c.DismissRuns.schema:
+        names, unfinished = _listed_runs(s, job)
+        wholes = tuple(name.partition(m.CHILD_MARK)[0] for name in unfinished)
+        entries = undone.entries(s.state, job.name)
+        parts = [part for entry in entries for part in entry.part_names[:3]]
+        part = s.pick("", *parts, *(name.partition(m.CHILD_MARK)[2] for name in unfinished))
+        s.apply(c.DismissRuns(s.key(), job.name, (*names, *wholes), wholes, part, "note"))
+
+
 def cancel_backfill(s, job=None):
     if not (job := job or s.some_job()):
         return
@@ -353,6 +379,8 @@ ACTIONS = {
     backfill: 3,
     repair: 3,
     dismiss: 0.5,
+    repair_undone: 1,
+    dismiss_runs: 1,
     cancel_backfill: 1,
     set_calendar: 1,
     delete_calendar: 0.3,

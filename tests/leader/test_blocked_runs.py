@@ -71,7 +71,7 @@ def test_an_incident_stays_open_until_its_jobs_last_overdue_run_ends(t):
     t.until(100)
     t.cancel(first)
     t.until(140)
-    assert [each.fix for each in t.stalls(A)] == [f"tocsin run cancel {second}"]
+    assert [each.fix for each in t.stalls(A)] == [f"tocsin job repair {A} --run {second}"]
     t.cancel(second)
     t.until(150)
     assert t.events() == [("blocked", 51), ("unblocked", 140)]
@@ -87,7 +87,10 @@ def test_the_end_of_an_incident_says_if_its_run_was_only_cancelled(t, is_cancell
     t.until(DAY)
     began, ended = (each.incident.message for each in t.heard["default/ops"])
     assert began.endswith("is still running (if that is normal, set or raise finish_within)")
-    note = f"; the run was cancelled before it finished (to run it again: tocsin run retry {run})"
+    fix = (
+        f"tocsin job repair {A} --run {run}" if t.state.undone.get(A) else f"tocsin run retry {run}"
+    )
+    note = f"; the run was cancelled before it finished (to finish its work: {fix})"
     assert ended == began + note * is_cancelled
 
 

@@ -88,6 +88,8 @@ def commands_about_a(change):
         c.UpdateRuns(KEY, JOB, (), last=True),
         c.ReconcileRuns(KEY, JOB, (), last=True, hold=False),
         c.CancelKey(KEY, JOB, "order-7", ""),
+        c.RepairRuns(KEY, JOB),
+        c.DismissRuns(KEY, JOB, (RUN,)),
         c.SweepRuns(KEY, False, ("b/job/x", RUN), "", True),
         c.ReleaseRuns((RUN,), 1, ()),
         c.EndChildren((RUN,), 1, ""),

@@ -44,6 +44,7 @@ def set_phase(state, namespace, phase, peer=0):
 def test_a_method_of_an_owner_can_name_a_namespace():
     unnamed = METHODS["/tocsin.v1.ClusterService/GetStatus"].permission.namespaces
     need_parent = "ListJobsAsOf", "SkipHandled", "CountLosses", "EraseHistory", "ReconcileRuns"
+    need_parent += ("RepairUndone",)
     for method in METHODS.values():
         if method.scope is Scope.OWNER:
             assert method.subject or method.permission.namespaces is not unnamed, method.name

@@ -58,7 +58,9 @@ class Shop:
         """Runs the commands that a text advises, in order."""
         commands = dict.fromkeys(re.findall(f": tocsin ({start}[^;\n]*)", output))
         assert commands, output
-        return "".join(map(self.tocsin, commands))
+        unattended = " --yes --no-wait"
+        lines = (each + unattended * each.startswith("job repair") for each in commands)
+        return "".join(map(self.tocsin, lines))
 
     def stop(self):
         self.tocsin("namespace pause shop --team")

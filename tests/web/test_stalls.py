@@ -186,7 +186,7 @@ async def test_a_run_that_holds_up_its_job_is_named_with_its_fix(web, monkeypatc
         while (await web.client.get_run(run.name)).state != "RETRY_WAIT":
             await asyncio.sleep(0.02)
     await web.client.trigger("red/stock")
-    fix = f"tocsin run cancel {run.name}"
+    fix = f"tocsin job repair red/stock --run {run.name}"
     for path in ("/", "/jobs/red/stock"):
         text = await page(web, path)
         assert f'href="/runs/{run.name}"' in text

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin import _advice
 from tocsin._losses import Losses, losses_json, suffix, total
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
@@ -105,6 +106,8 @@ def sweep(
         )
         if not result.matched_count:
             check_exists(client, parent)
+    if cancelled and result.changed_count > (result.timer_count or 0):
+        _output.note(_advice.stays_undone(()))
     left = result.matched_count - result.changed_count
     show(
         result,
@@ -169,6 +172,9 @@ def show_results(
     )
     if lost and (gone := str(total(lost[item.name] for item in results if item.ok))):
         _output.note(f"this cancelled {gone}")
+    # Nobody who cancels a timer expects its work to be done.
+    if lost and (names := [e.name for e in results if e.ok and not lost[e.name].timer_count]):
+        _output.note(_advice.stays_undone(names))
     refusals = Counter(item.reason for item in results if not item.ok)
     if "QUOTA_EXCEEDED" in refusals:
         _output.note(

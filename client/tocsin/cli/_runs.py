@@ -130,6 +130,8 @@ def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
         f"{found.count}: {found.succeeded_count} succeeded, {found.failed_count} failed, "
         f"{found.cancelled_count} cancelled"
     )
+    if found.dismissed_count:
+        counts += f", {found.dismissed_count} dismissed"
     children = f"{counts}; see tocsin run list --parent {run.name}"
     if found.listing:
         hint = f"; see tocsin run get {run.name}@{LISTING}" if found.start_time else ""

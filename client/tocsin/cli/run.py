@@ -549,6 +549,8 @@ def cancel(
 ) -> None:
     """Cancel runs. A pending run ends immediately; a leased run ends when its worker stops it.
 
+    Their work stays undone. To stop a stuck attempt and finish its work, use `tocsin job repair`.
+
     With --filter, cancels all unfinished runs that match. The cluster does this in batches and
     continues if this command is interrupted.
 

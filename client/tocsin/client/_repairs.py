@@ -1,4 +1,4 @@
-"""The `AsyncClient` method that repairs a pipeline."""
+"""The `AsyncClient` methods that finish undone work, or write it off."""
 
 from __future__ import annotations
 
@@ -9,11 +9,53 @@ from tocsin import _convert
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
 from tocsin.client._names import to_name
-from tocsin.types import Repair
+from tocsin.types import Dismissal, Dismissed, Job, Repair, RepairPlan
 from tocsin.v1 import job_pb2
 
 
 class RepairCalls(ServiceCalls):
+    async def repair_undone(
+        self,
+        parent: str,
+        *,
+        run: str = "",
+        gap: bool = False,
+        validate_only: bool = False,
+        request_id: str | None = None,
+    ) -> RepairPlan:
+        """Starts to finish the undone work of a job or namespace, and returns the plan.
+
+        It uses the current definitions, repeats no success and changes no idempotency key. A stuck
+        attempt is stopped and then retried, and may already have had its effect.
+
+        The work continues in the cluster. To follow it, call this with `validate_only` until
+        `in_progress` is false. Needs release 0.9.0 on every node.
+
+        Args:
+            parent: A job, or `NAMESPACE/`.
+            run: Repair only this run, if it is listed as undone.
+            gap: Also run the times at which a job was deleted. First check that no other job has
+                done their work.
+            validate_only: Return the plan without changing anything.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> client.repair_undone("report").complete
+            True
+        """
+        request = job_pb2.RepairUndoneRequest(
+            parent=_job_or_namespace(to_name(parent)),
+            run=run,
+            gap=gap,
+            validate_only=validate_only,
+            request_id=request_id_or_new(request_id),
+        )
+        done = await self._pool.call(lambda s: s.jobs.RepairUndone, request, within=self.timeout)
+        done.plan.repeated &= bool(request_id)
+        return _convert.read(RepairPlan, done.plan)
+
     async def repair(
         self,
         name: str,
@@ -59,3 +101,78 @@ class RepairCalls(ServiceCalls):
         response = await self._pool.call(lambda s: s.jobs.RepairJob, request, within=self.timeout)
         response.repair.repeated &= bool(request_id)
         return _convert.read(Repair, response.repair)
+
+    async def dismiss(
+        self,
+        name: str,
+        *,
+        run: str = "",
+        part: str = "",
+        from_time: datetime | None = None,
+        to_time: datetime | None = None,
+        note: str = "",
+        request_id: str | None = None,
+    ) -> Dismissed:
+        """Writes off a job's undone work, so that it is no longer listed.
+
+        Work that fails again is listed again. `run`, `part` and `note` need release 0.9.0 on every
+        node.
+
+        Args:
+            run: Dismiss only this run, and stop it if it is stuck.
+            part: Dismiss only this part or host, and stop it if it is stuck. It then counts as
+                tolerated, so its run can succeed and start the jobs that follow it.
+            from_time, to_time: Nominal times, both inclusive. Default: all up to now.
+            note: The reason, for the access log. At most 256 characters.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> client.dismiss("report", note="sent by hand").dismissals
+            ()
+        """
+        request = job_pb2.DismissFailuresRequest(
+            name=to_name(name),
+            from_time=None if from_time is None else _convert.timestamp(from_time),
+            to_time=None if to_time is None else _convert.timestamp(to_time),
+            request_id=request_id_or_new(request_id),
+            run=run,
+            part=part,
+            note=note,
+        )
+        await self._require_fields(request)
+        done = await self._pool.call(lambda s: s.jobs.DismissFailures, request, within=self.timeout)
+        dismissals = tuple(_convert.read(Dismissal, each) for each in done.dismissals)
+        return Dismissed(job=_convert.from_job(done.job), dismissals=dismissals)
+
+    async def dismiss_failures(
+        self,
+        name: str,
+        from_time: datetime | None = None,
+        to_time: datetime | None = None,
+        *,
+        request_id: str | None = None,
+    ) -> Job:
+        """Stops listing a job's failed times as unrepaired, and returns the job.
+
+        The times stay failed, and one that fails again is listed again. Without a period, this also
+        resets `failed_run_count` and `dropped_run_count`. Needs release 0.5.0 on every node.
+
+        Args:
+            from_time, to_time: Nominal times, both inclusive. Default: all up to now.
+
+        Raises:
+            NotFound: The job does not exist.
+
+        Example:
+            >>> client.dismiss_failures("report").unrepaired_count
+            0
+        """
+        done = await self.dismiss(name, from_time=from_time, to_time=to_time, request_id=request_id)
+        return done.job
+
+
+def _job_or_namespace(name: str) -> str:
+    """A bare name is a job in the default namespace, as for every other method that changes one."""
+    return name.removesuffix("/") if "/" in name or not name else f"default/{name}"

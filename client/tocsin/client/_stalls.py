@@ -1,9 +1,8 @@
-"""The `AsyncClient` methods that find stalled work, move stranded runs and dismiss failures."""
+"""The `AsyncClient` methods that find stalled work and move stranded runs."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime
 
 from tocsin import _convert
 from tocsin._transport.retry import new_request_id, request_id_or_new
@@ -11,7 +10,7 @@ from tocsin.client._base import ServiceCalls
 from tocsin.client._names import to_name
 from tocsin.diagnostics import StallGroup
 from tocsin.errors import Unavailable
-from tocsin.types import Job, Reconciliation, RunUpdate, UndoneWork
+from tocsin.types import Reconciliation, RunUpdate, UndoneWork
 from tocsin.v1 import job_pb2
 
 UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender", "blocked_unwatched")
@@ -113,38 +112,6 @@ class StallCalls(ServiceCalls):
                 own = (g for g in found.groups if not kinds or g.stall.kind in kinds)
                 return [_convert.read(StallGroup, group) for group in own]
         raise Unavailable("the node is still looking for stalled jobs; try again")
-
-    async def dismiss_failures(
-        self,
-        name: str,
-        from_time: datetime | None = None,
-        to_time: datetime | None = None,
-        *,
-        request_id: str | None = None,
-    ) -> Job:
-        """Stops listing a job's failed times as unrepaired, and returns the job.
-
-        The times stay failed, and one that fails again is listed again. Without a period, this also
-        resets `failed_run_count` and `dropped_run_count`. Needs release 0.5.0 on every node.
-
-        Args:
-            from_time, to_time: Nominal times, both inclusive. Default: all up to now.
-
-        Raises:
-            NotFound: The job does not exist.
-
-        Example:
-            >>> client.dismiss_failures("report").unrepaired_count
-            0
-        """
-        request = job_pb2.DismissFailuresRequest(
-            name=to_name(name),
-            from_time=None if from_time is None else _convert.timestamp(from_time),
-            to_time=None if to_time is None else _convert.timestamp(to_time),
-            request_id=request_id_or_new(request_id),
-        )
-        done = await self._pool.call(lambda s: s.jobs.DismissFailures, request, within=self.timeout)
-        return _convert.from_job(done.job)
 
     async def move_runs(self, name: str) -> int:
         """Moves waiting runs that have an earlier queue or handler to the job's current definition.

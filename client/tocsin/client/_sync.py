@@ -202,6 +202,8 @@ class Client:
     audit_jobs = _blocking(AsyncClient.audit_jobs)
     explain = _blocking(AsyncClient.explain)
     repair = _blocking(AsyncClient.repair)
+    repair_undone = _blocking(AsyncClient.repair_undone)
+    dismiss = _blocking(AsyncClient.dismiss)
     backfill = _blocking(AsyncClient.backfill)
     get_backfill = _blocking(AsyncClient.get_backfill)
     cancel_backfill = _blocking(AsyncClient.cancel_backfill)

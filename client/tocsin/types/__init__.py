@@ -47,7 +47,15 @@ from tocsin.types._runs import (
 from tocsin.types._recovery import HandledJob
 from tocsin.types._reconciling import ReconciledJob, Reconciliation
 from tocsin.types._undone import UndoneWork
-from tocsin.types._repairs import JobRepair, Repair, RepairProblem
+from tocsin.types._repairs import (
+    Dismissal,
+    Dismissed,
+    JobRepair,
+    Repair,
+    RepairPlan,
+    RepairProblem,
+    RepairStep,
+)
 from tocsin.types._history import ArchiveReach, JobChange
 from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange, RunUpdate
 from tocsin.types._queues import NamespacePause, RateLimit, Queue
@@ -80,6 +88,8 @@ __all__ = [
     "Backup",
     "Children",
     "ClusterStatus",
+    "Dismissal",
+    "Dismissed",
     "Event",
     "EventKind",
     "Explanation",
@@ -119,7 +129,9 @@ __all__ = [
     "ReconciledJob",
     "Reconciliation",
     "Repair",
+    "RepairPlan",
     "RepairProblem",
+    "RepairStep",
     "Restored",
     "RetryPolicy",
     "Run",

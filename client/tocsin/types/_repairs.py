@@ -1,9 +1,11 @@
-"""The plan and the progress of a repair."""
+"""The plan and the progress of a repair, and the result of a dismissal."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
+
+from tocsin.types._jobs import Job
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -84,3 +86,95 @@ class Repair:
     complete: bool = False
     notes: tuple[str, ...] = ()
     repeated: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class RepairStep:
+    """What a repair does about one entry of undone work.
+
+    Attributes:
+        job: The job's name.
+        action: `restart` (stop a stuck attempt, and retry), `retry`, `backfill` (times without a
+            run), `wait` (it is already being done), `refuse`, or `leave` (it is from before the
+            upgrade to 0.9.0, or in the backoff that its policy asked for).
+        reason: Why it is refused or left alone, and what to do instead. Otherwise why it is undone.
+        run: The run, if the work has had one.
+        from_time, to_time: The first and last nominal time. None for a triggered run.
+        time_count: The number of times, or of triggered runs.
+        parts: The first 10 unfinished parts or hosts.
+        part_count: The number of unfinished parts or hosts.
+    """
+
+    job: str
+    action: str
+    reason: str = ""
+    run: str = ""
+    from_time: datetime | None = None
+    to_time: datetime | None = None
+    time_count: int = 1
+    parts: tuple[str, ...] = ()
+    part_count: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class RepairPlan:
+    """What a repair does about the undone work of a job or namespace.
+
+    Attributes:
+        parent: The job or namespace.
+        steps: The first 200 entries. Those that are left alone come last.
+        step_count: The number of entries.
+        stop_count: The number of stuck attempts that it stops.
+        run_count: The number of runs that it starts.
+        part_count: The number of parts that those runs have left, as far as they are known.
+        followers: Up to 20 jobs that start when those runs succeed.
+        in_progress: Some of the work is running, or can start without further action.
+        complete: No entry is left, apart from those with the action `leave`.
+        notes: Warnings to show before the repair is confirmed.
+        repeated: The `request_id` had already begun this repair.
+    """
+
+    parent: str
+    steps: tuple[RepairStep, ...] = ()
+    step_count: int = 0
+    stop_count: int = 0
+    run_count: int = 0
+    part_count: int = 0
+    followers: tuple[str, ...] = ()
+    in_progress: bool = False
+    complete: bool = False
+    notes: tuple[str, ...] = ()
+    repeated: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class Dismissal:
+    """One run whose work was written off.
+
+    Attributes:
+        run: The run's name.
+        result: `dismissed`, `stopping` (an attempt has yet to end), or `succeeded` (the run has now
+            succeeded without the part).
+        time: Its nominal time. None for a triggered run.
+        part: The part or host; empty if the whole run was dismissed.
+        followers: Up to 20 jobs that this success starts or releases.
+    """
+
+    run: str
+    result: str
+    time: datetime | None = None
+    part: str = ""
+    followers: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Dismissed:
+    """The result of `Client.dismiss`.
+
+    Attributes:
+        job: The job afterwards.
+        dismissals: What `run` or `part` selected. Empty if no such work is listed.
+    """
+
+    job: Job
+    dismissals: tuple[Dismissal, ...] = ()

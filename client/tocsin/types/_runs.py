@@ -130,6 +130,7 @@ class Children:
         unfinished: Up to 10 parts or hosts that have not ended: those that have run longest, then
             those that wait. Only `get_run` sets it.
         cancelled: The first 10 that were cancelled and are still kept. Only `get_run` sets it.
+        dismissed_count: Those that a person has dismissed. They count as tolerated.
     """
 
     count: int
@@ -142,6 +143,7 @@ class Children:
     listing: bool = False
     unfinished: tuple[str, ...] = field(default=(), compare=False)
     cancelled: tuple[str, ...] = field(default=(), compare=False)
+    dismissed_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)

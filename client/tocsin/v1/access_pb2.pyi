@@ -208,6 +208,7 @@ class AccessEvent(_message.Message):
     ADMINISTRATIVE_FIELD_NUMBER: _builtins.int
     FOLLOWS_GAP_FIELD_NUMBER: _builtins.int
     DISPLAY_NAME_FIELD_NUMBER: _builtins.int
+    NOTE_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Increases by one with each event. In a cluster with shards it exceeds 2^62, and rises in larger
     steps.
@@ -228,6 +229,8 @@ class AccessEvent(_message.Message):
     """Whether events were evicted between this one and the one listed before it, or `after_sequence`."""
     display_name: _builtins.str
     """The readable name of a caller who used single sign-on."""
+    note: _builtins.str
+    """The reason that the caller gave for dismissing work."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """Cluster time of that entry."""
@@ -245,10 +248,11 @@ class AccessEvent(_message.Message):
         administrative: _builtins.bool = ...,
         follows_gap: _builtins.bool = ...,
         display_name: _builtins.str = ...,
+        note: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "administrative", b"administrative", "display_name", b"display_name", "follows_gap", b"follows_gap", "log_index", b"log_index", "principal", b"principal", "sequence", b"sequence", "target", b"target", "time", b"time", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "administrative", b"administrative", "display_name", b"display_name", "follows_gap", b"follows_gap", "log_index", b"log_index", "note", b"note", "principal", b"principal", "sequence", b"sequence", "target", b"target", "time", b"time", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5218,6 +5218,201 @@ class RepairProblem(_message.Message):
 Global___RepairProblem: _TypeAlias = RepairProblem  # noqa: Y015
 
 @_typing.final
+class RepairUndoneRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    GAP_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """Required. A job, as `{namespace}/{job}`, or a namespace."""
+    run: _builtins.str
+    """Repair only the entry of this run. The name of a part means its run. A run that is not listed
+    as undone is left alone.
+    """
+    gap: _builtins.bool
+    """Also run the times at which a job was deleted. Another job may have done their work.
+    Default: false.
+    """
+    validate_only: _builtins.bool
+    """Return the plan without changing anything. Default: false."""
+    request_id: _builtins.str
+    """Required unless `validate_only` is set. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours,
+    repeating the request with the same ID has no further effect.
+    """
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        run: _builtins.str = ...,
+        gap: _builtins.bool = ...,
+        validate_only: _builtins.bool = ...,
+        request_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gap", b"gap", "parent", b"parent", "request_id", b"request_id", "run", b"run", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RepairUndoneRequest: _TypeAlias = RepairUndoneRequest  # noqa: Y015
+
+@_typing.final
+class RepairUndoneResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLAN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def plan(self) -> Global___RepairPlan:
+        """The undone work before this call changed anything."""
+
+    def __init__(
+        self,
+        *,
+        plan: Global___RepairPlan | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RepairUndoneResponse: _TypeAlias = RepairUndoneResponse  # noqa: Y015
+
+@_typing.final
+class RepairPlan(_message.Message):
+    """What a repair does about each entry of undone work. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    STEPS_FIELD_NUMBER: _builtins.int
+    STEP_COUNT_FIELD_NUMBER: _builtins.int
+    STOP_COUNT_FIELD_NUMBER: _builtins.int
+    RUN_COUNT_FIELD_NUMBER: _builtins.int
+    PART_COUNT_FIELD_NUMBER: _builtins.int
+    FOLLOWERS_FIELD_NUMBER: _builtins.int
+    IN_PROGRESS_FIELD_NUMBER: _builtins.int
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    REPEATED_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """The job or namespace of the request."""
+    step_count: _builtins.int
+    """The number of entries."""
+    stop_count: _builtins.int
+    """The number of stuck attempts that it stops."""
+    run_count: _builtins.int
+    """The number of runs that it starts. One call starts at most 20,000."""
+    part_count: _builtins.int
+    """The number of parts that those runs have left, as far as they are known."""
+    in_progress: _builtins.bool
+    """Some of the work is running, or can start without further action."""
+    complete: _builtins.bool
+    """No entry is left, apart from those with the action `leave`."""
+    repeated: _builtins.bool
+    """An earlier request with this ID began the repair."""
+    @_builtins.property
+    def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepairStep]:
+        """The first 200 entries, by job. Those that are left alone come last."""
+
+    @_builtins.property
+    def followers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 20 jobs that start when those runs succeed."""
+
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Warnings to show before the repair is confirmed."""
+
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        steps: _abc.Iterable[Global___RepairStep] | None = ...,
+        step_count: _builtins.int = ...,
+        stop_count: _builtins.int = ...,
+        run_count: _builtins.int = ...,
+        part_count: _builtins.int = ...,
+        followers: _abc.Iterable[_builtins.str] | None = ...,
+        in_progress: _builtins.bool = ...,
+        complete: _builtins.bool = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+        repeated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "followers", b"followers", "in_progress", b"in_progress", "notes", b"notes", "parent", b"parent", "part_count", b"part_count", "repeated", b"repeated", "run_count", b"run_count", "step_count", b"step_count", "steps", b"steps", "stop_count", b"stop_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RepairPlan: _TypeAlias = RepairPlan  # noqa: Y015
+
+@_typing.final
+class RepairStep(_message.Message):
+    """One entry of undone work in a repair. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
+    TIME_COUNT_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
+    PART_COUNT_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    job: _builtins.str
+    """The job's full name."""
+    run: _builtins.str
+    """The run, if the work has had one."""
+    time_count: _builtins.int
+    """The number of times, or of triggered runs."""
+    part_count: _builtins.int
+    """The number of unfinished parts or hosts."""
+    action: _builtins.str
+    """`restart` (stop a stuck attempt, and retry), `retry`, `backfill` (times without a run), `wait`
+    (it is already being done), `refuse`, or `leave` (it is from before the upgrade to 0.9.0, or
+    in the backoff that its policy asked for). Later releases may add actions.
+    """
+    reason: _builtins.str
+    """Why it is refused or left alone, and what to do instead. Otherwise why it is undone."""
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
+        """The first nominal time. Unset for a triggered run."""
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """The last nominal time."""
+
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The first 10 unfinished parts or hosts."""
+
+    def __init__(
+        self,
+        *,
+        job: _builtins.str = ...,
+        run: _builtins.str = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
+        time_count: _builtins.int = ...,
+        parts: _abc.Iterable[_builtins.str] | None = ...,
+        part_count: _builtins.int = ...,
+        action: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "from_time", b"from_time", "job", b"job", "part_count", b"part_count", "parts", b"parts", "reason", b"reason", "run", b"run", "time_count", b"time_count", "to_time", b"to_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RepairStep: _TypeAlias = RepairStep  # noqa: Y015
+
+@_typing.final
 class DismissFailuresRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5225,11 +5420,27 @@ class DismissFailuresRequest(_message.Message):
     FROM_TIME_FIELD_NUMBER: _builtins.int
     TO_TIME_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    NOTE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
+    """
+    run: _builtins.str
+    """Dismiss only the entry of this run, and stop the run if it is stuck. `RUN@PART` also sets
+    `part`. Needs command schema 12.
+    """
+    part: _builtins.str
+    """Dismiss only this part or host, in each selected entry that has it. It is stopped if it is
+    stuck, and then counts as tolerated, so its run can succeed and start the jobs that follow it.
+    Needs command schema 12.
+    """
+    note: _builtins.str
+    """Why the work is written off, for the access log. At most 256 printable characters. Needs
+    command schema 12.
     """
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
@@ -5246,10 +5457,13 @@ class DismissFailuresRequest(_message.Message):
         from_time: _timestamp_pb2.Timestamp | None = ...,
         to_time: _timestamp_pb2.Timestamp | None = ...,
         request_id: _builtins.str = ...,
+        run: _builtins.str = ...,
+        part: _builtins.str = ...,
+        note: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "name", b"name", "request_id", b"request_id", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "name", b"name", "note", b"note", "part", b"part", "request_id", b"request_id", "run", b"run", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5260,22 +5474,72 @@ class DismissFailuresResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     JOB_FIELD_NUMBER: _builtins.int
+    DISMISSALS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def job(self) -> Global___Job:
         """The job afterwards."""
+
+    @_builtins.property
+    def dismissals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dismissal]:
+        """What `run` or `part` selected. Empty if no such work is listed, and for a repeated request."""
 
     def __init__(
         self,
         *,
         job: Global___Job | None = ...,
+        dismissals: _abc.Iterable[Global___Dismissal] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dismissals", b"dismissals", "job", b"job"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DismissFailuresResponse: _TypeAlias = DismissFailuresResponse  # noqa: Y015
+
+@_typing.final
+class Dismissal(_message.Message):
+    """One run whose work was written off. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: _builtins.int
+    TIME_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    FOLLOWERS_FIELD_NUMBER: _builtins.int
+    run: _builtins.str
+    """The run's name."""
+    part: _builtins.str
+    """The part or host; empty if the whole run was dismissed."""
+    result: _builtins.str
+    """`dismissed`, `stopping` (an attempt has yet to end), or `succeeded` (the run has now
+    succeeded without the part).
+    """
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp:
+        """Its nominal time. Unset for a triggered run."""
+
+    @_builtins.property
+    def followers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 20 jobs that this success starts or releases."""
+
+    def __init__(
+        self,
+        *,
+        run: _builtins.str = ...,
+        time: _timestamp_pb2.Timestamp | None = ...,
+        part: _builtins.str = ...,
+        result: _builtins.str = ...,
+        followers: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["followers", b"followers", "part", b"part", "result", b"result", "run", b"run", "time", b"time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Dismissal: _TypeAlias = Dismissal  # noqa: Y015
 
 @_typing.final
 class SkipHandledRequest(_message.Message):

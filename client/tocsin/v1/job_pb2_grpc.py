@@ -166,6 +166,11 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.RepairJobRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.RepairJobResponse.FromString,
                 _registered_method=True)
+        self.RepairUndone = channel.unary_unary(
+                '/tocsin.v1.JobService/RepairUndone',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneResponse.FromString,
+                _registered_method=True)
         self.ListStalls = channel.unary_unary(
                 '/tocsin.v1.JobService/ListStalls',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.ListStallsRequest.SerializeToString,
@@ -404,6 +409,15 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RepairUndone(self, request, context):
+        """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
+        success and changes no idempotency key. The work continues in the cluster; repeat the call with
+        `validate_only` to follow it. Needs command schema 12.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListStalls(self, request, context):
         """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
         counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
@@ -588,6 +602,11 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.RepairJob,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.RepairJobRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.RepairJobResponse.SerializeToString,
+            ),
+            'RepairUndone': grpc.unary_unary_rpc_method_handler(
+                    servicer.RepairUndone,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneResponse.SerializeToString,
             ),
             'ListStalls': grpc.unary_unary_rpc_method_handler(
                     servicer.ListStalls,
@@ -1324,6 +1343,33 @@ class JobService(object):
             '/tocsin.v1.JobService/RepairJob',
             tocsin_dot_v1_dot_job__pb2.RepairJobRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.RepairJobResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RepairUndone(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/RepairUndone',
+            tocsin_dot_v1_dot_job__pb2.RepairUndoneRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.RepairUndoneResponse.FromString,
             options,
             channel_credentials,
             insecure,

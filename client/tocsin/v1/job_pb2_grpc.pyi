@@ -122,6 +122,11 @@ class JobServiceStub:
     CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
     command schema 7.
     """
+    RepairUndone: _grpc.UnaryUnaryMultiCallable[_job_pb2.RepairUndoneRequest, _job_pb2.RepairUndoneResponse]
+    """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
+    success and changes no idempotency key. The work continues in the cluster; repeat the call with
+    `validate_only` to follow it. Needs command schema 12.
+    """
     ListStalls: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
     counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
@@ -244,6 +249,11 @@ class JobServiceAsyncStub(JobServiceStub):
     upstream first, and then what needs those times. The repair continues in the cluster, and
     CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
     command schema 7.
+    """
+    RepairUndone: _aio.UnaryUnaryMultiCallable[_job_pb2.RepairUndoneRequest, _job_pb2.RepairUndoneResponse]  # type: ignore[assignment]
+    """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
+    success and changes no idempotency key. The work continues in the cluster; repeat the call with
+    `validate_only` to follow it. Needs command schema 12.
     """
     ListStalls: _aio.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]  # type: ignore[assignment]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
@@ -520,6 +530,17 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         upstream first, and then what needs those times. The repair continues in the cluster, and
         CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
         command schema 7.
+        """
+
+    @_abc_1.abstractmethod
+    def RepairUndone(
+        self,
+        request: _job_pb2.RepairUndoneRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.RepairUndoneResponse, _abc.Awaitable[_job_pb2.RepairUndoneResponse]]:
+        """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
+        success and changes no idempotency key. The work continues in the cluster; repeat the call with
+        `validate_only` to follow it. Needs command schema 12.
         """
 
     @_abc_1.abstractmethod

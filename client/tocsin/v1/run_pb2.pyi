@@ -872,6 +872,7 @@ class Children(_message.Message):
     LISTING_FIELD_NUMBER: _builtins.int
     UNFINISHED_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
+    DISMISSED_COUNT_FIELD_NUMBER: _builtins.int
     count: _builtins.int
     """The number of children. 0 for an `each_host` run that has yet to select its hosts, and after
     an empty list of parts.
@@ -886,6 +887,8 @@ class Children(_message.Message):
     """The run lists its own parts, and has no list yet. The other fields then describe its only
     child, `_list`. Once the list is accepted, they describe only the listed parts.
     """
+    dismissed_count: _builtins.int
+    """Those that a person has dismissed. They count as tolerated, and a retry leaves them out."""
     @_builtins.property
     def failed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The first 10 parts or hosts that failed."""
@@ -923,10 +926,11 @@ class Children(_message.Message):
         listing: _builtins.bool = ...,
         unfinished: _abc.Iterable[_builtins.str] | None = ...,
         cancelled: _abc.Iterable[_builtins.str] | None = ...,
+        dismissed_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "cancelled_count", b"cancelled_count", "count", b"count", "error", b"error", "failed", b"failed", "failed_count", b"failed_count", "listing", b"listing", "start_time", b"start_time", "succeeded_count", b"succeeded_count", "unfinished", b"unfinished"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "cancelled_count", b"cancelled_count", "count", b"count", "dismissed_count", b"dismissed_count", "error", b"error", "failed", b"failed", "failed_count", b"failed_count", "listing", b"listing", "start_time", b"start_time", "succeeded_count", b"succeeded_count", "unfinished", b"unfinished"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

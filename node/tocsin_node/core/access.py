@@ -187,3 +187,4 @@ class AccessEvent(Record, frozen=True):
     target: str
     administrative: bool
     display_name: Annotated[str, Since(6)] = ""
+    note: Annotated[str, Since(12)] = ""  # why work was dismissed

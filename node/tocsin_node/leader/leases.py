@@ -580,7 +580,7 @@ class Leases(LeaderLoop):
             if token == changes.index and not changes.is_resync:
                 granted.setdefault(token, []).extend(names)
             else:
-                self._follow(names, cancelled=stage.cancel_requested)
+                self._follow(names, cancelled=stage.must_stop)
         for token, names in granted.items():
             self._advance()
             deadline_ms = self._time.now_ms + UNCONFIRMED_MS
@@ -631,7 +631,7 @@ class Leases(LeaderLoop):
             used_ms=lease.used_ms,
             draining=lease.draining,
         )
-        if run.cancel_requested:
+        if run.stage.must_stop:
             self._note_cancel(live)
         if live.confirmed:
             self._schedule_check(name, live)

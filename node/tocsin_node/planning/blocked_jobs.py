@@ -11,6 +11,7 @@ from itertools import islice
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
+from tocsin_node.planning import advice
 from tocsin_node.planning.causes import Blockage, Causes, RepairPeriod, Sees
 from tocsin_node.planning.needs import Why
 
@@ -130,12 +131,14 @@ class BlockedJobs:
         if last is None or last.state is not RunState.FAILED:
             return None
         message, since_ms = f"upstream job {name} failed", last.end_time_ms
+        fix = advice.for_failure(self._state, name, last.name)
+        failed = Blocked(Kind.UPSTREAM_FAILED, name, message, fix, since_ms=since_ms)
         if isinstance(last, EvictedRun):
-            return Blocked(Kind.UPSTREAM_FAILED, name, message, since_ms=since_ms)
+            return failed
         root = self._causes.of_run(last, self._sees)
         if root is not None and root.is_named and root.run:
             return self._blocked(root)
-        return Blocked(Kind.UPSTREAM_FAILED, name, message, failed_run=last.name, since_ms=since_ms)
+        return replace(failed, failed_run=last.name)
 
 
 def _deleted(name: str) -> Blocked:

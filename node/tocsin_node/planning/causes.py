@@ -14,6 +14,7 @@ from tocsin_node.core.model import Run, RunState, namespace_of
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines.needs import unmet_cause
 from tocsin_node.core.store.state import State
+from tocsin_node.planning import advice
 from tocsin_node.planning.needs import Gap, Judge, Why, time_text
 
 EXAMINED_MAX = 200  # runs whose needs one search reads; a cause beyond them is not found
@@ -148,16 +149,14 @@ class Causes:
             last_ms: The end of a repair that is also meant for other runs.
         """
         gap, waiter = blockage.gap, blockage.waiter
-        first, last = time_text(gap.time_ms), time_text(last_ms or self.last_ms(blockage))
-        repair = f"tocsin job repair {gap.job} --from {first} --to {last}"
+        if gap.why in _REPAIRED:
+            last_ms = last_ms or self.last_ms(blockage)
+            return advice.for_times(self.state, gap.job, gap.time_ms, last_ms)
         override = f"tocsin run retry {waiter.name} --ignore-needs"
         return {
-            Why.FAILED: repair,
-            Why.CANCELLED: repair,
             Why.DELETED: override,
             Why.UNSCHEDULED: override,
             Why.UNKNOWN: override,
-            Why.SKIPPED: repair,
             Why.PAUSED: f"tocsin job resume {gap.job}",
         }.get(gap.why, "")
 
@@ -169,11 +168,9 @@ class Causes:
         text = self.judge.describe(gap)
         if (blockage := self.of_run(run, sees)) is not None:
             fix = self.fix(blockage)
-            text = self.describe(blockage) + (f"; run: {fix}" if fix else "")
-            if (root := blockage.gap).why is Why.UNKNOWN:
-                first, last = time_text(root.time_ms), time_text(root.last_ms or root.time_ms)
-                backfill = f"tocsin job backfill {root.job} --again --from {first} --to {last}"
-                text += f" (or, if it may not have run: {backfill})"
+            text = self.describe(blockage) + advice.as_suffix(fix)
+            if blockage.gap.why is Why.UNKNOWN:
+                text += " (first check that it ran; if not, backfill it with --again instead)"
         done, total = self.judge.progress(answers)
         return "waits for its needs: " + (f"{done} of {total} done; " if total else "") + text
 

@@ -15,11 +15,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core.model import SECOND_MS, Condition, Job, JobSpec, ScheduleKind, namespace_of
+from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import deletions, windows
+from tocsin_node.core.undone import Entry, Kind
+from tocsin_node.planning import advice, deletions, windows
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.timeline import skipping_calendars
 from tocsin_node.schedule import BadSchedule, Exclusion, Timetable
@@ -58,6 +60,7 @@ class Gap:
         is_restored: the job came back from a backup, with the anchor of the deleted one.
         is_removed: a deploy has removed the job again, so its definition should not run.
         created: some jobs that the deleting deploy created, which may have done the work.
+        listed: the intervals that are on the list of undone work, so that a repair runs them.
     """
 
     job: str
@@ -70,6 +73,7 @@ class Gap:
     is_restored: bool = False
     is_removed: bool = False
     created: tuple[str, ...] = ()
+    listed: tuple[tuple[int, int], ...] = ()
 
     def stretches(self, first_ms: int = 0, last_ms: int = _END_MS) -> Iterator[Stretch]:
         after_ms, until_ms = max(self.after_ms, first_ms - 1), min(self.until_ms, last_ms)
@@ -106,15 +110,13 @@ class Gap:
         fact = f"it was deleted, so {times} never ran"
         if self.is_removed:
             return f"{fact}; a deploy has removed it again"
-        if not self.source:
-            return (
-                f"{fact}; an interval without a start cannot be backfilled, so to run it once: "
-                f"tocsin job trigger {self.job}"
-            )
-        how = "" if self.source == self.job else f", by running {self.source} again"
+        if any(
+            from_ms <= stretch.last_ms and stretch.first_ms <= to_ms
+            for from_ms, to_ms in self.listed
+        ):
+            return f"{fact}; {advice.for_gap(self.job, self.created)}"
         return (
-            f"{fact}; to fill the gap{how}: "
-            f"tocsin job backfill {self.source} --from {first} --to {last} --again"
+            f"{fact}; {advice.for_unlisted_gap(self.created, can_backfill=self.source == self.job)}"
         )
 
 
@@ -132,7 +134,15 @@ def of_job(state: State, job: Job) -> Gap | None:
     until_ms = deletions.gap_until_ms(state, job)
     gap = _gap(state, deletion, current.template, anchor_ms=job.anchor_time_ms, until_ms=until_ms)
     is_removed = holds.is_removed(state, job.name)
-    return gap and dataclasses.replace(gap, is_removed=is_removed, created=deletion.created)
+    listed = _intervals(undone.entries(state, job.name))
+    return gap and dataclasses.replace(
+        gap, is_removed=is_removed, created=deletion.created, listed=listed
+    )
+
+
+def _intervals(entries: Sequence[Entry]) -> tuple[tuple[int, int], ...]:
+    periods = (entry.period for entry in entries if entry.kind is Kind.GAP)
+    return tuple((period.from_ms, period.to_ms) for period in periods if period)
 
 
 def of_new_job(
@@ -147,14 +157,26 @@ def of_new_job(
 
 
 def creation_warnings(
-    state: State, name: str, spec: JobSpec, now_ms: int, created: tuple[str, ...] = ()
+    state: State,
+    name: str,
+    spec: JobSpec,
+    now_ms: int,
+    *,
+    created: tuple[str, ...] = (),
+    entries: Sequence[Entry] = (),
 ) -> tuple[str, ...]:
-    """The notes about a job that is created now, if one of its name was deleted."""
+    """The notes about a job that is created now, if one of its name was deleted.
+
+    Args:
+        entries: those that its gap adds to the list of undone work.
+    """
     deletion = deletions.latest(state, name)
     if deletion is not None and deletion.was_finished:
         return (FINISHED.format(time=time_text(deletion.time_ms)),)
     gap = of_new_job(state, name, spec, anchor_ms=now_ms, now_ms=now_ms)
-    return () if gap is None else dataclasses.replace(gap, created=created).report().notes
+    if gap is None:
+        return ()
+    return dataclasses.replace(gap, created=created, listed=_intervals(entries)).report().notes
 
 
 def _gap(

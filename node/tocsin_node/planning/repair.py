@@ -18,8 +18,9 @@ from graphlib import CycleError, TopologicalSorter
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Condition, Extra, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
+from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.by_request import params
+from tocsin_node.core.rules.by_request import params, recreating
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.pipelines.backfill import Order
@@ -389,6 +390,9 @@ class Survey:
         """Whether a time gets a new run, although some of its parts may have succeeded."""
         spec = (run or job).template
         if spec.fan_out is None or spec.is_each_host:
+            return False
+        entry = undone.entry_at(self.state, job.name, each.time_ms, each.upstream)
+        if entry and not is_stale and recreating.can_finish_parts(self.state, job, entry):
             return False
         if run is None or run.stage.is_handled:
             return each.state in (*_ENDED, "unknown")

@@ -143,6 +143,7 @@ _ROWS = (
     ),
     Method("JobService/BackfillJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/RepairJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/RepairUndone", Effect.WRITE, Route.LEADER, p.operator(p.of_parent)),
     Method("JobService/GetBackfill", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
     Method("JobService/CancelBackfill", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method(

@@ -93,7 +93,8 @@ class NoSilence(Check):
             owed, run, _ = self.owed.get(job, ("", "", 0))
             assert kind == owed, f"{job} is {self.sim.fates[job]}, but raises {kind}"
             assert not (incident and self.heard[job][kind]), f"{kind} of {job} is repeated"
-            assert not run or incident.fix == f"tocsin run cancel {run}", f"{run} is not named"
+            named = f" {run.partition('@')[0]}"
+            assert not run or named in incident.fix, f"{run} is not named"
             self.heard[job][kind] += 1
 
     def _is_always_replaced(self, job):

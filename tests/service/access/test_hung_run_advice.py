@@ -15,7 +15,7 @@ from tocsin_node.leader.stalls import progress
 pytestmark = pytest.mark.slow
 
 
-async def test_a_team_ends_its_hung_run(teams, tmp_path, monkeypatch):
+async def test_a_team_finishes_its_hung_run(teams, tmp_path, monkeypatch):
     async def tocsin(line, credential=tmp_path / "shop-editor.cred"):
         words = [*shlex.split(line.removeprefix("tocsin ")), "--credentials", str(credential)]
         done = await asyncio.to_thread(CliRunner().invoke, cli, words)
@@ -40,6 +40,6 @@ async def test_a_team_ends_its_hung_run(teams, tmp_path, monkeypatch):
         while "held up later work" not in printed:
             printed = await tocsin("job get shop/a")
         assert calls == runs[:1]
-        await tocsin(advised(printed, "run cancel"))
-        await until(lambda: calls == runs)
+        await tocsin(advised(printed, "job repair") + " --yes")
+        await until(lambda: sorted(calls[1:]) == sorted(runs))
         worker.drain()

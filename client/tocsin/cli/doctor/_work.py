@@ -98,7 +98,7 @@ def _fleet(client: Client, unheard: list[StallGroup]) -> Iterator[Finding]:
 def _snoozes(client: Client) -> Iterator[Finding]:
     """An older leader refuses the filter and has no such runs, and a monitor may not list runs."""
     terms = f"snoozed<{datetime.now(UTC) - LONG_SNOOZE:%FT%TZ} child=any"
-    fix = f"check what it waits for, or cancel it; to list all: tocsin run list --filter '{terms}'"
+    fix = f"check what it waits for; to list all: tocsin run list --filter '{terms}'"
     with contextlib.suppress(InvalidArgument, NotAllowed):
         repeating = (run for run in client.list_runs(filter=terms) if run.snooze_count > 1)
         for run in islice(repeating, SNOOZED_SHOWN):

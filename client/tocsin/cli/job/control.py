@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 import click
 
+from tocsin import _advice
 from tocsin._display import escape
 from tocsin._specs.payload import check_override
 from tocsin._specs.relative_times import RelativeTime
@@ -132,6 +133,9 @@ def trigger(
 ) -> None:
     """Run a job now or later, regardless of its schedule, and print the run.
 
+    The run has new idempotency keys, and runs every part of a job that has parts. To finish work
+    that failed, use `tocsin job repair` instead.
+
     \b
     Examples:
       tocsin job trigger hello
@@ -185,6 +189,8 @@ def trigger(
                     "note: any input that it had is replaced by the job's own; to change only "
                     "the time, use tocsin run reschedule JOB --key KEY"
                 )
+        if run.children and (run.children.count or run.children.listing) and not only:
+            _output.note(f"note: {_advice.trigger_repeats_parts(run.job)}")
         _due_time.warn_if_past(at, run)
         if run.due_time and not run.end_time and (run.kept or at is not None or delay is not None):
             _output.note(f"due at {shown_instant(run.due_time)}")

@@ -2,51 +2,108 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator, Sequence
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 import click
 
-from tocsin import _failed_runs
+from tocsin import _advice, _failed_runs
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.types import Job
+from tocsin.errors import ApiError
+from tocsin.types import Dismissal, Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 JOBS_SHOWN = 5
 
 
 @click.command()
 @click.argument("name", shell_complete=_complete.jobs)
+@click.option("--run", metavar="RUN", default="", help="Dismiss only this run.")
+@click.option("--part", metavar="NAME", default="", help="Dismiss only this part or host.")
+@click.option("--note", metavar="TEXT", default="", help="The reason, for the access log.")
 @range_options("Start of the range; a date means midnight UTC.  [default: the first failed time]")
 @global_options
 @pass_settings
 def dismiss(
-    settings: Settings, /, *, name: str, from_time: datetime | None, to_time: datetime | None
+    settings: Settings,
+    /,
+    *,
+    name: str,
+    run: str,
+    part: str,
+    note: str,
+    from_time: datetime | None,
+    to_time: datetime | None,
 ) -> None:
-    """Stop listing a job's failed times and triggered runs.
+    """Write off a job's undone work, so that it is no longer listed.
 
-    The times stay failed, so they can still be repaired, and runs that need them still wait.
-    Without --from, this also dismisses the triggered runs that had failed by the
-    end of the range. Without a range, the count of dropped runs is reset too.
-    Work in the range that was skipped or replaced no longer blocks the job.
+    With --part, the part counts as tolerated in each listed run that lacks it. Such a run can then
+    succeed, and start the jobs that follow it. Otherwise nothing starts: the times stay failed,
+    and runs that need them still wait.
+
+    A stuck run or part is stopped only if --run or --part selects it. Triggered runs are dismissed
+    unless --from is given, and the count of dropped runs is reset unless a range is given.
 
     \b
     Examples:
-      tocsin job dismiss data/report
+      tocsin job dismiss pay/bill --part globex --note 'account closed'
+      tocsin job dismiss pay/bill --run pay/bill/20261129T010000Z
       tocsin job dismiss data/report --through 2026-11-07
     """
     if from_time and to_time and to_time < from_time:
         raise click.UsageError("--from is after the end of the range")
     with settings.client() as client:
-        job = client.dismiss_failures(name, from_time, to_time)
+        done = client.dismiss(
+            name, run=run, part=part, from_time=from_time, to_time=to_time, note=note
+        )
+        if not (run or part):
+            _note_stuck(client, done.job.name)
+    job, data = done.job, as_json(done.job)
+    if run or part:
+        data["dismissals"] = [as_json(each) for each in done.dismissals]
+        which = f"part {part}" if part else f"run {run}"
+        nothing = f"nothing to dismiss: {which} is not listed as undone in {job.name}"
+        text = "\n".join(map(_effect, done.dismissals)) or nothing
+    else:
+        text = _what_is_left(job)
+    _output.show_object(settings, lambda: data, name=job.name, text=lambda: click.echo(text))
+
+
+def _effect(done: Dismissal) -> str:
+    """As in `2027-01-02 01:00:00Z succeeded without globex; pay/report starts`."""
+    work = shown_instant(done.time) if done.time else done.run
+    if done.result == "succeeded":
+        starts = "starts" if len(done.followers) == 1 else "start"
+        then = f"; {', '.join(done.followers)} {starts}" if done.followers else ""
+        return f"{work} succeeded without {done.part}{then}"
+    text = f"{work}: dismissed {done.part}" if done.part else f"{work}: dismissed"
+    if done.result == "stopping":
+        text += "; its attempt is being stopped, and may already have had its effect"
+    return text
+
+
+def _what_is_left(job: Job) -> str:
     text = f"{job.name} now has {_times(job)}"
     if job.dead_letter_count:
         text += f", and {_failed_runs.counted(job.failed_run_count)} still failed"
-    _output.show_object(
-        settings, lambda: as_json(job), name=job.name, text=lambda: click.echo(text)
-    )
+    return text
+
+
+def _note_stuck(client: Client, job: str) -> None:
+    with contextlib.suppress(ApiError):  # An older cluster has no list.
+        stuck = [work for work in client.list_undone(job, skip_quiet=True) if work.kind == "stuck"]
+        for work in stuck[:JOBS_SHOWN]:
+            _output.note(
+                f"a stuck run is still listed; to stop it and write it off: "
+                f"{_advice.dismiss(job, work.run)}"
+            )
 
 
 def undone_fields(job: Job) -> Iterator[tuple[str, str]]:

@@ -1,4 +1,4 @@
-"""`tocsin job repair`: runs what a period of a pipeline lacks, and follows it to the end."""
+"""`tocsin job repair`, and its `--from` form, which runs what a period of a pipeline lacks."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
+from tocsin.cli.job import _repair_undone
+from tocsin.cli.job._repair_undone import EXIT_INCOMPLETE, STALLS_EVERY, WATCH_EVERY_S
 from tocsin.cli.job.backfill import note_blocked, note_midnight, note_zone
 from tocsin.types import JobRepair, Repair
 
@@ -23,9 +25,6 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 JOBS_MAX = 100  # in one repair
-WATCH_EVERY_S = 1.0
-STALLS_EVERY = 5  # polls without progress between two looks at what blocks the jobs
-EXIT_INCOMPLETE = 10  # as for an awaited run that failed
 
 # The words for the counts of `JobRepair`.
 _TO_RUN = {
@@ -46,7 +45,9 @@ _LEFT = {
 
 @click.command()
 @click.argument("name", shell_complete=_complete.jobs)
-@range_options("Start of the range; a date means midnight UTC.  [required]")
+@click.option("--run", metavar="RUN", default="", help="Repair only this run.")
+@click.option("--gap", is_flag=True, help="Also run the times at which the job was deleted.")
+@range_options("Repair a range of times instead of the list; a date means midnight UTC.")
 @click.option("--dry-run", is_flag=True, help="Only print the plan.")
 @_plan.yes_option
 @click.option("--no-wait", is_flag=True, help="Exit as soon as the repair has started.")
@@ -57,30 +58,43 @@ def repair(
     /,
     *,
     name: str,
+    run: str,
+    gap: bool,
     from_time: datetime | None,
     to_time: datetime | None,
     dry_run: bool,
     yes: bool,
     no_wait: bool,
 ) -> None:
-    """Run each time that failed or was cancelled, skipped or missed, and then what needs it.
+    """Finish the undone work of a job, or of NAMESPACE/.
 
-    It covers the job, the jobs below it, and the times that those need. Runs use the current
-    definitions, upstream first. Other successes, excluded times and unknown results are left alone.
-    NAMESPACE/ selects all its scheduled jobs, up to 100.
+    It finishes what `tocsin job list --undone` shows, with the current definitions. It repeats no
+    success and changes no idempotency key. A stuck attempt is stopped and retried. The jobs that
+    follow then start.
 
-    The command reports until nothing more can run, and exits with 10 unless every time has then
-    succeeded. The repair continues in the cluster if you interrupt it, and is safe to repeat.
-    Times at which a job was deleted only get a warning, with the backfill that runs them.
+    With --from, it instead runs each time in the range that failed or was cancelled, skipped or
+    missed. That covers the job, the jobs below it, and the times that those need, for up to 100
+    jobs. Whatever needs a repaired time runs again, even if it had succeeded.
+
+    The command reports until nothing more can run, and exits with 10 if work then remains. The
+    repair continues in the cluster if you interrupt it, and is safe to repeat.
 
     \b
     Examples:
-      tocsin job repair data/report --from 2026-11-01 --through 2026-11-07 --dry-run
-      tocsin job repair data/report --from 2026-11-01
-      tocsin job repair data/ --from yesterday
+      tocsin job repair pay/bill
+      tocsin job repair pay/ --dry-run
+      tocsin job repair pay/bill --run pay/bill/20261129T010000Z
+      tocsin job repair data/report --from 2026-11-01 --through 2026-11-07
     """
     if from_time is None:
-        raise click.UsageError("give --from, the first time to repair")
+        if to_time is not None:
+            raise click.UsageError("give --from, the first time to repair")
+        _repair_undone.repair(
+            settings, name, run=run, gap=gap, dry_run=dry_run, yes=yes, no_wait=no_wait
+        )
+        return
+    if run or gap:
+        raise click.UsageError("--run and --gap act on the list of undone work; leave out --from")
     if to_time and to_time < from_time:
         raise click.UsageError("--from is after the end of the range")
     with settings.client() as client:

@@ -272,3 +272,40 @@ class DismissFailures(Command, frozen=True, tag=247):
     name: str
     from_ms: int | None  # inclusive; None: no limit
     to_ms: int | None
+    note: Annotated[str, Since(12)] = ""  # for the access log
+
+
+class DismissRuns(Command, frozen=True, tag=249):
+    """Writes off listed runs of one job, or one part of each; see by_request/dismissing.py."""
+
+    schema: ClassVar[int] = 12
+
+    request: RequestKey  # only the last command of a request has its id
+    name: str  # the job
+    runs: tuple[str, ...]
+    stuck: tuple[str, ...] = ()  # those of `runs` that the leader found stuck
+    part: str = ""
+    note: str = ""  # for the access log
+
+
+class CountedTimes(Record, frozen=True):
+    """Consecutive times of an entry of undone work that has only a lower bound for its count."""
+
+    times: tuple[int, ...]
+    before_ms: int  # the neighbouring times; 0 if the entry has none
+    after_ms: int
+
+
+class RepairRuns(Command, frozen=True, tag=250):
+    """Restarts, retries or creates listed runs of one job; see by_request/finishing.py."""
+
+    schema: ClassVar[int] = 12
+
+    request: RequestKey  # only the last command of a request has its id
+    name: str  # the job
+    runs: tuple[str, ...] = ()  # to retry, or to create again
+    stuck: tuple[tuple[str, int], ...] = ()  # to restart, each with its count of manual retries
+    # The times of a gap that the job inherits from the job `upstream`, which has done them.
+    upstream: str = ""
+    after_times: tuple[int, ...] = ()
+    counted: tuple[CountedTimes, ...] = ()  # times that are about to get runs

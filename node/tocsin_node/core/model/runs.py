@@ -157,6 +157,8 @@ class Origin(Record, frozen=True):
     # A parent's listed parts, separated by spaces, for as long as a retry could need them. Unlike a
     # tuple, one string is measured in constant time, which each change of the parent does.
     parts: Annotated[str, Since(11)] = ""
+    # The uid in the idempotency key, if the run finishes work from before its job's deletion.
+    key_uid: Annotated[int, Since(12)] = 0
 
     @property
     def input_bytes(self) -> int:
@@ -227,6 +229,13 @@ class RunProgress(Record, frozen=True):
     # Set by a manual retry, and by a trigger that replaces a due run; see store/baselines.py.
     due_since_ms: Annotated[int, Since(11)] = 0
     disposal: Annotated[Disposal, Since(12)] = Disposal.USUAL
+    # A repair is stopping the attempt, and then retries the run; see by_request/restarts.py.
+    is_restarting: Annotated[bool, Since(12)] = False
+
+    @property
+    def must_stop(self) -> bool:
+        """Whether the worker that holds the run is to stop its attempt."""
+        return self.cancel_requested or self.is_restarting
 
 
 class Run(Record, frozen=True):
@@ -484,7 +493,7 @@ def is_rerun_name(name: str) -> bool:
 
 def idempotency_key(run: Run) -> str:
     """Returns a key that is the same for all attempts of a run, and unique to that run."""
-    return f"{run.name}#{run.uid}"
+    return f"{run.name}#{run.origin.key_uid or run.uid}"
 
 
 def first_stage(origin: Origin) -> RunProgress:

@@ -317,7 +317,7 @@ def _of_run(state: State, run: Run, kind: Kind) -> Entry:
         state.time_ms,
         reason=reason_of(run)[:REASON_CHARS_MAX],
         run=run.name,
-        uid=run.uid,
+        uid=run.origin.key_uid or run.uid,
         cause=run.cause,
         hand_retry_count=run.hand_retry_count,
         upstream=run.upstream,
@@ -325,7 +325,7 @@ def _of_run(state: State, run: Run, kind: Kind) -> Entry:
         split=split_of(run.template),
         is_exact=period is None or period.count < TIMES_MAX,
     )
-    done_count = family.succeeded if family else 0
+    done_count = children.done_count(family) if family else 0
     return _with_parts(entry, children.unfinished_names(run), done_count)
 
 

@@ -258,7 +258,7 @@ class Dispatcher(LeaderLoop):
         instance_id = stage.lease.instance_id
         self.holders.add(instance_id, names)
         self._placement.remove(names)
-        if stage.cancel_requested and (session := self.sessions.get(instance_id)) is not None:
+        if stage.must_stop and (session := self.sessions.get(instance_id)) is not None:
             for name in names:
                 self.holders.forward_cancel(name, session.stream.cancel)
 
@@ -446,7 +446,7 @@ class Dispatcher(LeaderLoop):
             may_differ = spec is not ticket.spec or spec.handler in features.BY_HANDLER
             if not there:
                 lost.append(Release(name, token, "its worker's session ended"))
-            elif stage.cancel_requested:
+            elif stage.must_stop:
                 lost.append(Release(name, token, stage.reason))
             elif may_differ and not session.serves(run, state.payload_of(run)):
                 lost.append(Release(name, token, "its definition changed"))

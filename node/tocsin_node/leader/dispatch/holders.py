@@ -97,7 +97,7 @@ class Holders:
         The request is sent only once per lease, unless `again` is set.
         """
         run = self._replica.state.runs.get(name)
-        if run is None or run.lease is None or not run.cancel_requested:
+        if run is None or run.lease is None or not run.stage.must_stop:
             return
         if again or self._cancelled.get(name) != run.lease.token:
             self._cancelled[name] = run.lease.token

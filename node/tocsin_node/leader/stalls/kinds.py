@@ -53,7 +53,7 @@ AUTO_PAUSED = Kind(
 HELD_UP = Kind(
     "held_up",
     "a run has held up its job's later work for too long",
-    "cancel the run that tocsin job get {job} names",
+    "tocsin job get {job}",
     about_job=True,
 )
 # Any cause that has no kind of its own.
@@ -88,7 +88,7 @@ STRANDED = Kind(
 UPSTREAM_FAILED = Kind(
     "upstream_failed",
     "an upstream job failed",
-    "correct {subject}, then retry its run or trigger it",
+    "tocsin job get {job}",
     about_job=True,
 )
 UPSTREAM_DELETED = Kind(

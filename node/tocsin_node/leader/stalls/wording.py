@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core.model import SECOND_MS, Incident, RunState, namespace_of
+from tocsin_node.core.model import SECOND_MS, Disposal, Incident, RunState, namespace_of
 from tocsin_node.core.rules.by_request.cancel_retry import cannot_retry
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.stalls import kinds
 from tocsin_node.leader.stalls.findings import JOBS_NAMED, Finding
+from tocsin_node.planning import advice
 from tocsin_node.planning.needs import time_text
 
 CAUSES_NAMED = 5
@@ -99,8 +100,10 @@ def at_its_end(state: State, incident: Incident) -> Incident:
     elif was_unfinished and root.state is RunState.CANCELLED and not root.origin.is_superseded:
         note = "the run was cancelled before it finished"
         whole = root.origin.child.parent if root.origin.child else root.name
-        if cannot_retry(state, whole) is None:
-            note += f" (to run it again: tocsin run retry {whole})"
+        fix = advice.for_failure(state, root.job, whole) if state.job(root.job) else ""
+        is_wanted = state.runs.get(whole, root).stage.disposal is not Disposal.DISMISS
+        if fix.startswith("tocsin ") and is_wanted and cannot_retry(state, whole) is None:
+            note += f" (to finish its work: {fix})"
     else:
         return incident
     return replace(incident, message=f"{incident.message}; {note}")

@@ -172,6 +172,7 @@ def event_proto(event: AccessEvent) -> access_pb2.AccessEvent:
         target=event.target,
         administrative=event.administrative,
         display_name=event.display_name,
+        note=event.note,
     )
     put_time(proto.time, event.time_ms)
     return proto

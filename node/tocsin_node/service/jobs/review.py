@@ -104,7 +104,11 @@ class Review:
         found += script_review.warnings(spec, earlier, schema=schema)
         if stored is None:
             created = self.returns.created(self.state, name) if self.returns else ()
-            found += gaps.creation_warnings(self.state, name, spec, self.now_ms, created)
+            now_ms = self.now_ms
+            gap = self.returns.gap(self.state, name, spec, now_ms, now_ms) if self.returns else ()
+            found += gaps.creation_warnings(
+                self.state, name, spec, now_ms, created=created, entries=gap
+            )
         stopped = rollback_review.of_stopped_runs(self.state, stored, spec) if stored else []
         found += stopped
         if stored is not None and not same_execution(stored.spec, spec):

@@ -18,9 +18,11 @@ from tocsin_node.service.history.definitions import Definitions
 from tocsin_node.service.history.erasing import Erasing
 from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.jobs._backfills import Backfills
+from tocsin_node.service.jobs._dismissals import Dismissals
 from tocsin_node.service.jobs._handled import HandledWork
 from tocsin_node.service.jobs._keys import GetRun, Keys
 from tocsin_node.service.jobs._losses import LossCounts
+from tocsin_node.service.jobs._repair_undone import UndoneRepairs
 from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
@@ -71,7 +73,8 @@ class JobService:
         self.ListUndone = stalls.undone.ListUndone
         self.MoveRuns = stalls.MoveRuns
         self.ReconcileRuns = self._copied(stalls.reconciling.ReconcileRuns)
-        self.DismissFailures = stalls.DismissFailures
+        self.DismissFailures = Dismissals(replica, slices, stalls.serving).DismissFailures
+        self.RepairUndone = UndoneRepairs(replica, slices, stalls.serving, reads.names).RepairUndone
 
         preview = JobPreview(replica, slices)
         self.PreviewFireTimes = preview.PreviewFireTimes

@@ -7,7 +7,7 @@ from itertools import islice
 
 from tocsin.v1 import overview_pb2 as pb
 from tocsin_node.core.model import CHILD_MARK, FINAL_STATES, LISTING, Job, Run, RunState
-from tocsin_node.core.rules.fan_out.children import is_done, names_of
+from tocsin_node.core.rules.fan_out.children import is_dismissed, is_done, names_of
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller
@@ -93,6 +93,8 @@ def _fill_cell(
     family = parent.stage.family
     if (child := state.runs.get(parent.name + CHILD_MARK + name)) is not None:
         cell.state, cell.stored = child.state.name.lower(), True
+    elif family is not None and is_dismissed(family, index):
+        cell.state = "unsuccessful"
     elif family is not None and is_done(family, index):
         cell.state = RunState.SUCCEEDED.name.lower()
     elif family is not None and index < family.created:

@@ -141,8 +141,8 @@ class RunChanges(ServiceBase):
         for item, row in zip(missing, rows, strict=True):
             if row is not None:
                 item.status.message = (
-                    f"run {row.name} is archived, so it cannot be retried; use tocsin job repair "
-                    "for a scheduled time, or tocsin job trigger with the run's input"
+                    f"run {row.name} is archived, so it cannot be retried; if it is listed as "
+                    "undone, job repair finishes it with its idempotency keys"
                 )
         return response
 
@@ -427,20 +427,21 @@ def _item_status(name: str, reason: Reason) -> Any:
         Reason.RUN_NOT_FOUND: f"no run {name}",
         Reason.RUN_FINISHED: f"run {name} has already ended",
         Reason.RUN_NOT_ENDED: f"run {name} has not ended, so it cannot be retried",
-        Reason.RUN_SUCCEEDED: f"run {name} has succeeded; trigger its job to run it again",
+        Reason.RUN_SUCCEEDED: f"run {name} has succeeded; a new run would repeat its work, with "
+        "new idempotency keys",
         Reason.RUN_SUPERSEDED: f"run {name} was superseded, and with overlap per_key only a key's "
         "newest input runs; retry the newest run, or trigger the key again",
         Reason.RUN_ERASED: f"the input of run {name} was erased after limits.run_retention; "
-        "trigger the job instead, or use job repair for a scheduled time",
+        "check what it has done, because a new run has new idempotency keys",
         Reason.RUN_LAPSED: f"run {name} missed its start deadline or was handled before a "
         "restore, so its occurrence is recorded as skipped; backfill that time instead, with "
         "--again if it was handled",
         Reason.RUN_IS_CHILD: f"run {name} is a child; retry {name.partition('@')[0]}, which "
         "repeats only the children that did not succeed",
         Reason.PARTS_CHANGED: f"run {name} has other parts or hosts than its job has now; retry "
-        "it with its own definition, or run the job again",
+        "it with its own definition",
         Reason.PARAMS_CHANGED: f"run {name} has values that its job's current parameters do not "
-        "allow; retry it with its own definition, or trigger the job again",
+        "allow; retry it with its own definition",
         Reason.SHARDS_TIED: f"the queue of run {name} now has a limit that this shard does not "
         "count; retry it with its job's current definition",
         Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending, or "

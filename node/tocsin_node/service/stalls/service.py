@@ -1,4 +1,4 @@
-"""The RPCs of JobService that list blocked and undone work, move runs and dismiss failures."""
+"""The RPCs of JobService that list blocked and undone work, and move runs."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Stalls(ServiceBase):
         super().__init__(replica)
         self._slices = slices
         self._sweeps = sweeps
-        self._serving = serving
+        self.serving = serving
         self._names = names
         self.reconciling = Reconciling(replica, slices, sweeps, names)
         self.central_paging = CentralPaging(replica)
@@ -75,7 +75,7 @@ class Stalls(ServiceBase):
         replica = self._replica
         now_ms = replica.clock.now_ms()
         is_admin = caller.has(Role.ADMIN)
-        return Diagnosis(replica.state, now_ms, self._serving, caller.sees, is_admin=is_admin)
+        return Diagnosis(replica.state, now_ms, self.serving, caller.sees, is_admin=is_admin)
 
     async def series(self) -> list[Metric]:
         state, now_ms = self._replica.state, self._replica.clock.now_ms()
@@ -120,7 +120,7 @@ class Stalls(ServiceBase):
             found = self._scripts.find(state, scope.batches(), pace, every_kind=every_kind)
             response = await by_namespace(found, shebangs.stall, scope, pace)
         elif request.failing:
-            problems = ProblemScan(state, now_ms, self._serving, caller)
+            problems = ProblemScan(state, now_ms, self.serving, caller)
             response = await failing.scan(state, problems, scope, pace)
         elif request.undone:
             response = await failed_work.scan(state, now_ms, scope, pace)
@@ -130,35 +130,13 @@ class Stalls(ServiceBase):
             await pace.run(unheard.scan())
             response = unheard.response()
         else:
-            survey = StallScan(state, now_ms, self._serving, scope)
+            survey = StallScan(state, now_ms, self.serving, scope)
             # One step may examine a thousand runs, so check whether to pause after every step.
             for _ in survey.scan(self._by_route):
                 await pace.pause_if_expired()
             response = survey.response()
         _convert.put_time(response.scan_time, now_ms)
         return response
-
-    async def DismissFailures(  # noqa: N802
-        self, request: job_pb2.DismissFailuresRequest, context: CallContext
-    ) -> job_pb2.DismissFailuresResponse:
-        faults, from_ms, to_ms = Violations(), None, None
-        name = admission.job_name(request.name, "name", faults)
-        if request.HasField("from_time"):
-            from_ms = admission.time_ms(request.from_time, "from_time", faults)
-        if request.HasField("to_time"):
-            to_ms = admission.time_ms(request.to_time, "to_time", faults)
-            if to_ms < (from_ms or 0) and not faults.found:
-                faults.add("to_time", "got a time before from_time")
-        key = self._key(
-            context, "DismissFailures", request.request_id, faults, name, from_ms, to_ms
-        )
-        faults.refuse_if_any()
-        await self._fresh(False, context)
-        require_job(self._replica.state, name)
-        self._require_schema(commands.DismissFailures.schema)
-        await self._execute(commands.DismissFailures(key, name, from_ms, to_ms), context)
-        state = self._replica.state
-        return job_pb2.DismissFailuresResponse(job=_convert.job(state, require_job(state, name)))
 
     async def MoveRuns(  # noqa: N802
         self, request: job_pb2.MoveRunsRequest, context: CallContext

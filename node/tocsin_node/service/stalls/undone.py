@@ -17,7 +17,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Kind
 from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.leader.stalls.stuck import Stuck, StuckRuns, Why
-from tocsin_node.planning import undone
+from tocsin_node.planning import advice, undone
 from tocsin_node.planning.undone import Row
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -226,6 +226,7 @@ class Reader:
                 parts,
                 len(parts),
                 quiet=first.is_quiet,
+                fix=_fix_of_stuck(self._state, shown),
             )
         return found
 
@@ -234,6 +235,11 @@ class Reader:
         if run is not None:
             return self._caller.is_hidden(state, run)
         return state.access.is_earlier(row.job, row.time_ms) and not self._caller.has(Role.ADMIN)
+
+
+def _fix_of_stuck(state: State, stuck: list[Stuck]) -> str:
+    run = next((each.run for each in stuck if each.can_restart), None)
+    return advice.for_waiting(stuck[0].run.job) if run is None else advice.for_stuck(state, run)
 
 
 def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
@@ -249,6 +255,7 @@ def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
         before_upgrade=row.is_earlier,
         running=row.is_running,
         created_jobs=row.entry.created if row.entry else (),
+        fix=row.fix or advice.for_row(state, row),
     )
     put_time(work.since_time, row.time_ms)
     if row.period is not None:

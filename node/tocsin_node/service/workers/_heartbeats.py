@@ -127,6 +127,6 @@ class Heartbeats:
             # Check the lease again, because it may have ended since it was renewed.
             if not kept or not holds(run, token, heard.instance_id):
                 ack.lost.append(lease)
-            elif runs[run].cancel_requested:
+            elif runs[run].stage.must_stop:
                 ack.cancels.add(lease=lease, reason=runs[run].reason)
         return ack

@@ -7,7 +7,7 @@ from typing import Any
 
 from tocsin_node.core import command as commands
 from tocsin_node.core.access import AccessEvent, Actor
-from tocsin_node.core.model import manual_run_name
+from tocsin_node.core.model import CHILD_MARK, manual_run_name
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.store.state import State
@@ -20,6 +20,7 @@ _ADMINISTRATIVE = (
     commands.RemoveHost,
 )
 _ABOUT_RUNS = (commands.CancelRuns, commands.RetryRuns, commands.SweepRuns, commands.MoveRuns)
+_DISMISSALS = (commands.DismissFailures, commands.DismissRuns)
 
 
 def apply_as(
@@ -58,6 +59,7 @@ def apply_as(
                     f"{team}/access: {target}" if team else target,
                     administrative,
                     session.display_name if session else "",
+                    command.note if isinstance(command, _DISMISSALS) else "",
                 ),
                 state.schema,
             )
@@ -75,6 +77,11 @@ def _targets(state: State, command: commands.Command, value: Any) -> Iterable[st
         return [command.name] if value.is_first_change else []
     if isinstance(command, commands.CancelKey):
         return list(value.names)
+    if isinstance(command, commands.RepairRuns):
+        return list(value)
+    if isinstance(command, commands.DismissRuns):
+        suffix = command.part and CHILD_MARK + command.part
+        return [each.run + suffix for each in value]
     if isinstance(command, commands.ApplyAccess):
         return list(value)
     if isinstance(command, commands.CreateJobs) and isinstance(value, str):

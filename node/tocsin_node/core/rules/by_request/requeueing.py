@@ -66,6 +66,7 @@ def anew(state: State, run: Run) -> Run:
         timeout_stop_time_ms=0,
         timeout_stopped_ms=0,
         cancel_requested=False,
+        is_restarting=False,
         is_handled=False,
         reason="",
         end_time_ms=None,

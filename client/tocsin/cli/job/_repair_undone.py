@@ -1,0 +1,152 @@
+"""`tocsin job repair` without --from: finishes the list of undone work, and follows it."""
+
+from __future__ import annotations
+
+import functools
+import time
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import click
+
+from tocsin import _advice
+from tocsin._specs.times import shown_instant
+from tocsin.cli import _output, _plan
+from tocsin.cli._attempts import FailedAttempts
+from tocsin.cli._json import as_json
+from tocsin.cli._names import check_namespace
+from tocsin.cli._options import Settings
+from tocsin.cli.job.backfill import note_blocked
+from tocsin.types import RepairPlan, RepairStep
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+WATCH_EVERY_S = 1.0
+STALLS_EVERY = 5  # polls without progress between two looks at what blocks the jobs
+EXIT_INCOMPLETE = 10  # as for an awaited run that failed
+STEPS_SHOWN = 20
+
+_TO_DO = ("restart", "retry", "backfill")
+_LEFT = {"wait": "in progress", "refuse": "not repaired", "leave": "left alone"}
+
+
+def repair(
+    settings: Settings, scope: str, *, run: str, gap: bool, dry_run: bool, yes: bool, no_wait: bool
+) -> None:
+    with settings.client() as client:
+        if scope.endswith("/"):
+            check_namespace(client, scope[:-1])
+        request = functools.partial(client.repair_undone, scope, run=run, gap=gap)
+        survey = functools.partial(request, validate_only=True)
+        found = survey()
+        # As with --from, a script needs no --yes, unless there is something to check first.
+        is_risky = gap or bool(found.notes)
+        _plan.review(
+            _plan_lines(found), yes=yes or dry_run, warnings=found.notes, required=is_risky
+        )
+        noted = found.notes if found.run_count else ()
+        failures, started = FailedAttempts(datetime.now(UTC)), found
+        if found.run_count and not dry_run:
+            started = request()
+            found = survey()
+        if not (dry_run or no_wait):
+            jobs = {step.job for step in started.steps if step.action in _TO_DO}
+            found = _follow(client, survey, found, jobs, failures)
+    for note in found.notes:
+        if note not in noted and note != _advice.STOPPED_ATTEMPT:
+            _output.note(f"warning: {note}")
+    lines = _dry_run_lines(scope, found) if dry_run else _outcome_lines(scope, started, found)
+    _output.show_object(
+        settings,
+        lambda: as_json(found),
+        name=found.parent,
+        text=lambda: click.echo("\n".join(map(_output.safe, lines))),
+    )
+    is_under_way = found.in_progress and all(step.action != "refuse" for step in found.steps)
+    if not (dry_run or found.complete or is_under_way):
+        click.get_current_context().exit(EXIT_INCOMPLETE)
+
+
+def _plan_lines(plan: RepairPlan) -> Iterator[str]:
+    if not plan.run_count:
+        return
+    steps = [step for step in plan.steps if step.action in _TO_DO]
+    for step in steps[:STEPS_SHOWN]:
+        yield f"{step.action} {_work(step)}"
+    if len(steps) > STEPS_SHOWN:
+        yield "and more"
+    yield _advice.plan_summary(plan)
+
+
+def _follow(
+    client: Client,
+    survey: Callable[[], RepairPlan],
+    found: RepairPlan,
+    jobs: set[str],
+    failures: FailedAttempts,
+) -> RepairPlan:
+    """Prints failed attempts and what blocks the work, until nothing more can run."""
+    idle_count, causes = 0, dict[str, list[str]]()
+    try:
+        while found.in_progress:
+            time.sleep(WATCH_EVERY_S)
+            before, found = found, survey()
+            running = sorted({step.job for step in before.steps if step.action == "wait"})
+            failures.poll(client, running)
+            jobs.difference_update(running)
+            idle_count = idle_count + 1 if found.steps == before.steps else 0
+            if idle_count % STALLS_EVERY == 1:
+                for name in running:
+                    causes[name] = note_blocked(client, name, causes.get(name, []))
+    except KeyboardInterrupt:
+        _output.note("the repair continues in the cluster; repeat this command to follow it")
+        raise
+    failures.poll(client, sorted(jobs))  # Their runs ended before the first survey.
+    return found
+
+
+def _dry_run_lines(scope: str, plan: RepairPlan) -> list[str]:
+    head = f"would start {_advice.counted(plan.run_count, 'run')}"
+    left = [step for step in plan.steps if step.action in _LEFT]
+    return [f"{scope}: {head if plan.run_count else 'nothing to run'}", *_left_lines(left)]
+
+
+def _outcome_lines(scope: str, started: RepairPlan, found: RepairPlan) -> list[str]:
+    runs = _advice.counted(started.run_count, "run")
+    if found.in_progress:
+        head = f"started {runs}" if started.run_count else "in progress"
+    elif not found.complete:
+        head = "incomplete"
+    elif started.run_count:
+        head = f"finished {runs}"
+        if started.followers:
+            head += f"; next: {', '.join(started.followers)}"
+    else:
+        head = "nothing to repair" if started.complete else "finished"
+    return [f"{scope}: {head}", *_left_lines(list(found.steps))]
+
+
+def _left_lines(steps: list[RepairStep]) -> Iterator[str]:
+    for step in steps[:STEPS_SHOWN]:
+        why = f": {step.reason}" if step.reason else ""
+        yield f"  {_work(step)}: {_LEFT.get(step.action, 'still undone')}{why}"
+    if len(steps) > STEPS_SHOWN:
+        namespace = steps[0].job.partition("/")[0]
+        yield f"  and more: {_advice.listing(f'{namespace}/')}"
+
+
+def _work(step: RepairStep) -> str:
+    """As in `pay/bill 2027-01-02 01:00:00Z (globex)`."""
+    if step.from_time is None:
+        words = step.run or step.job
+    elif step.from_time == step.to_time:
+        words = f"{step.job} {shown_instant(step.from_time)}"
+    else:
+        times = f"{shown_instant(step.from_time)} to {shown_instant(step.to_time)}"
+        words = f"{step.job} {times}, {_advice.counted(step.time_count, 'time')}"
+    if not step.parts:
+        return words
+    more = step.part_count - len(step.parts)
+    return f"{words} ({', '.join(step.parts)}{f' and {more} more' if more else ''})"

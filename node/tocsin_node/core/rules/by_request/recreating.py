@@ -1,0 +1,136 @@
+"""Rebuilds the run of an entry of undone work, so that it does only what the entry has left.
+
+The run gets its old name and job uid, which make its idempotency key and those of its parts.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core import shares
+from tocsin_node.core.model import (
+    Cause,
+    Extra,
+    Family,
+    Job,
+    Origin,
+    Run,
+    RunState,
+    changed,
+    new_run,
+)
+from tocsin_node.core.result import Reason
+from tocsin_node.core.rules.by_request import params, requeueing
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.store.runs import put_run, retire_run
+from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry, Kind, split_of
+
+
+def is_needed(run: Run | None) -> bool:
+    """Whether an entry's run is gone, or has lost what a plain retry needs."""
+    return run is None or run.state is RunState.SUCCEEDED or run.stage.extra is Extra.AGED_INPUT
+
+
+def refusal(state: State, job: Job, entry: Entry) -> Reason | None:
+    """Why an entry's run cannot be rebuilt; None if it can."""
+    if entry.period is None and entry.cause is not Cause.FIXED_DELAY:
+        return Reason.RUN_NOT_FOUND  # Only the run had the input of its trigger.
+    if entry.split != split_of(job.template):
+        return Reason.PARTS_CHANGED
+    if entry.done_count and not entry.parts:
+        return Reason.RUN_ERASED
+    if params.required(job.template):
+        return Reason.PARAMS_CHANGED
+    if entry.run in state.families.orphans:
+        return Reason.BLOCKED  # The next entries evict the old children.
+    return None
+
+
+def can_finish_parts(state: State, job: Job, entry: Entry) -> bool:
+    """Whether an unsuccessful run is gone, and its entry can replace it."""
+    if not entry.parts or entry.kind is Kind.TOLERATED:
+        return False
+    return is_needed(state.runs.get(entry.run)) and refusal(state, job, entry) is None
+
+
+def has_room(state: State, entry: Entry) -> bool:
+    return capacity.refusal(state, shares.PENDING_RUNS, entry.run) is None
+
+
+def start(state: State, job: Job, entry: Entry) -> None:
+    """Stores the pending run of an entry for which `refusal` is None."""
+    old = state.runs.get(entry.run)
+    if old is None or old.stage.extra:
+        replace_gone(state, pending(state, job, entry))
+        return
+    # The run has succeeded without some parts. Its other children stay on record.
+    origin = replace(old.origin, parts=entry.parts)
+    reopened = changed(replace(old, origin=origin), family=_family(job, entry))
+    requeueing.requeue(state, reopened, current_definition=True)
+
+
+def replace_gone(state: State, run: Run) -> None:
+    """Stores a rebuilt run, in place of any aged one."""
+    if run.name in state.runs:
+        retire_run(state, run.name, is_replaced=True)
+    put_run(state, run)
+
+
+def pending(state: State, job: Job, entry: Entry) -> Run:
+    """The entry's run with the job's current definition, as after a manual retry."""
+    run = new_run(job, entry.run, _origin(state, job, entry))
+    has_met_needs = entry.kind is Kind.TOLERATED
+    return changed(
+        run,
+        hand_retry_count=entry.hand_retry_count + 1,
+        due_since_ms=state.time_ms,
+        released_to_ms=(run.covers_to_ms or 0) if has_met_needs else 0,
+        family=_family(job, entry),
+    )
+
+
+def _origin(state: State, job: Job, entry: Entry) -> Origin:
+    origin = Origin(
+        entry.cause or Cause.BACKFILL,
+        nominal_time_ms=None,
+        due_time_ms=state.time_ms,
+        create_time_ms=state.time_ms,
+        create_index=state.index,
+        upstream=entry.upstream,
+        parts=entry.parts if job.template.is_listed else "",
+        key_uid=0 if entry.uid == job.uid else entry.uid,
+    )
+    period = entry.period
+    if period is None or entry.cause is Cause.AFTER:
+        return replace(origin, inherited=period)
+    return replace(
+        origin,
+        nominal_time_ms=period.nominal_time_ms,
+        covers_from_ms=period.from_ms,
+        covers_to_ms=period.to_ms,
+        covers_count=period.count,
+    )
+
+
+def _family(job: Job, entry: Entry) -> Family | None:
+    """A tally in which only the entry's parts are left. None if the run begins from the start."""
+    fan_out, names = job.template.fan_out, entry.part_names
+    if fan_out is None or not names:
+        return None
+    if fan_out.count and not fan_out.is_listed:
+        labels, left = fan_out.names or map(str, range(fan_out.count)), set(names)
+        done = (index for index, label in enumerate(labels) if label not in left)
+        return children.with_successes(_blank(fan_out.count), done)
+    return replace(
+        _blank(len(names)),
+        hosts=() if fan_out.is_listed else names,
+        has_list=fan_out.is_listed,
+        unnamed=entry.done_count,
+        had_succeeded=entry.kind is Kind.TOLERATED,
+    )
+
+
+def _blank(count: int) -> Family:
+    return Family(count, bytes((count + 7) // 8))

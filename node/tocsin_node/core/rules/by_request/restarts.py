@@ -1,0 +1,29 @@
+"""Stops the attempt of a stuck run, and retries the run once that attempt has ended.
+
+The run does not end in between. It therefore keeps its checkpoint, starts no other job and raises
+no event, and a new leader needs only the run's mark to continue. A cancellation overrides the mark.
+"""
+
+from __future__ import annotations
+
+from tocsin_node.core.model import Run, changed
+from tocsin_node.core.rules.by_request import params, requeueing
+from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.store.state import State
+
+STOPPING = "a repair is stopping this attempt, and then retries the run"
+
+
+def begin(state: State, run: Run) -> None:
+    if run.lease is None:
+        retry(state, run)
+    else:
+        put_run(state, changed(run, is_restarting=True, reason=STOPPING, revision=state.index))
+
+
+def retry(state: State, run: Run) -> None:
+    """Gives a waiting run all its attempts, and its job's current definition if that fits."""
+    if state.job(run.job) is None or params.cannot_change_definition(state, run):
+        requeueing.requeue(state, run, current_definition=False)
+    else:
+        requeueing.restart(state, run)

@@ -1,0 +1,181 @@
+"""Chooses what to tell a team about undone work, from the state.
+
+Advice that starts with `tocsin ` is a whole command. It repeats no success and changes no
+idempotency key. Where that is not certain, the advice says what to check, and has no such command.
+tocsin/_advice.py has the commands' words.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tocsin import _advice
+from tocsin_node.core import schemas
+from tocsin_node.core.model import Job, Run
+from tocsin_node.core.result import Reason
+from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.by_request import cancel_retry, finishing
+from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry, Kind
+from tocsin_node.planning.needs import time_text
+from tocsin_node.planning.undone import Row
+
+_THEN_DISMISS = "do what is still needed by hand, and then dismiss it"
+_REFUSALS = {
+    Reason.RUN_NOT_FOUND: f"its run is gone, with the input of its trigger; {_THEN_DISMISS}",
+    Reason.RUN_ERASED: (
+        "the names of its unfinished parts, or its input, were erased after limits.run_retention; "
+        f"check what was done, {_THEN_DISMISS}"
+    ),
+    Reason.PARTS_CHANGED: (
+        "the job's parts or hosts have changed, so a repair could repeat work under new keys; "
+        f"restore the earlier parts, or check what was done, {_THEN_DISMISS}"
+    ),
+    Reason.PARAMS_CHANGED: "its input does not fit the job's parameters; correct them first",
+    Reason.RUN_SUPERSEDED: "its key has a newer run, so it cannot run again; dismiss it",
+    Reason.RUN_SUCCEEDED: "its run has succeeded; dismiss it",
+    Reason.QUOTA_EXCEEDED: "too many runs are pending; repeat the repair when there is room",
+    Reason.BLOCKED: "its old parts are being evicted; repeat the repair",
+}
+_LASTING = frozenset(_REFUSALS) - {Reason.QUOTA_EXCEEDED, Reason.BLOCKED}
+OLDER = f"the list has kept only a count of this work; check the job's history, {_THEN_DISMISS}"
+SUPERSEDED = "check why its key is set again faster than its runs can finish"
+DROPPED = f"these failed runs were evicted with their input; check the logs, {_THEN_DISMISS}"
+
+
+def has_list(state: State) -> bool:
+    return state.schema >= schemas.UNDONE_WORK
+
+
+def as_suffix(fix: str) -> str:
+    """Advice as the end of a sentence about its cause."""
+    if fix.startswith("tocsin "):
+        return f"; run: {fix}"
+    return f"; {fix}" if fix else ""
+
+
+def for_stuck(state: State, run: Run, *others: Run) -> str:
+    """Stops stuck runs or parts, and gets their work done. It covers only the first run's job."""
+    whole = _whole(run)
+    if has_list(state):
+        is_alone = all(_whole(other) == whole for other in others if other.job == run.job)
+        return _advice.repair(run.job, whole if is_alone else "")
+    return (
+        f"cancel it with tocsin run cancel {run.name}, and once {whole} has ended, finish its "
+        f"work with tocsin run retry {whole}"
+    )
+
+
+def _whole(run: Run) -> str:
+    return run.name if run.origin.child is None else run.origin.child.parent
+
+
+def for_waiting(job: str) -> str:
+    """For a listed run that has no attempt which a repair should stop."""
+    return f"there is no attempt to stop; to see why it takes so long, run tocsin job get {job}"
+
+
+def for_slow(run: str) -> str:
+    """For a run that holds up other work, but has not itself taken too long."""
+    return (
+        f"check whether {run} is making progress; if it hangs, it will be listed as undone work of "
+        "its job, which a repair then finishes"
+    )
+
+
+def for_failure(state: State, job: str, run: str) -> str:
+    """Gets the work of a failed run done. The run may have been evicted."""
+    stored = state.runs.get(run)
+    if (entry := undone.entry_of_run(state, job, run)) is not None:
+        return for_entry(state, state.jobs[job], entry)
+    if stored is not None and failed_runs.is_listed(state, stored):
+        return for_listed_run(state, state.jobs[job], stored, None)
+    return for_unlisted_run(state, run)
+
+
+def for_unlisted_run(state: State, run: str) -> str:
+    """For a run from before the upgrade, or one that was dismissed."""
+    stored = state.runs.get(run)
+    if stored is None or cancel_retry.cannot_retry(state, run) in _LASTING:
+        return f"check what run {run} has done; it cannot be retried, and a new run has new keys"
+    is_outdated = stored.version != state.jobs[stored.job].version
+    if is_outdated and cancel_retry.cannot_retry(state, run, current_definition=True) is None:
+        return f"tocsin run retry {run} --current"
+    return f"tocsin run retry {run}"
+
+
+def for_times(state: State, job: str, first_ms: int, last_ms: int) -> str:
+    """Gets unsuccessful scheduled times done."""
+    if (entry := undone.entry_at(state, job, first_ms)) is None:
+        return _advice.repair_period(job, time_text(first_ms), time_text(last_ms))
+    own = for_entry(state, state.jobs[job], entry)
+    is_one_run = entry.has(last_ms) or not own.startswith("tocsin ")
+    return own if is_one_run else _advice.repair(job)
+
+
+def for_row(state: State, row: Row) -> str:
+    """For a row of the list that is not stuck. It is empty if the row's job is gone."""
+    if (job := state.job(row.job)) is None:
+        return ""
+    if row.entry is not None:
+        return for_entry(state, job, row.entry)
+    if row.kind is Kind.DROPPED:
+        return DROPPED
+    if not row.is_earlier:
+        return for_listed_run(state, job, state.runs.get(row.run), None)
+    if row.period is None:
+        return for_unlisted_run(state, row.run)
+    first, last = time_text(row.period.from_ms), time_text(row.period.to_ms)
+    return _advice.repair_period(job.name, first, last)
+
+
+def for_entry(state: State, job: Job, entry: Entry) -> str:
+    if entry.kind is Kind.OLDER:
+        return OLDER
+    if entry.kind is Kind.GAP:
+        return for_gap(job.name, entry.created)
+    if not entry.run:
+        return _advice.repair(job.name)
+    return for_listed_run(state, job, state.runs.get(entry.run), entry)
+
+
+def for_listed_run(state: State, job: Job, run: Run | None, entry: Entry | None) -> str:
+    if (reason := finishing.refusal(state, job, run, entry)) in _LASTING:
+        return why_refused(reason)
+    return _advice.repair(job.name, run.name if run else entry.run if entry else "")
+
+
+def why_refused(reason: Reason | None) -> str:
+    return _REFUSALS.get(reason, f"it cannot be retried ({reason})") if reason else ""
+
+
+def for_gap(job: str, created: Sequence[str]) -> str:
+    """For listed times at which a job was deleted. Under another name, they had other keys."""
+    if created:
+        return (
+            f"the deploy that deleted it created {', '.join(created)}, which may have done that "
+            "work; check that, and then either dismiss these times or repair them with --gap"
+        )
+    return f"if no other job has done that work, run: {_advice.repair(job, gap=True)}"
+
+
+def for_unlisted_gap(created: Sequence[str], *, can_backfill: bool) -> str:
+    """For a gap of a latest-only job, a dismissed one, or one from before the upgrade.
+
+    Args:
+        can_backfill: a backfill would run these times, and no upstream job.
+    """
+    other = " or ".join(created) or "another job"
+    how = "backfill those times with --again" if can_backfill else "do it by hand"
+    return f"if that work is still needed, check that {other} has not done it, and then {how}"
+
+
+def for_dropped_work(state: State, job: str) -> str:
+    """For work that a policy has skipped or replaced, when no run has succeeded since."""
+    if any(entry.kind is Kind.SKIPPED for entry in undone.entries(state, job)):
+        return _advice.repair(job)
+    return (
+        "check why its runs start late or take so long; the next success ends this report, and so "
+        f"does {_advice.dismiss(job)}"
+    )

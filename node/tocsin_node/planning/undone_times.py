@@ -1,0 +1,128 @@
+"""Lists the times of an entry of undone work that has no run: skipped times, or a gap.
+
+An entry stores only its period and count, because the state machine cannot evaluate schedules.
+Generators yield between small steps, and the state may change during each pause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+
+from tocsin_node.core.model import Condition, Job, Period, RunState, ScheduleKind, namespace_of
+from tocsin_node.core.rules.pipelines.backfill import Order
+from tocsin_node.core.store.results import ResultReader
+from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry, Kind
+from tocsin_node.planning.backfill import candidates
+from tocsin_node.planning.downstream import RUNS_MAX
+from tocsin_node.planning.states import JobStates
+
+_DONE = ("succeeded", "handled")
+_NOT_DONE = ("failed", "cancelled", "skipped", "missed", "unknown", "excluded")
+_CHANGED = (
+    "the job's schedule no longer has these times; do what is still needed by hand, and then "
+    "dismiss them"
+)
+
+
+@dataclass(slots=True)
+class Found:
+    """The times of one entry.
+
+    Attributes:
+        all_times: every time in its period, up to a bound that exceeds the runs of one repair.
+        times: those that are undone and may get a run, unless they have one now.
+        upstream: for a job without a schedule, the job from which it inherits them.
+        problem: what to tell the user if `times` is empty.
+    """
+
+    all_times: list[int] = field(default_factory=list)
+    times: list[int] = field(default_factory=list)
+    upstream: str = ""
+    upstream_is_busy: bool = False  # an unfinished upstream run will start one of the others
+    problem: str = _CHANGED
+
+
+class UndoneTimes:
+    """Reads the times of one job's entries. It caches results, so create one for each plan."""
+
+    def __init__(self, state: State, job: Job) -> None:
+        self._state, self._job = state, job
+        self._states: dict[str, JobStates] = {}
+
+    def of(self, entry: Entry) -> Generator[None, None, Found]:
+        period = entry.period
+        if period is None or self._state.job(self._job.name) is None:
+            return Found()
+        if not self._job.template.schedules:
+            return (yield from self._inherited(entry, period))
+        found = Found()
+        if entry.kind is Kind.GAP or period.from_ms <= self._state.ledger[self._job.name].floor_ms:
+            found.all_times = yield from self._of_schedule(entry, period)
+        else:
+            states = yield from self._states_of(self._job)
+            for each in islice(states.times(period.from_ms, period.to_ms), 2 * RUNS_MAX):
+                if each.state != "excluded":
+                    found.all_times.append(each.time_ms)
+                yield
+        results = ResultReader(self._state, self._job)
+        for time_ms in found.all_times:
+            if entry.has(time_ms) and results.at(time_ms) is not RunState.SUCCEEDED:
+                found.times.append(time_ms)
+            yield
+        return found
+
+    def _states_of(self, job: Job) -> Generator[None, None, JobStates]:
+        if job.name not in self._states:
+            self._states[job.name] = JobStates(self._state, job)
+            yield from self._states[job.name].load()
+        return self._states[job.name]
+
+    def _of_schedule(self, entry: Entry, period: Period) -> Generator[None, None, list[int]]:
+        """The times that the ledger lacks. They are known only if the schedule still has them."""
+        if entry.is_exact and period.count == 1:
+            return [period.from_ms]
+        times = []
+        for time_ms in islice(self._scheduled(period), 2 * RUNS_MAX):
+            times.append(time_ms)
+            yield
+        ends = times[:1] + times[-1:]
+        fits = len(times) == period.count and ends == [period.from_ms, period.to_ms]
+        return times if fits or not entry.is_exact else []
+
+    def _scheduled(self, period: Period) -> Iterator[int]:
+        schedules = self._job.template.schedules
+        only = schedules[0] if len(schedules) == 1 else None
+        if only and only.kind is ScheduleKind.EVERY and not only.start_time_ms:
+            # Such an interval counts from the job's creation, which a deletion changes.
+            step_ms = only.every_ms
+            if (period.from_ms - self._job.anchor_time_ms) % step_ms:
+                return iter(range(period.from_ms, period.to_ms + 1, step_ms))
+        order = Order(self._job.name, period.from_ms, period.to_ms, 1, again="all")
+        found = candidates(self._state, order, period.from_ms - 1)
+        return (time_ms for time_ms, _, is_allowed in found if is_allowed)
+
+    def _inherited(self, entry: Entry, period: Period) -> Generator[None, None, Found]:
+        """A follower may run only for the times that its upstream job has done."""
+        own = namespace_of(self._job.name)
+        inputs = (each for each in self._job.template.after if namespace_of(each.job) == own)
+        after = next((each for each in inputs if each.condition is not Condition.FAILURE), None)
+        upstream = self._state.job(after.job) if after else None
+        if after is None or upstream is None:
+            return Found()
+        problem = f"{upstream.name} has not succeeded for these times; repair that job first"
+        found = Found(upstream=upstream.name, problem=problem)
+        starting = (*_DONE, "failed", "cancelled") if after.condition is Condition.ANY else _DONE
+        states = yield from self._states_of(upstream)
+        for each in islice(states.times(period.from_ms, period.to_ms), 2 * RUNS_MAX):
+            yield
+            if each.state == "excluded" or found.all_times[-1:] == [each.time_ms]:
+                continue
+            found.all_times.append(each.time_ms)
+            if entry.has(each.time_ms) and each.state in starting:
+                found.times.append(each.time_ms)
+            elif entry.has(each.time_ms) and each.state not in _NOT_DONE:
+                found.upstream_is_busy = True
+        return found

@@ -1,0 +1,232 @@
+"""Decides what `job repair` without `--from` does about each row of a job's undone work.
+
+The plan and the progress of a repair are the same survey, made before and after it begins.
+Generators yield between small steps, and the state may change during each pause.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Generator, Iterator
+from dataclasses import dataclass, field
+from itertools import groupby
+
+from tocsin_node.core.command import CountedTimes
+from tocsin_node.core.model import Job, Period, Run
+from tocsin_node.core.result import Reason
+from tocsin_node.core.rules.by_request import finishing
+from tocsin_node.core.rules.hooks import stops
+from tocsin_node.core.rules.kernel import checks
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import TIMES_MAX, Entry, Kind
+from tocsin_node.leader.stalls.stuck import Stuck, StuckRuns, Why
+from tocsin_node.planning import advice, undone
+from tocsin_node.planning.causes import Causes
+from tocsin_node.planning.downstream import RUNS_MAX
+from tocsin_node.planning.undone import Row
+from tocsin_node.planning.undone_times import UndoneTimes
+from tocsin_node.service.access.caller import Caller
+
+_TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
+
+
+class Action(enum.StrEnum):
+    RESTART = "restart"
+    RETRY = "retry"
+    BACKFILL = "backfill"
+    WAIT = "wait"
+    REFUSE = "refuse"
+    LEAVE = "leave"
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    row: Row
+    action: Action
+    reason: str = ""  # if it differs from the row's
+    run_count: int = 0
+    stop_count: int = 0
+    is_moving: bool = False  # the work runs, or can start without further action
+
+
+@dataclass(slots=True)
+class JobWork:
+    """What the commands of a repair must do for one job."""
+
+    job: Job
+    stuck: list[tuple[str, int]] = field(default_factory=list)
+    runs: list[str] = field(default_factory=list)
+    times: list[int] = field(default_factory=list)  # its own, which have no run to retry
+    upstream: str = ""
+    after_times: list[int] = field(default_factory=list)  # inherited from `upstream`, in a gap
+    counted: list[CountedTimes] = field(default_factory=list)
+
+    @property
+    def size(self) -> int:
+        return len(self.stuck) + len(self.runs) + len(self.times) + len(self.after_times)
+
+
+class JobPlanner:
+    """Plans the repair of one job. `work` is complete once `steps` has ended.
+
+    Args:
+        room: how many more runs the repair may start.
+        gap: whether to run the times at which the job was deleted.
+    """
+
+    def __init__(
+        self, state: State, job: Job, caller: Caller, stuck: StuckRuns, *, room: int, gap: bool
+    ) -> None:
+        self._state, self._job, self._caller = state, job, caller
+        self._room, self._gap = room, gap
+        self._busy = finishing.Busy(state, job)
+        self._times = UndoneTimes(state, job)
+        self._causes = Causes(state)
+        self._stuck: dict[str, list[Stuck]] = {}
+        for each in stuck.of(job):
+            if not caller.is_hidden(state, each.run):
+                self._stuck.setdefault(each.whole, []).append(each)
+        self.work = JobWork(job)
+
+    def steps(self, only: set[str] | None = None) -> Iterator[Step | None]:
+        """Yields a step for each row, or for those of the runs in `only`."""
+        unlisted = dict(self._stuck)
+        for row in undone.rows(self._state, self._job):
+            run = self._state.runs.get(row.run)
+            is_hidden = run is not None and self._caller.is_hidden(self._state, run)
+            if is_hidden or (only is not None and row.run not in only):
+                yield None
+                continue
+            stuck = unlisted.pop(row.run, [])
+            if any(each.can_restart for each in stuck):
+                yield self._of_stuck(stuck)
+            else:
+                yield (yield from self._of_row(row))
+        for whole, stuck in unlisted.items():
+            if only is None or whole in only:
+                yield self._of_stuck(stuck)
+
+    def _of_stuck(self, stuck: list[Stuck]) -> Step:
+        """The step for one run. `stuck` has the run itself, or some of its parts."""
+        loud = [each for each in stuck if each.can_restart]
+        row = _stuck_row(self._job, loud or stuck)
+        if all(each.is_quiet for each in stuck):
+            is_moving = stuck[0].why is Why.MOVING
+            why = "its progress still rises" if is_moving else "its retry policy has attempts left"
+            return Step(row, Action.LEAVE, why)
+        if not loud:
+            return Step(row, Action.REFUSE, advice.for_waiting(row.job))
+        runs = [each.run for each in loud if not each.run.stage.must_stop]
+        if not runs:
+            return Step(row, Action.WAIT, "its attempt is being stopped", is_moving=True)
+        self.work.stuck += ((run.name, run.hand_retry_count) for run in runs)
+        stop_count = sum(run.lease is not None for run in runs)
+        return Step(row, Action.RESTART, run_count=1, stop_count=stop_count)
+
+    def _of_row(self, row: Row) -> Generator[None, None, Step]:
+        if row.is_earlier:
+            why = f"it is from before the upgrade to 0.9.0; {advice.for_row(self._state, row)}"
+            return Step(row, Action.LEAVE, why)
+        if row.kind in (Kind.OLDER, Kind.DROPPED):
+            return Step(row, Action.REFUSE, advice.OLDER if row.entry else advice.DROPPED)
+        if self._is_withdrawn():
+            return Step(row, Action.REFUSE, "a deploy has removed the job; define it again first")
+        if row.entry is not None and not row.run:
+            return (yield from self._of_times(row, row.entry))
+        return self._of_run(row)
+
+    def _is_withdrawn(self) -> bool:
+        name = self._job.name
+        return holds.is_removed(self._state, name) and holds.is_holding(self._state, name)
+
+    def _of_run(self, row: Row) -> Step:
+        run, entry = self._state.runs.get(row.run), row.entry
+        if run is not None and not checks.ended(run):
+            return self._waiting(row, run)
+        if entry is not None and entry.period is not None and self._busy.has_entry(entry):
+            other = self._busy.run_at(entry.period.nominal_time_ms, entry.upstream_job)
+            return self._waiting(row, other)
+        if entry is not None and entry.period and not entry.has(entry.period.nominal_time_ms):
+            why = "another run has done its own time, so a retry would repeat that; backfill the "
+            return Step(row, Action.REFUSE, why + "other times that it covered with --again")
+        reason = finishing.refusal(self._state, self._job, run, entry)
+        if reason is Reason.RUN_LAPSED and row.period is not None:
+            return self._backfill(row, [row.period.nominal_time_ms])
+        if reason is not None:
+            return Step(row, Action.REFUSE, advice.why_refused(reason))
+        if self.work.size >= self._room:
+            return Step(row, Action.REFUSE, _TOO_MANY)
+        self.work.runs.append(row.run)
+        return Step(row, Action.RETRY, run_count=1)
+
+    def _of_times(self, row: Row, entry: Entry) -> Generator[None, None, Step]:
+        """The step for skipped times, or for a gap."""
+        found = yield from self._times.of(entry)
+        busy, wanted = list[int](), list[int]()
+        for time_ms in found.times:
+            (busy if self._busy.has(time_ms, found.upstream) else wanted).append(time_ms)
+            yield
+        if busy and not (wanted and (self._gap or entry.kind is not Kind.GAP)):
+            return self._waiting(row, self._busy.run_at(busy[0], found.upstream))
+        if found.upstream_is_busy and not wanted:
+            return Step(row, Action.WAIT, f"it follows {found.upstream}", is_moving=True)
+        if entry.kind is Kind.GAP and not self._gap:
+            return Step(row, Action.REFUSE, advice.for_gap(row.job, entry.created))
+        if not wanted:
+            return Step(row, Action.REFUSE, found.problem)
+        step = self._backfill(row, wanted, found.upstream)
+        if not entry.is_exact:
+            self.work.counted += _counted(found.all_times, set(wanted[: step.run_count]))
+        return step
+
+    def _backfill(self, row: Row, times: list[int], upstream: str = "") -> Step:
+        if (refused := reruns.params_refusal(self._state, row.job)) is not None:
+            return Step(row, Action.REFUSE, refused.message)
+        if not (times := times[: max(0, self._room - self.work.size)]):
+            return Step(row, Action.REFUSE, _TOO_MANY)
+        if upstream:
+            self.work.upstream = upstream
+            self.work.after_times += times
+        else:
+            self.work.times += times
+        return Step(row, Action.BACKFILL, run_count=len(times))
+
+    def _waiting(self, row: Row, run: Run | None) -> Step:
+        """The step for work that has an unfinished run, or that a repair will give one (None)."""
+        why = self._obstacle(run)
+        return Step(row, Action.WAIT, why or "it has not finished", is_moving=not why)
+
+    def _obstacle(self, run: Run | None) -> str:
+        """What a person must remove before the work can continue; "" if nothing."""
+        state, name = self._state, self._job.name
+        if holds.is_holding(state, name) and (run is None or holds.has_waiting_work(state, run)):
+            return f"the job is held; to release it: tocsin job resume {name}"
+        if run is None or run.name not in state.waiting:
+            return ""
+        if (stop := stops.first(state, run)) is not None and stop.needs_person:
+            return stop.message(state, run)
+        if run.awaits_needs and self._causes.of_run(run, self._caller.sees) is not None:
+            return self._causes.explain(run, self._caller.sees)
+        return ""
+
+
+def _stuck_row(job: Job, stuck: list[Stuck]) -> Row:
+    first = stuck[0]
+    parts = tuple(each.run.part_name for each in stuck if each.run.origin.child)
+    period: Period | None = first.run.origin.period
+    return Row(
+        job.name, Kind.STUCK, first.since_ms, "stuck", period, first.whole, parts, len(parts)
+    )
+
+
+def _counted(all_times: list[int], started: set[int]) -> Iterator[CountedTimes]:
+    """Groups the started times of an entry into consecutive ones, each with its neighbours."""
+    padded = [0, *all_times, 0]
+    for is_started, group in groupby(range(1, len(padded) - 1), lambda at: padded[at] in started):
+        places = list(group) if is_started else []
+        for start in range(0, len(places), TIMES_MAX):
+            some = places[start : start + TIMES_MAX]
+            times = tuple(padded[at] for at in some)
+            yield CountedTimes(times, padded[some[0] - 1], padded[some[-1] + 1])

@@ -1,0 +1,295 @@
+"""RepairUndone: plans, starts and reports on the repair of a list of undone work.
+
+_repair_plan.py decides about each row. Every command is safe to repeat, and only the last of a
+request stores its id, so a request that is repeated after a failover does what is left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from graphlib import CycleError, TopologicalSorter
+
+from msgspec.structs import replace
+
+from tocsin import _advice
+from tocsin.v1 import job_pb2
+from tocsin_node import admission
+from tocsin_node.admission import RequestError, Violations
+from tocsin_node.core import command as commands
+from tocsin_node.core import machine
+from tocsin_node.core.model import CHILD_MARK, Condition, Job
+from tocsin_node.core.rerun import RerunJob
+from tocsin_node.core.result import Reason
+from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.by_request import cancel_retry
+from tocsin_node.core.rules.pipelines import dependants, needs
+from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Kind
+from tocsin_node.leader.dispatch.sessions import Serving
+from tocsin_node.leader.stalls.stuck import StuckRuns
+from tocsin_node.planning import advice
+from tocsin_node.planning import undone as reader
+from tocsin_node.planning.causes import Causes
+from tocsin_node.planning.downstream import JOBS_MAX, RUNS_MAX
+from tocsin_node.replica import Refused, Replica
+from tocsin_node.service import _convert, status
+from tocsin_node.service._pages import Slices, SortedNames
+from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.base import REPLANS_MAX, ServiceBase
+from tocsin_node.service.context import CallContext
+from tocsin_node.service.job_scope import JobScope
+from tocsin_node.service.jobs._lookup import require_job
+from tocsin_node.service.jobs._repair_plan import Action, JobPlanner, JobWork, Step
+
+STEPS_MAX = 200  # in one response
+PARTS_NAMED = 10
+FOLLOWERS_MAX = 20
+NOTES_MAX = 20
+COMMAND_RUNS = 100  # the most runs that one command starts
+
+_RESTORED = (
+    "the cluster was restored from a backup, so work that was listed before that may have been "
+    "done since; it keeps its idempotency keys, which protects handlers that check them"
+)
+_ORDER = (Action.REFUSE, Action.RESTART, Action.RETRY, Action.BACKFILL, Action.WAIT, Action.LEAVE)
+
+
+class UndoneRepairs(ServiceBase):
+    """The part of JobService that repairs undone work."""
+
+    def __init__(
+        self, replica: Replica, slices: Slices, serving: Serving, names: Callable[[], SortedNames]
+    ) -> None:
+        super().__init__(replica)
+        self._slices, self._serving, self._names = slices, serving, names
+
+    async def RepairUndone(  # noqa: N802
+        self, request: job_pb2.RepairUndoneRequest, context: CallContext
+    ) -> job_pb2.RepairUndoneResponse:
+        faults = Violations()
+        parent, run = _admitted(request, faults)
+        request_id = request.request_id or ("-" if request.validate_only else "")
+        body = request.parent, run, request.gap
+        key = self._key(context, "RepairUndone", request_id, faults, *body)
+        faults.refuse_if_any()
+        await self._fresh(False, context)
+        self._require_schema(commands.RepairRuns.schema)
+        for _ in range(REPLANS_MAX):
+            seen_index = self._replica.state.index
+            plan = await self._plan(parent, run, request.gap, context.caller)
+            response = job_pb2.RepairUndoneResponse(plan=plan.message(request.parent))
+            if run and not response.plan.step_count:
+                response.plan.notes.append(self._not_listed(run, context))
+            response.plan.repeated = not request.validate_only and self._repeated(key) is not None
+            # The plan has missed jobs if the namespace has left this shard meanwhile.
+            probe = commands.RepairRuns(replace(key, id=""), parent.job or f"{parent.namespace}/")
+            if request.validate_only or response.plan.repeated:
+                return response
+            if (refused := machine.refusal(self._replica.state, probe)) is not None:
+                raise status.of_rejected(refused)
+            if await self._start(plan.work, key, seen_index, context):
+                response.plan.in_progress |= response.plan.run_count > 0
+                return response
+        raise RequestError("STALE_PLAN", "the repair conflicted with concurrent changes; retry")
+
+    def _not_listed(self, name: str, context: CallContext) -> str:
+        state, note = self._replica.state, f"run {name} is not listed as undone"
+        if self._is_hidden(name, context) or cancel_retry.cannot_retry(state, name) is not None:
+            return f"{note}, so it is left alone"
+        return f"{note}; if you still need its work: {advice.for_unlisted_run(state, name)}"
+
+    async def _plan(self, parent: admission.Parent, run: str, gap: bool, caller: Caller) -> _Plan:
+        state, pace = self._replica.state, self._slices.begin()
+        plan = _Plan(state, caller, StuckRuns(state, self._replica.clock.now_ms(), self._serving))
+        if name := parent.job or run.rpartition("/")[0]:
+            steps = plan.of_job(require_job(state, name), run, gap=gap)
+        else:
+            scope = JobScope(state, self._names(), caller, parent.namespace)
+            steps = plan.of_namespace(scope, gap=gap)
+        for _ in steps:
+            await pace.pause_if_expired()
+        return plan
+
+    async def _start(
+        self, work: list[JobWork], key: commands.RequestKey, seen_index: int, context: CallContext
+    ) -> bool:
+        """Proposes the commands. Returns False if another repair began since the plan."""
+        unnamed = replace(key, id="")
+        every = [each for one in work for each in _commands(one, unnamed, seen_index)]
+        if every:
+            every[-1] = replace(every[-1], request=key)
+        for command in every:
+            try:
+                await self._replica.execute(command, timeout=context.timeout_s())
+            except Refused as refused:
+                if refused.rejected.reason not in (Reason.STALE_PLAN, Reason.JOB_NOT_FOUND):
+                    raise
+                return False
+        return True
+
+
+def _admitted(
+    request: job_pb2.RepairUndoneRequest, faults: Violations
+) -> tuple[admission.Parent, str]:
+    parent = admission.parent(request.parent, "parent", faults, job_allowed=True)
+    if not request.parent:
+        faults.add("parent", "got nothing, allowed: {namespace}/{job} or {namespace}")
+    run = request.run and admission.run_name(request.run, "run", faults)
+    if run and not faults.found and not run.startswith(f"{request.parent}/"):
+        faults.expected("run", request.run, f"a run of {request.parent}")
+    return parent, run.partition(CHILD_MARK)[0]
+
+
+def _commands(
+    work: JobWork, key: commands.RequestKey, seen_index: int
+) -> Iterator[commands.RepairRuns | commands.BeginRepair]:
+    empty = commands.RepairRuns(key, work.job.name, upstream=work.upstream)
+    for counted in work.counted:
+        yield replace(empty, counted=(counted,))
+    for name in "stuck", "runs", "after_times":
+        items = getattr(work, name)
+        for start in range(0, len(items), COMMAND_RUNS):
+            yield replace(empty, **{name: tuple(items[start : start + COMMAND_RUNS])})
+    if times := sorted(set(work.times)):
+        part = RerunJob.of(work.job.name, work.job.uid, times)
+        yield commands.BeginRepair(key, times[0], times[-1], seen_index, (part,))
+
+
+class _Plan:
+    """Collects the steps of each job. `work` has upstream jobs before those that need them."""
+
+    def __init__(self, state: State, caller: Caller, stuck: StuckRuns) -> None:
+        self._state, self._caller, self._stuck = state, caller, stuck
+        self._totals = job_pb2.RepairPlan(complete=True)
+        self._steps: dict[Action, list[Step]] = {action: [] for action in _ORDER}
+        self._notes: dict[str, None] = {}
+        self._followers: dict[str, None] = {}
+        self.work: list[JobWork] = []
+
+    def of_namespace(self, scope: JobScope, *, gap: bool) -> Iterator[None]:
+        state = self._state
+        names = set(reader.names(state, scope.namespace))
+        for found in self._stuck.scan(scope.batches(), is_narrow=scope.is_narrow):
+            if found is not None and scope.covers(found[0].name):
+                names.add(found[0].name)
+            yield
+        for name in _upstream_first(state, names):
+            if (job := state.job(name)) is not None:
+                yield from self._add_job(job, None, gap=gap)
+
+    def of_job(self, job: Job, run: str, *, gap: bool) -> Iterator[None]:
+        """Also plans the runs below the job that gave up waiting for the work that it repairs."""
+        yield from self._add_job(job, {run} if run else None, gap=gap)
+        if not self.work:
+            return
+        causes = Causes(self._state)
+        for name in _upstream_first(self._state, self._needing(job.name)):
+            given_up = set()
+            for entry in undone.entries(self._state, name):
+                failed = self._state.runs.get(entry.run)
+                if failed is not None and needs.unmet_cause(failed):
+                    root = causes.of_run(failed, self._caller.sees)
+                    if root and root.gap.job == job.name and run in ("", root.run):
+                        given_up.add(failed.name)
+                yield
+            if given_up and (follower := self._state.job(name)) is not None:
+                yield from self._add_job(follower, given_up, gap=False)
+
+    def _needing(self, name: str) -> set[str]:
+        """The caller's jobs that need a job, directly or through others."""
+        found = [name]
+        for each in found:
+            below = sorted(filter(self._caller.operates, self._state.needed_by.get(each, ())))
+            found += [job for job in below if job not in found][: JOBS_MAX - len(found)]
+        return set(found[1:])
+
+    def _add_job(self, job: Job, only: set[str] | None, *, gap: bool) -> Iterator[None]:
+        room = RUNS_MAX - self._totals.run_count
+        planner = JobPlanner(self._state, job, self._caller, self._stuck, room=room, gap=gap)
+        starts_followers = False
+        for step in planner.steps(only):
+            if step is not None:
+                self._add_step(step)
+                starts_followers |= step.run_count > 0 and step.row.kind is not Kind.TOLERATED
+            yield
+        if planner.work.size:
+            self.work.append(planner.work)
+        if starts_followers:
+            self._followers |= dict.fromkeys(followers(self._state, job.name, self._caller))
+            self._note_repeating_followers(job)
+
+    def _add_step(self, step: Step) -> None:
+        totals, row = self._totals, step.row
+        totals.step_count += 1
+        totals.run_count += step.run_count
+        totals.stop_count += step.stop_count
+        totals.in_progress |= step.is_moving
+        totals.complete &= step.action is Action.LEAVE
+        if len(self._steps[step.action]) < STEPS_MAX:
+            self._steps[step.action].append(step)
+        if not step.run_count:
+            return
+        totals.part_count += row.part_count
+        restored = self._state.restored
+        if restored is not None and row.time_ms <= restored.time_ms:
+            self._notes = {_RESTORED: None} | self._notes
+        if step.stop_count:
+            self._notes = {_advice.STOPPED_ATTEMPT: None} | self._notes
+        if row.entry is not None and row.entry.created:
+            created = ", ".join(row.entry.created)
+            note = f"the deploy that deleted {row.job} created {created}, which may have done the "
+            self._notes[note + "work of its gap under other idempotency keys"] = None
+
+    def _note_repeating_followers(self, job: Job) -> None:
+        for name in sorted(filter(self._caller.sees, self._state.dependants.get(job.name, ()))):
+            conditions = {
+                each.condition
+                for each in self._state.jobs[name].template.after
+                if each.job == job.name
+            }
+            if Condition.ANY in conditions:
+                note = f"{name} follows each end of {job.name} (`after: any`), so it runs again"
+                self._notes[note] = None
+
+    def message(self, parent: str) -> job_pb2.RepairPlan:
+        plan = self._totals
+        plan.parent = parent
+        plan.notes.extend(list(self._notes)[:NOTES_MAX])
+        plan.followers.extend(list(self._followers)[:FOLLOWERS_MAX])
+        for step in [step for steps in self._steps.values() for step in steps][:STEPS_MAX]:
+            row = step.row
+            item = plan.steps.add(
+                job=row.job,
+                run=row.run,
+                time_count=step.run_count if step.action is Action.BACKFILL else row.count,
+                parts=row.parts[:PARTS_NAMED],
+                part_count=row.part_count,
+                action=step.action,
+                reason=step.reason or row.reason,
+            )
+            if row.period is not None:
+                _convert.put_time(item.from_time, row.period.from_ms)
+                _convert.put_time(item.to_time, row.period.to_ms)
+        return plan
+
+
+def followers(state: State, name: str, caller: Caller) -> list[str]:
+    """The jobs that a job's success starts, or whose runs wait for it."""
+    found = {job for job in state.needed_by.get(name, ()) if any(needs.waiting_runs(state, job))}
+    for job in state.dependants.get(name, ()):
+        conditions = (each.condition for each in state.jobs[job].template.after if each.job == name)
+        if any(condition is not Condition.FAILURE for condition in conditions):
+            found.add(job)
+    return sorted(filter(caller.sees, found))[:FOLLOWERS_MAX]
+
+
+def _upstream_first(state: State, names: set[str]) -> list[str]:
+    """A run that is retried before the run that it needs could give up again at once."""
+    jobs = filter(None, map(state.job, sorted(names)))
+    above = {
+        job.name: sorted(names.intersection(dependants.upstream_jobs(job.template))) for job in jobs
+    }
+    with suppress(CycleError):  # A job that was deleted and created again can close a cycle.
+        return list(TopologicalSorter(above).static_order())
+    return sorted(names)

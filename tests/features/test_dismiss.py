@@ -1,0 +1,130 @@
+"""`job dismiss --part` and `--run` write off one piece of work, and leave the rest."""
+
+import pytest
+
+from tests.support.billing import BILL, CUSTOMERS, billing, run_of  # noqa: F401
+from tocsin import InvalidArgument, Need
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+NEEDS = {"cron": "0 * * * *", "needs": [Need(BILL)], "overlap": "allow"}
+
+
+@pytest.mark.parametrize("report", [None, NEEDS], ids=["after", "needs"])
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["kept", "evicted"])
+@pytest.mark.parametrize("parts", ["listed", "fixed"])
+async def test_a_dismissed_part_lets_its_run_succeed(billing, parts, is_evicted, report):
+    billing.failing |= {(1, "globex"), (2, "acme")}
+    await billing.start(parts=parts, report=report, **{"keep_runs": 1} if is_evicted else {})
+    await billing.until(3)
+    assert await billing.is_kept(1) != is_evicted
+    output = billing.tocsin(f"job dismiss {BILL} --part globex")
+    assert "succeeded without globex; pay/report starts" in output
+    await billing.cluster.advance("1m")
+    assert sorted(billing.reports) == [1, 3]
+    assert await billing.listed() == [("failed", run_of(2), ("acme",))]
+    billing.heal()
+    await billing.repair()
+    billing.assert_charged_once([1, 2, 3], but=[(1, "globex")])
+    assert sorted(billing.reports) == [1, 2, 3]
+    assert "nothing to dismiss" in billing.tocsin(f"job dismiss {BILL} --part globex")
+
+
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["kept", "evicted"])
+async def test_a_repair_leaves_out_a_dismissed_part(billing, is_evicted):
+    billing.failing |= {(1, "globex"), (1, "initech"), (2, "acme")}
+    await billing.start(**{"keep_runs": 1} if is_evicted else {})
+    await billing.until(3)
+    assert "dismissed globex" in billing.tocsin(f"job dismiss {BILL} --run {run_of(1)}@globex")
+    await billing.cluster.advance("1m")
+    assert billing.reports == [3]
+    billing.heal()
+    await billing.repair()
+    billing.assert_charged_once([1, 2, 3], but=[(1, "globex")])
+    assert sorted(billing.reports) == [1, 2, 3]
+
+
+async def test_a_dismissed_part_no_longer_counts_against_the_tolerance(billing):
+    billing.failing |= {(1, "globex"), (1, "initech")}
+    await billing.start(tolerate=1)
+    await billing.until(1)
+    billing.tocsin(f"job dismiss {BILL} --part globex")
+    await billing.cluster.advance("1m")
+    assert await billing.listed() == [("tolerated", run_of(1), ("initech",))]
+    billing.tocsin(f"job dismiss {BILL} --part initech")
+    await billing.cluster.advance("1m")
+    assert (await billing.listed(), billing.reports) == ([], [1])
+
+
+async def test_a_stuck_part_is_stopped_and_its_run_succeeds(billing):
+    billing.failing.add((2, "globex"))
+    await billing.start_and_hang("initech")
+    assert "dismissed globex" in billing.tocsin(f"job dismiss {BILL} --part globex")
+    assert "being stopped" in billing.tocsin(f"job dismiss {BILL} --part initech")
+    await billing.cluster.advance(20)
+    run = await billing.client.get_run(run_of(2))
+    counts = run.children.succeeded_count, run.children.failed_count, run.children.dismissed_count
+    assert (run.state, counts) == ("SUCCEEDED", (1, 0, 2))
+    assert (await billing.listed(), billing.reports) == ([], [1, 2])
+
+
+async def test_a_healthy_part_is_not_dismissed(billing):
+    billing.hanging.add((1, "initech"))
+    await billing.start()
+    await billing.until(1)
+    assert "nothing to dismiss" in billing.tocsin(f"job dismiss {BILL} --part initech")
+    await billing.cluster.advance(20)
+    assert (await billing.client.get_run(f"{run_of(1)}@initech")).state == "RETRY_WAIT"
+
+
+@pytest.mark.parametrize("part", ["initech", None])
+async def test_a_stuck_run_is_stopped_only_if_it_is_named(billing, part):
+    await billing.start_and_hang(part)
+    output = billing.tocsin(f"job dismiss {BILL}")
+    await billing.cluster.advance(20)
+    assert (await billing.client.get_run(run_of(2))).state == "LEASED"
+    await billing.follow(output)
+    assert (await billing.client.get_run(run_of(2))).state == "CANCELLED"
+    assert (await billing.listed(), billing.reports) == ([], [1])
+
+
+async def test_run_dismisses_one_entry_and_starts_nothing(billing):
+    billing.failing |= {(1, "globex"), (2, "globex"), (None, "globex")}
+    await billing.start()
+    await billing.until(2)
+    first, second = [(await billing.client.trigger(BILL)).name for _ in range(2)]
+    await billing.cluster.advance("1m")
+    for run in run_of(1), first:
+        (done,) = (await billing.client.dismiss(BILL, run=run)).dismissals
+        assert (done.run, done.result) == (run, "dismissed")
+    await billing.cluster.advance("1m")
+    assert [run for _, run, _ in await billing.listed()] == [run_of(2), second]
+    assert billing.reports == []
+
+
+async def test_a_part_of_a_failed_trigger_can_be_dismissed(billing):
+    billing.failing.add((None, "globex"))
+    await billing.start(cron="0 1 1 6 *")
+    await billing.client.trigger(BILL)
+    await billing.cluster.advance("1m")
+    await billing.client.dismiss(BILL, part="globex")
+    await billing.cluster.advance("1m")
+    assert (await billing.listed(), billing.reports) == ([], [None])
+    assert len(billing.checkpoints) == len(CUSTOMERS)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"part": "no name"},
+        {"run": "pay/report/20270101T010000Z"},
+        {"run": f"{run_of(1)}@acme", "part": "globex"},
+        {"note": "two\nlines"},
+        {"note": "x" * 257},
+    ],
+)
+async def test_bad_input_is_refused(billing, options):
+    await billing.start()
+    with pytest.raises(InvalidArgument):
+        await billing.client.dismiss(BILL, **options)

@@ -1,0 +1,237 @@
+"""`job repair` without --from finishes the list, repeats no success and changes no key."""
+
+import asyncio
+import json
+
+import pytest
+
+from tests.support.billing import BILL, CUSTOMERS, billing, run_of  # noqa: F401
+from tocsin import InvalidArgument, Need, NotFound
+from tocsin.cli.job import _repair_undone
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+
+
+async def evict(billing, hour):
+    """With `keep_runs=1`, a later failure evicts the run. Returns the last hour that has run."""
+    billing.failing.add((hour + 1, "acme" if (hour, "acme") in billing.keys else None))
+    await billing.until(hour + 2)
+    assert not await billing.is_kept(hour)
+    return hour + 2
+
+
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["kept", "evicted"])
+@pytest.mark.parametrize("parts", ["listed", "fixed", None])
+async def test_a_repair_runs_only_what_failed_and_then_the_report(billing, parts, is_evicted):
+    billing.failing.add((1, parts and "globex"))
+    await billing.start(parts=parts, **{"keep_runs": 1} if is_evicted else {})
+    await billing.until(1)
+    last = await evict(billing, 1) if is_evicted else 1
+    billing.heal()
+    output = await billing.repair()
+    assert "then pay/report" in output
+    hours = range(1, last + 1)
+    billing.assert_charged_once(hours, customers=CUSTOMERS if parts else [None])
+    assert sorted(billing.reports) == list(hours)
+    assert await billing.listed() == []
+    assert "nothing to repair" in await billing.repair()
+    assert sorted(billing.reports) == list(hours)
+
+
+async def test_a_repair_of_a_period_runs_only_the_unfinished_parts_after_eviction(billing):
+    billing.failing.add((1, "globex"))
+    await billing.start(keep_runs=1)
+    await billing.until(1)
+    await evict(billing, 1)
+    billing.heal()
+    output = await billing.repair(f"{BILL} --from 2027-01-01")
+    assert "new idempotency keys" not in output
+    billing.assert_charged_once([1, 2, 3])
+    assert sorted(billing.reports) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("part", ["initech", None])
+@pytest.mark.parametrize(
+    ("billing", "fault"), [(1, None), (3, "failover"), (1, "expiry")], indirect=["billing"]
+)
+async def test_a_stuck_attempt_is_stopped_and_retried_with_its_checkpoint(billing, part, fault):
+    await billing.start_and_hang(part, report={"after": f"{BILL}:any"})
+    billing.heal()
+    output = billing.tocsin(f"job repair {BILL} --yes --no-wait")
+    assert "stop 1 attempt" in output
+    assert "may already have had its effect" in output
+    if fault == "failover":
+        await billing.cluster.kill_leader()
+    elif fault == "expiry":
+        runs = [run async for run in billing.client.list_runs(BILL, "state=LEASED child=any")]
+        for run in (run for run in runs if run.children is None):
+            await billing.cluster.expire_lease(run)
+    await billing.cluster.advance("15m")
+    billing.assert_charged_once([1, 2], customers=CUSTOMERS if part else [None])
+    assert billing.checkpoints[-1] == b"half"
+    assert billing.reports == [1, 2], "the run must not end between its attempts"
+    assert await billing.listed() == []
+
+
+async def test_a_restarted_run_stays_listed_and_a_second_paste_does_not_stop_it(billing):
+    await billing.start_and_hang("initech")
+    await billing.repair(f"{BILL} --run {run_of(2)}")
+    calls = len(billing.checkpoints)
+    assert [run for _, run, _ in await billing.listed()] == [run_of(2)]
+    assert "in progress" in await billing.repair(f"{BILL} --run {run_of(2)}")
+    assert len(billing.checkpoints) == calls
+
+
+async def test_a_run_that_is_not_listed_is_left_alone(billing):
+    billing.hanging.add((1, "initech"))
+    await billing.start()
+    await billing.until(1)
+    assert "is not listed as undone" in await billing.repair(f"{BILL} --run {run_of(1)}")
+    assert len(billing.checkpoints) == len(CUSTOMERS)
+
+
+async def test_run_selects_one_entry(billing):
+    billing.failing |= {(1, "globex"), (2, "globex")}
+    await billing.start()
+    await billing.until(2)
+    billing.heal()
+    await billing.repair(f"{BILL} --run {run_of(2)}@globex")
+    billing.assert_charged_once([1, 2], but=[(1, "globex")])
+    assert billing.reports == [2]
+
+
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["kept", "evicted"])
+async def test_tolerated_parts_run_again_and_restart_no_follower(billing, is_evicted):
+    billing.failing |= {(1, "globex"), (1, "initech")}
+    await billing.start(tolerate=2, **{"keep_runs": 1} if is_evicted else {})
+    await billing.until(2)
+    assert await billing.is_kept(1) != is_evicted
+    billing.failing.remove((1, "globex"))
+    assert "pay/report" not in await billing.repair()
+    assert await billing.listed() == [("tolerated", run_of(1), ("initech",))]
+    billing.heal()
+    await billing.repair()
+    billing.assert_charged_once([1, 2])
+    assert billing.reports == [1, 2]
+    assert await billing.listed() == []
+
+
+async def test_skipped_times_are_backfilled(billing):
+    billing.snooze_s = 86_400
+    await billing.start_and_hang(None, overlap="skip", latest_only=False)
+    await billing.until(4)
+    billing.heal()
+    await billing.repair("pay/")
+    billing.assert_charged_once([1, 2, 3, 4], customers=[None])
+    assert sorted(billing.reports) == [1, 2, 3, 4]
+    assert await billing.listed() == []
+
+
+async def test_a_failed_trigger_is_retried_with_its_key(billing):
+    billing.failing.add((None, "globex"))
+    await billing.start(cron="0 1 1 6 *")
+    await billing.client.trigger(BILL)
+    await billing.cluster.advance("1m")
+    billing.heal()
+    await billing.repair()
+    billing.assert_charged_once([None])
+    assert billing.reports == [None]
+    assert await billing.listed() == []
+
+
+async def test_a_run_that_gave_up_waiting_for_the_repaired_time_runs_once(billing):
+    billing.failing.add((1, "globex"))
+    report = {"cron": "5 * * * *", "needs": [Need(BILL)], "needs_timeout": "10m"}
+    await billing.start(report=report)
+    await billing.until(1, 30)
+    assert len(await billing.listed()) == 2
+    billing.heal()
+    await billing.repair()
+    billing.assert_charged_once([1])
+    assert billing.reports == [1]
+    assert await billing.listed() == []
+
+
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["kept", "evicted"])
+async def test_changed_parts_are_refused_with_the_reason(billing, is_evicted):
+    billing.failing.add((1, "globex"))
+    await billing.start(parts="fixed", **{"keep_runs": 1} if is_evicted else {})
+    await billing.until(1)
+    if is_evicted:
+        await evict(billing, 1)
+    billing.heal()
+    billing.tocsin(f"job update {BILL} --parts 2")
+    calls = len(billing.checkpoints)
+    assert "parts or hosts have changed" in await billing.repair(code=10)
+    assert len(billing.checkpoints) == calls
+    assert all("tocsin " not in work.fix for work in await billing.client.list_undone("pay"))
+
+
+async def test_work_from_before_a_deletion_keeps_its_keys(billing):
+    billing.failing.add((1, "globex"))
+    await billing.start()
+    await billing.until(1)
+    await billing.client.delete_job(BILL)
+    await billing.cluster.advance("1m")
+    await billing.worker.sync_async()
+    billing.heal()
+    await billing.repair()
+    billing.assert_charged_once([1])
+    assert billing.reports == [1]
+
+
+async def test_no_attempt_is_stopped_without_an_answer(billing):
+    await billing.start_and_hang("initech")
+    billing.heal()
+    assert "pass --yes" in billing.tocsin(f"job repair {BILL}", code=2)
+    await billing.cluster.advance(20)
+    billing.assert_charged_once([1, 2], but=[(2, "initech")])
+
+
+async def test_a_dry_run_changes_nothing(billing):
+    billing.failing.add((1, "globex"))
+    await billing.start()
+    await billing.until(1)
+    billing.heal()
+    output = billing.tocsin(f"job repair {BILL} --dry-run -o json")
+    assert "plan: run 1 part with its usual key, then pay/report" in output
+    (step,) = json.loads(output[output.index("{") :])["steps"]
+    assert (step["action"], step["run"], step["parts"]) == ("retry", run_of(1), ["globex"])
+    await billing.cluster.advance("1m")
+    billing.assert_charged_once([1], but=[(1, "globex")])
+
+
+@pytest.mark.parametrize(("heals", "code"), [(True, 0), (False, 10)])
+async def test_the_command_follows_the_repair_to_its_end(billing, monkeypatch, heals, code):
+    monkeypatch.setattr(_repair_undone, "WATCH_EVERY_S", 0.01)
+    billing.failing.add((1, "globex"))
+    await billing.start()
+    await billing.until(1)
+    if heals:
+        billing.heal()
+    command = asyncio.ensure_future(asyncio.to_thread(billing.tocsin, "job repair pay/ -y", code))
+    while not command.done():
+        await billing.cluster.advance(1)
+    assert ("finished 1 run" if heals else "(globex): still undone") in await command
+
+
+async def test_a_repeated_request_retries_nothing(billing):
+    billing.failing.add((1, "globex"))
+    await billing.start()
+    await billing.until(1)
+    for is_repeat in False, True:
+        assert (await billing.client.repair_undone(BILL, request_id="r")).repeated == is_repeat
+        await billing.cluster.advance("1m")
+    assert len(billing.checkpoints) == len(CUSTOMERS) + 1
+
+
+async def test_bad_input_is_refused(billing):
+    await billing.start()
+    with pytest.raises(NotFound):
+        await billing.client.repair_undone("pay/none")
+    for parent, run in ("", ""), ("pay/", "shop/bill/20270101T010000Z"), (BILL, "no name"):
+        with pytest.raises(InvalidArgument):
+            await billing.client.repair_undone(parent, run=run)
+    assert "leave out --from" in billing.tocsin(f"job repair {BILL} --gap --from yesterday", 2)
