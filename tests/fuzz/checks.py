@@ -6,7 +6,10 @@ from itertools import product
 from tests.support import successes
 from tocsin_node.core import model as m
 from tocsin_node.core import schemas
+from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.planning import undone as undone_rows
 
 
 class Checks:
@@ -42,6 +45,7 @@ class Checks:
                 self._ends.add(end)
 
     def _check_job(self, state, job, is_released):
+        _check_undone(state, job)
         own = state.run_indexes.get(job.name)
         runs, children = _unfinished(state, own), _unfinished(state, own and own.children)
         _check_chain(state, job, runs)
@@ -123,3 +127,37 @@ def _check_chain(state, job, unfinished):
         assert links, f"{job.name} has no next run"
     else:
         assert all(run.last_token for run in links), f"{job.name} goes on"
+
+
+def _check_undone(state, job):
+    """The list is bounded, its counts match its rows, and it follows the runs that have ended."""
+    entries = undone.entries(state, job.name)
+    assert not entries or state.schema >= schemas.UNDONE_WORK, "entries before their schema"
+    assert len(entries) <= undone.ENTRIES_MAX + 1
+    assert sum(entry.latest_only for entry in entries) <= 1, f"{job.name} keeps an older time"
+    names = [entry.run for entry in entries if entry.run]
+    assert len(names) == len(set(names)), f"a run is listed twice among {names}"
+    loud = [row for row in undone_rows.rows(state, job) if not row.quiet]
+    total = sum(row.count if row.kind in ("older", "dropped") else 1 for row in loud)
+    assert total == undone.count(state, job.name), f"{job.name} is counted unlike its rows {loud}"
+    ended = [run for run in state.ended if run.job == job.name and not run.origin.child]
+    if state.schema >= schemas.UNDONE_WORK and len(ended) == 1 and not state.has_edits:
+        _check_listed(state, job, ended[0], entries)
+
+
+def _check_listed(state, job, run, entries):
+    stored = state.runs.get(run.name)
+    if stored is None or stored.end_index != state.index or run.origin.only:
+        return
+    own = [entry.kind for entry in entries if entry.run == run.name]
+    if run.state is m.RunState.SUCCEEDED:
+        assert own in ([], ["tolerated"]), f"{run.name} has succeeded, but is listed as {own}"
+    elif run.state is m.RunState.FAILED and run.origin.period and not m.is_rerun_name(run.name):
+        is_exempt = (
+            undone.is_latest_only(state, job)
+            or offboarding.is_foreign(state, run)
+            or job.name in state.dismissed
+            or stored.stage.disposal is m.Disposal.DISMISS
+            or any(entry.kind == "older" for entry in entries)
+        )
+        assert own or is_exempt, f"{run.name} has failed, but is not listed"

@@ -17,6 +17,7 @@ from tocsin_node.core.result import Applied
 from tocsin_node.core.rules.definitions import zones
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.planning import planner
+from tocsin_node.planning.returning import Returns
 from tocsin_node.service.jobs._restored import continued
 
 NAMESPACES = ("default", "other", "third")
@@ -147,6 +148,8 @@ class Shard(mixed_history.Shard):
             spec = replace(spec, concurrency_key="k", max_concurrent_per_key=self.pick(1, 2))
         if self.state.schema >= schemas.ROUTED_EVENTS and self.state.index % 2:
             spec = replace(spec, labels=OWNER)
+        if self.state.schema >= schemas.UNDONE_WORK:
+            spec = replace(spec, latest_only=(None, False, True)[self.state.index % 3])
         if (fan_out := spec.fan_out) is None:
             return spec
         count = min(fan_out.count, m.CHILDREN_MAX)
@@ -194,6 +197,8 @@ class Shard(mixed_history.Shard):
         calendars = state.calendars_of(spec)
         if (job := state.job(name)) is None:
             new = c.CreateJob(key, name, spec, *planner.first(name, spec, self.now_ms, calendars))
+            gap = Returns(lambda _: ()).gap(state, name, spec, self.now_ms, self.now_ms)
+            new = replace(new, gap=gap)
             if spec.start_paused and state.schema >= c.SkipHandled.schema and state.index % 2:
                 old = c.RestoredJob(self.now_ms - 1_234_567, 2, PauseCause.RESTORE, "restored")
                 if state.schema >= 9 and state.index % 4 == 1:

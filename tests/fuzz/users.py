@@ -226,9 +226,10 @@ def change_runs(s):
     if job := s.some_job():
         names = s.some((name for name, run in s.state.runs.items() if run.job == job.name), 12)
         retry = c.RetryRuns(s.key(), names, s.chance(0.5), s.chance(0.3))
+        stuck = names[::2] if s.state.schema >= schemas.UNDONE_WORK else ()
         s.apply(
             s.pick(
-                c.CancelRuns(s.key(), names, "", s.state.index % 3 == 0),
+                c.CancelRuns(s.key(), names, "", s.state.index % 3 == 0, stuck),
                 c.MoveRuns(s.key(), names),
                 retry,
             )

@@ -195,6 +195,8 @@ def view(state, namespace):
                 "pause_times",
                 "withheld",
                 "last_edits",
+                "undone",
+                "unlisted_until",
             )
         },
         "witnesses": {

@@ -12,6 +12,7 @@ from tocsin_node.core import allowances, schemas
 from tocsin_node.core.model import (
     CONCURRENT,
     Cause,
+    Disposal,
     Dropped,
     Extra,
     Run,
@@ -137,9 +138,15 @@ def _may_be_last(state: State, own: RunIndex, run: Run) -> bool:
 def count_dropped(state: State, run: Run) -> None:
     job = run.job
     before = state.dropped_runs.get(job) or Dropped(job, 0, 0, 0)
-    listed_count = before.listed_count + is_listed(run, state.dismissed.get(job, ()))
+    is_undone_work = is_listed(run, state.dismissed.get(job, ()))
+    is_settled = run.stage.disposal is not Disposal.USUAL and not is_undone_work
     state.dropped_runs[job] = Dropped(
-        job, before.count + 1, state.time_ms, state.index, listed_count
+        job,
+        before.count + 1,
+        state.time_ms,
+        state.index,
+        listed_count=before.listed_count + is_undone_work,
+        settled_count=before.settled_count + is_settled,
     )
 
 
