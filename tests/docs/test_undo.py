@@ -19,7 +19,7 @@ from tests.support.waiting import until
 from tocsin import Client
 
 STEPS = "".join(each.text for each in blocks("docs/guide/undo.md") if each.language == "sh")
-STOP, APPLY, SYNC, PLAN, RECONCILE, RESUME, AUDIT, REPAIR = STEPS.splitlines()
+STOP, APPLY, SYNC, PLAN, RECONCILE, RESUME, AUDIT, FILL, REPAIR = STEPS.splitlines()
 SECOND = timedelta(seconds=1)
 GOOD = {"report": "good", "remind": "good", "backup": "good"}
 BAD = {"report": "bad", "remind": "bad", "purge": "bad"}
@@ -70,6 +70,7 @@ class Files:
         documents = []
         for name, version in jobs.items():
             schedule = "" if name == "remind" else "cron: '* * * * * *'"
+            schedule += "\nlatest_only: false" * (name == "backup")
             fields = {"name": name, "version": version, "schedule": schedule}
             documents.append(JOB_FILE.format(folder=Path.cwd(), **fields))
         Path("jobs").mkdir(exist_ok=True)
@@ -86,6 +87,7 @@ class Application:
         code = APPLICATION
         for name, version in jobs.items():
             schedule = "" if name == "remind" else "cron='* * * * * *'"
+            schedule += ", latest_only=False" * (name == "backup")
             code += FUNCTION.format(name=name, version=version, schedule=schedule)
         Path("shop.py").write_text(code)
 
@@ -151,7 +153,6 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
     worker = start_worker()
     until(lambda: calls("backup") and calls("report"), "the good jobs to run")
     timers = [timer("remind", "ann")]
-    began = datetime.now(UTC)
     source.write(BAD)
     until(has_deleted_backup, "the bad deploy")
     worker = restart(worker)
@@ -170,17 +171,17 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
     restart(worker)
     for job in "purge", "remind", "report":
         assert re.search(f"shop/{job}.*before you resume, run: {RECONCILE}\n", rollback)
-    assert "tocsin job backfill shop/backup" in rollback
-    assert "job repair" not in rollback, "it would not return during the pause"
+    assert re.search("shop/backup: it was deleted.* created shop/purge", rollback)
+    assert "tocsin job repair" not in rollback, "it would not return during the pause"
     assert "job delete" not in rollback, "it would drop a timer and erase the history"
     assert "would cancel" in run(PLAN)
     reconciled = run(RECONCILE)
     assert orphan.name in reconciled
     assert re.findall("warning: (.*?),", printed(RESUME)) == ["shop/purge: stays held"]
-    (backfill,) = re.findall("tocsin job backfill .*", printed(AUDIT))
-    run(backfill)
+    assert "created shop/purge" in printed(AUDIT)
+    run(FILL)
     end = datetime.now(UTC)
-    assert "purge" not in printed(f"{REPAIR.rpartition(' ')[0]} {began:%FT%TZ}")
+    assert "purge" not in printed(REPAIR)
     assert "never ran" not in printed(AUDIT)
 
     until(lambda: len(calls("remind")) == len(timers), "the timers")
