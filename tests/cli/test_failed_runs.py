@@ -52,7 +52,7 @@ def test_a_success_does_not_hide_failed_runs(tocsin, reminders):
     assert json.loads(tocsin("job get remind -o json").stdout)["failedRunCount"] == "3"
     assert undone(tocsin.client) == {"default/remind": ("failed_runs", 3)}
     event = reminders.events[-1]
-    assert (event.kind, event.failed_run_count) == (EventKind.RECOVERED, 3)
+    assert (event.kind, event.failed_run_count, event.undone_count) == (EventKind.RECOVERED, 3, 3)
 
 
 def test_a_retry_a_newer_run_of_the_key_or_a_dismissal_settles_a_run(tocsin, reminders):

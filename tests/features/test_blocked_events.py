@@ -200,7 +200,10 @@ async def test_unblocked_does_not_claim_a_repair_if_the_runs_were_cancelled(site
     await site.client.cancel_runs(["default/report/20270301T000100Z"])
     await site.advance(30)
     assert site.kinds() == [BLOCKED, UNBLOCKED]
-    assert "has not been retried" in site.events["default/ops"][1].error_message
+    unblocked = site.events["default/ops"][1]
+    assert "has not been retried" in unblocked.error_message
+    jobs = [await site.client.get_job(name) for name in unblocked.incident.jobs]
+    assert unblocked.undone_count == sum(job.undone_count for job in jobs) > 0
 
 
 @pytest.mark.slow

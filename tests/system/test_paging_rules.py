@@ -7,6 +7,7 @@ import yaml
 
 from tests.docs.pages import ROOT, block
 from tests.system.test_deploy_files import run
+from tocsin import _advice
 from tocsin.cli._paging_route import route_advice
 
 MINUTES = 40
@@ -44,7 +45,11 @@ def check(folder, inputs, firing, minutes=range(MINUTES), every="1m"):
         }
         for minute in minutes
     ]
-    tests = [{"interval": "1m", "input_series": inputs, "promql_expr_test": checks}]
+    run_test(folder, inputs, every, promql_expr_test=checks)
+
+
+def run_test(folder, inputs, every="1m", **checks):
+    tests = [{"interval": "1m", "input_series": inputs, **checks}]
     plan = {"rule_files": [str(ROOT / "deploy/prometheus/paging.yml")], "tests": tests}
     plan["evaluation_interval"] = every
     (folder / "test.yml").write_text(yaml.safe_dump(plan))
@@ -68,6 +73,58 @@ def test_an_alert_outlasts_an_outage_and_the_return_of_workers(tmp_path, kind, a
     waiting = scanned(15, 19, value=0, node="b")
     new = [scanned(20, node="c"), problem(20, 30, kind=kind, cause="other", node="c")]
     check(tmp_path, [*old, waiting, *new], {alert: (first, 32), UNKNOWN: (11, 19)})
+
+
+def undone(first, last, *, count, failed_minute, **labels):
+    job = {"tocsin_namespace": "pay", "tocsin_job": "pay/close", **labels}
+    return [
+        problem(first, last, kind="undone", cause="undone", **labels),
+        series("job_undone_count", first, last, value=count, **job),
+        series("job_undone_time_seconds", first, last, value=60 * failed_minute + 1, **job),
+    ]
+
+
+def undone_page(count, url, again=None):
+    labels = {"job": "tocsin", "tocsin_namespace": "pay", "tocsin_job": "pay/close"}
+    labels |= {"kind": "undone", "severity": "warning"}
+    summary = "has undone work"
+    if again is not None:
+        labels["again"] = f"1970-01-01 00:{again:02}:00 +0000 UTC"
+        summary = f"got more undone work at {labels['again']}"
+    annotations = {
+        "summary": f"pay/close {summary} ({count} on its list)",
+        "description": f'"{_advice.listing("pay/")}" shows the work and why it is undone. '
+        f'"{_advice.repair("pay/close")}" finishes it, and repeats no success.',
+        "dashboard": f"{url}/?namespace=pay#undone",
+    }
+    return {"exp_labels": labels, "exp_annotations": annotations}
+
+
+def test_undone_work_pages_with_its_count_and_again_only_for_a_new_failure(tmp_path):
+    """Each phase has another leader. There is none from minute 16 to 19."""
+    phases = [
+        # First and last minute, count, newest failure, and the failure that was notified again.
+        (0, 4, 1, 0, None),
+        (5, 9, 3, 5, 5),
+        (10, 15, 2, 0, 5),  # The newest failure was repaired.
+        (20, 22, 2, 0, 5),
+        (23, 25, 2, 23, 23),  # One was repaired, and another has failed.
+        (32, 35, 1, 31, None),  # The list was empty in between.
+    ]
+    inputs, expected = [scanned(26, 31)], {28: [], 31: [], 38: []}
+    for first, last, count, failed_minute, again in phases:
+        node, url = f"n{first}", f"https://n{first}"
+        inputs += undone(first, last, count=count, failed_minute=failed_minute, node=node)
+        inputs += [series("dashboard_info", first, last, url=url, node=node)]
+        inputs += [scanned(first, MINUTES if last == 35 else last, node=node)]
+        pages = [undone_page(count, url), *([undone_page(count, url, again)] if again else [])]
+        expected |= dict.fromkeys(range(first, last + 1), pages)
+    expected |= dict.fromkeys(range(16, 20), expected[15])
+    checks = [
+        {"alertname": "TocsinJobUndone", "eval_time": f"{minute}m", "exp_alerts": pages}
+        for minute, pages in expected.items()
+    ]
+    run_test(tmp_path, inputs, alert_rule_test=checks)
 
 
 def test_a_worker_that_restarts_pages_nobody_even_before_an_election(tmp_path):

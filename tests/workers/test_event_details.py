@@ -35,6 +35,13 @@ def test_a_recovery_lists_the_open_times_and_the_jobs_that_they_block():
     assert "Still failed: 2027-03-01 14:00:00 UTC and 11 earlier\nBlocks: a/daily" in text
 
 
+def test_a_recovery_gives_the_count_of_undone_work_and_the_command_that_lists_it():
+    event = event_of(EventKind.RECOVERED, undone_count=3)
+    assert body(event)["undone_count"] == 3
+    listing = f"tocsin job list {event.job.partition('/')[0]}/ --undone"
+    assert f"Undone work: 3 ({listing})" in message_of(event, "", Style(2_000))[1]
+
+
 def test_a_recovery_that_leaves_jobs_blocked_is_a_warning():
     fields = {"failed_time": (TIME,), "failed_time_count": 1}
     title, _, severity = message_of(event_of(EventKind.RECOVERED, **fields), "", Style(2_000))

@@ -157,6 +157,8 @@ class Event:
         needed_by: For RECOVERED, up to 10 jobs of the same namespace that one of those times blocks
             or will block.
         failed_run_count: For RECOVERED, the job's triggered runs that are still failed.
+        undone_count: For RECOVERED, the job's `undone_count`. For UNBLOCKED, the sum for the jobs
+            in `incident.jobs`.
         incident: For BLOCKED and UNBLOCKED, the cause and its jobs. `job` is the first of them.
         output: For SUCCEEDED with `Notify.include_output`, the masked end of the command's output.
         labels, description: Those of `job`, with `Notify.include_labels`.
@@ -190,6 +192,7 @@ class Event:
     failed_time_count: int = 0
     needed_by: Sequence[str] = ()
     failed_run_count: int = 0
+    undone_count: int = 0
     output: str = ""
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     description: str = ""

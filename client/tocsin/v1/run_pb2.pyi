@@ -331,6 +331,7 @@ class Event(_message.Message):
     FAILED_TIME_COUNT_FIELD_NUMBER: _builtins.int
     NEEDED_BY_FIELD_NUMBER: _builtins.int
     FAILED_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    UNDONE_COUNT_FIELD_NUMBER: _builtins.int
     INCIDENT_FIELD_NUMBER: _builtins.int
     OUTPUT_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
@@ -374,6 +375,8 @@ class Event(_message.Message):
     """The number of such times."""
     failed_run_count: _builtins.int
     """For RECOVERED, the job's `failed_run_count`: its triggered runs that are still failed."""
+    undone_count: _builtins.int
+    """For RECOVERED, the job's `undone_count`. For UNBLOCKED, the sum for the jobs in `incident.jobs`."""
     output: _builtins.str
     """For SUCCEEDED with `Notify.include_output`, the masked end of the output. Hidden from viewers."""
     description: _builtins.str
@@ -456,6 +459,7 @@ class Event(_message.Message):
         failed_time_count: _builtins.int = ...,
         needed_by: _abc.Iterable[_builtins.str] | None = ...,
         failed_run_count: _builtins.int = ...,
+        undone_count: _builtins.int = ...,
         incident: Global___Incident | None = ...,
         output: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
@@ -464,7 +468,7 @@ class Event(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "incident", b"incident", "job_change_time", b"job_change_time", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "description", b"description", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_run_count", b"failed_run_count", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_change_time", b"job_change_time", "job_uid", b"job_uid", "kind", b"kind", "labels", b"labels", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "output", b"output", "run", b"run", "time", b"time", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "description", b"description", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_run_count", b"failed_run_count", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_change_time", b"job_change_time", "job_uid", b"job_uid", "kind", b"kind", "labels", b"labels", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "output", b"output", "run", b"run", "time", b"time", "undone_count", b"undone_count", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

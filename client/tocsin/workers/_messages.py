@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from tocsin import _display, _failed_runs
+from tocsin import _advice, _display, _failed_runs
 from tocsin._owner_labels import OWNER_LABEL
 from tocsin.types import Event, EventKind
 
@@ -87,6 +87,9 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         lines.append(f"Still failed: {listed}")
     if event.failed_run_count:
         lines.append(f"Still failed: {_failed_runs.counted(event.failed_run_count)}")
+    if event.undone_count:
+        listing = _advice.listing(f"{event.job.partition('/')[0]}/")
+        lines.append(f"Undone work: {event.undone_count:,} ({listing})")
     if event.needed_by:
         lines.append(f"Blocks: {', '.join(event.needed_by)}")
     if event.job_change_time:

@@ -221,6 +221,8 @@ def body_of(context: Context) -> bytes:
         value["failed_part_count"] = event.failed_part_count
     if event is not None and event.failed_run_count:
         value["failed_run_count"] = event.failed_run_count
+    if event is not None and event.undone_count:
+        value["undone_count"] = event.undone_count
     if event is not None and event.failed_time_count:
         value["failed_times"] = list(map(_shown, event.failed_time))
         value["failed_time_count"] = event.failed_time_count

@@ -70,4 +70,5 @@ def _redacted(event: Event) -> Event:
         failed_time_count=event.failed_time_count,
         needed_by=event.needed_by,
         failed_run_count=event.failed_run_count,
+        undone_count=event.undone_count,
     )

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import SCHEDULED_CAUSES, Event, Job, RunState, namespace_of
+from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.results import failed_times
@@ -36,6 +37,8 @@ def added_to(state: State, event: Event) -> Event:
             failed_run_count=failed_runs.count(state, event.job),
             failed_run_time_ms=failed_runs.last_end_ms(state, event.job),
         )
+    if state.schema >= schemas.UNDONE_WORK:
+        event = replace(event, undone_count=undone.count(state, event.job))
     times, inherited = failed_times(state, event.job), _failed_after(state, event.job)
     newest = sorted({ms for each in (times, *inherited) for ms in each[-LISTED_MAX:]})
     if not newest:

@@ -11,10 +11,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tocsin_node.core import schemas
 from tocsin_node.core.command import ReportIncident
 from tocsin_node.core.incidents import IncidentStep, OpenIncident
 from tocsin_node.core.model import Event, EventKind, Job
 from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.events import job_details, notifications
 from tocsin_node.core.store.state import State
 
@@ -91,4 +93,7 @@ def _delivery(state: State, command: ReportIncident) -> tuple[Job, Event] | None
     first = command.incident.jobs[0]
     uid = 0 if (job := state.jobs.get(first)) is None else job.uid
     event = Event(kind, first, uid, "", state.index, state.time_ms, incident=command.incident)
+    if kind is EventKind.UNBLOCKED and state.schema >= schemas.UNDONE_WORK:
+        count = sum(undone.count(state, name) for name in command.incident.jobs)
+        event = replace(event, undone_count=count)
     return subscription, event
