@@ -12,7 +12,7 @@ from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.jobs import put_copy
 
 FAILED, RECOVERED = EventKind.DEAD_LETTER, EventKind.RECOVERED
-LOW = {"WAITING_MAX": 2, "OUTBOX_MAX": 2, "FIRSTS_MAX": 6, "RELAYED_FIRSTS_MAX": 8}
+LOW = {"WAITING_MAX": 2, "OUTBOX_MAX": 2, "FIRSTS_MAX": 6}
 MANY = [f"team/job{number}" for number in range(10)]
 SCOPES = [(ScopeKind.QUEUE, "default"), (ScopeKind.NAMESPACE, "team")]
 
@@ -97,6 +97,7 @@ def test_a_full_outbox_and_a_full_home_shard_hide_no_failure(m):
     m.done(c.UseSchema(c.SCHEMA))
     notify = Notify((FAILED,), all_namespaces=True)
     original = m.create("admin/all", every_s=0, queue="admin", notify=notify)
+    m.limits(jobs=8)
     put_copy(shard.state, original)
     fail(shard, *[JOB] * 5, *MANY)
     while outbox := tuple(shard.state.relay.outbox):
@@ -104,7 +105,7 @@ def test_a_full_outbox_and_a_full_home_shard_hide_no_failure(m):
         shard.done(c.ConfirmRelayed(outbox[-1].position))
         send_held_back(shard)
     jobs = [run.event.job for run in waiting(m, original.name)]
-    assert jobs == [JOB, JOB, *MANY[: LOW["RELAYED_FIRSTS_MAX"] - 1]]
+    assert jobs == [JOB, JOB, *MANY[: 7]]
     assert m.state.dropped_events[original.name].count == 15 - len(jobs)
 
 

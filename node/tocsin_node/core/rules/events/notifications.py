@@ -69,7 +69,6 @@ SUCCESSES_MAX = 1_000
 # A first event has room until a subscription has undelivered events of its kind about this many
 # jobs. New events get only half of that room, so that they cannot starve those that are held back.
 FIRSTS_MAX = 2_000
-RELAYED_FIRSTS_MAX = 100_000  # likewise for the events of other shards, which cannot be held back
 RESERVED = 100  # this many runs per subscription are exempt from the limit on pending runs
 ERROR_CHARS_MAX = 1_024  # the longest error message that an event stores
 _FIRST_LINE_CHARS_MAX = 128  # how much of its first line a shortened message keeps
@@ -462,8 +461,11 @@ def _deliver(state: State, job: Job, event: Event, firsts_max: int) -> bool:
 
 
 def deliver_relayed(state: State, job: Job, event: Event) -> None:
-    """Delivers an event that another shard forwarded for a subscription to all namespaces."""
-    _deliver(state, job, event, RELAYED_FIRSTS_MAX)
+    """Delivers an event that another shard forwarded for a subscription to all namespaces.
+
+    This shard cannot hold it back, so first events have room for as many jobs as a shard may have.
+    """
+    _deliver(state, job, event, state.limits.jobs)
 
 
 def _drop(state: State, name: str) -> None:
