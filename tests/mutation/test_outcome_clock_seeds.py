@@ -2,8 +2,9 @@
 
 import pytest
 
-from tests.mutation.mutant import Mutation, assert_caught
+from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.mutation.test_swarm import _by
+from tests.product_sim.swarm.seeds import play
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core import allowances
 from tocsin_node.leader.stalls.clocks import JobClocks
@@ -28,7 +29,7 @@ MUTATIONS = (
         allowances.of,
         "took.gap_or_due_ms",
         "took.due_ms",
-        noticed_by=_by("OnCall"),
+        noticed_by=seeds(lambda count: play(16 * count + 3), 40),  # These give each job a fate.
     ),
 )
 

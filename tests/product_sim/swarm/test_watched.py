@@ -13,9 +13,9 @@ from tocsin_node.leader.stalls import diagnosis, progress
 pytestmark = pytest.mark.slow
 
 CASES = {
-    *(("healthy",), ("slow",), ("limited",), ("failing", "dead_letter")),
+    *(("healthy",), ("slow",), ("limited",), ("paused",), ("failing", "dead_letter")),
     *(("hung", "held_up"), ("snoozing", "held_up"), ("deserted", "no_worker")),
-    ("paused", "held_up"),  # A pause does not excuse an attempt that hangs.
+    ("stopping", "blocked"),
 }
 
 

@@ -16,7 +16,8 @@ from tests.product_sim.swarm.handlers import never_end, succeed, wait_for_the_ex
 from tests.product_sim.swarm.on_call import Scale
 from tests.scheduler_sim.faults import hand_over, kill_leader
 from tocsin.errors import Permanent
-from tocsin.types import Job, Notify, OverlapPolicy
+from tocsin.schedule import Cron
+from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
 from tocsin_node.core.model import DEFAULT_EVENTS
 from tocsin_node.leader.dispatch.returns import CONNECT_MS
 
@@ -27,7 +28,10 @@ SLACK_MS = 1_500  # for a scan, a commit and a tick
 FAILOVER_MS = LASTS_MS + 4_000  # a new leader is elected, and then times each problem again
 STORY_S = 30
 OPTIONS = ("overlap", "per_key", "parts", "each_host", "fixed_delay", "start_deadline", "priority")
-FATES = ("healthy", "slow", "limited", "paused", "failing", "hung", "snoozing")
+FATES = ("healthy", "slow", "limited", "paused", "failing", "hung", "snoozing", "stopping")
+# Every other run of a "stopping" job needs one long backoff. After a while, every call fails.
+BACKOFF_S = 5
+STOPS_AFTER_MS = 10_000
 
 
 async def be_slow(sim, worker, context):
@@ -36,6 +40,10 @@ async def be_slow(sim, worker, context):
 
 async def fail_for_good(sim, worker, context):
     raise Permanent("on purpose")
+
+
+async def fail_for_now(sim, worker, context):
+    raise ConnectionError
 
 
 class WithEvents(History):
@@ -90,6 +98,8 @@ class NoSilence(Check):
             if kind in ("blocked", "held_up") and self.sim.fates[job] == "paused":
                 assert self.sim.has_stuck_run(job), f"{job} is paused, but raises {kind}"
                 self.expect(job, kind, 0)  # Its pause stops only the schedule.
+            if kind == "blocked" and job in self.sim.stopped:
+                self.expect(job, kind, 0)  # on_call.py judges whether it comes in time.
             owed, run, _ = self.owed.get(job, ("", "", 0))
             assert kind == owed, f"{job} is {self.sim.fates[job]}, but raises {kind}"
             assert not (incident and self.heard[job][kind]), f"{kind} of {job} is repeated"
@@ -129,6 +139,8 @@ class Watching:
         self.on_call.scale = SCALE
         self.failover_count, self.seen = 0, Counter()
         self._stuck = {}  # the run that never ends, by job
+        self._runs_called = defaultdict(list)  # by job
+        self.stopped = set()  # jobs
         self._draw_fates()
 
     def _draw_fates(self):
@@ -180,6 +192,8 @@ class Watching:
             return fail_for_good
         if fate in ("slow", "limited"):
             return be_slow
+        if fate == "stopping":
+            return self._until_it_stops(context)
         is_first = self._stuck.setdefault(job.name, context.run) == context.run
         if fate in ("healthy", "deserted") or not is_first:
             return succeed
@@ -188,6 +202,17 @@ class Watching:
             next_ms = ms(job.fixed_delay) if job.fixed_delay else definitions.period_ms(job)
             self.silence.expect(job.name, "held_up", next_ms + FLOOR_MS + LASTS_MS, context.run)
         return wait_for_the_export if fate == "snoozing" else never_end
+
+    def _until_it_stops(self, context):
+        runs = self._runs_called[context.job]
+        if context.run not in runs:
+            runs.append(context.run)
+        first_ms = self.silence.first_call_ms.get(runs[0], self.history.now_ms)
+        if self.history.now_ms >= first_ms + STOPS_AFTER_MS:
+            self.stopped.add(context.job)
+            return fail_for_now
+        is_slow = runs.index(context.run) % 2 == 1
+        return fail_for_now if is_slow and context.attempt == 1 else succeed
 
 
 async def _subscribe(sim, _):
@@ -207,6 +232,15 @@ async def _create(sim, name):
         )
     if sim.fates[name] == "limited" and not job.each_host:
         job = replace(job, overlap_policy=OverlapPolicy.ALLOW, max_concurrent_runs=1)
+    if sim.fates[name] == "stopping":
+        backoff = definitions.seconds(BACKOFF_S)
+        job = replace(
+            definitions.plain(sim, name),
+            schedules=(Cron("*/1 * * * * *"),),
+            overlap_policy=OverlapPolicy.ALLOW,
+            lease_duration=job.lease_duration,
+            retry_policy=RetryPolicy(max_attempts=20, initial_backoff=backoff, max_backoff=backoff),
+        )
     await sim.user_of(name).apply_job(definitions.written(sim, job))
 
 
