@@ -321,11 +321,12 @@ def test_a_hold_excuses_the_runs_that_it_holds_but_not_a_later_trigger(t):
     assert [each.kind for each in t.incidents()] == ["held", "blocked"]
 
 
-def test_a_silent_pause_still_keeps_back_every_report(t):
+def test_a_silent_pause_keeps_back_the_event_but_the_run_is_stuck(t):
     special = deliveries(t, cron="")
-    special[t.send(A)] = SNOOZE
+    special[run := t.send(A)] = SNOOZE
     t.pause(A, silent=True, until_ms=START_MS + ms(DAY))
     t.until(3 * HOUR)
+    assert (t.events(), rows(t)) == ([], [(run, "snoozing")])
     t.resume(A)
     t.until(5 * HOUR)
-    assert t.events() == [("blocked", 3 * HOUR + 31)]
+    assert t.events() == [("blocked", 3 * HOUR + 1)]

@@ -88,8 +88,12 @@ class Excuses:
         resumed_ms = max(self._pause_ends.get(scope, 0) for scope in scopes)
         if run and run.lease:
             resumed_ms = min(resumed_ms, run.lease.grant_time_ms)
-        silent_ms = max(self._silence_ends.get(scope, 0) for scope in (("JOB", job), *gates))
-        return max(resumed_ms, silent_ms)
+        return resumed_ms
+
+    def silence_end_ms(self, job):
+        scopes = ("JOB", job.name), ("QUEUE", job.template.queue)
+        scopes += (("NAMESPACE", site.team_of(job.name)),)
+        return max(self._silence_ends.get(scope, 0) for scope in scopes)
 
     def last_ms(self, job, queue, run=None):
         """When the last excuse ended."""
@@ -277,7 +281,8 @@ class DueWork:
 
     def _end_ms(self, shown, since_ms, length_ms):
         queue = (shown or self.job).template.queue
-        return self._excuses.end_ms(self.job.name, queue, shown, since_ms, length_ms)
+        end_ms = self._excuses.end_ms(self.job.name, queue, shown, since_ms, length_ms)
+        return max(end_ms, self._excuses.silence_end_ms(self.job))
 
     def _least_ms(self):
         return max(self._scale.floor_ms, self.job.template.finish_within_ms)

@@ -293,6 +293,7 @@ class FindingScan:
         diagnosis = self._diagnosis(viewer)
         verdict = diagnosis.verdict(job)
         conditions = list(self._conditions(job, verdict.stalls, diagnosis))
+        is_silent = self._withholds_clocks(job) if verdict.expiries else False
         for expiry in verdict.expiries:
             explaining = verdict.explaining(expiry)
             keys = tuple(each.key for each in conditions if each.stall in explaining)
@@ -301,7 +302,7 @@ class FindingScan:
             clock = slow if is_slow else stopped
             expired = Expired(job.name, clock, diagnosis.explain(job, expiry), keys)
             for audience in audiences:
-                if audience.selects(job) or clock in audience.told:
+                if clock in audience.told or (audience.selects(job) and not is_silent):
                     audience.expired.append(expired)
         for key, stall, is_blocking, is_hidden in conditions:
             is_quiet = is_hidden or self._is_silenced(job, stall)
@@ -312,6 +313,11 @@ class FindingScan:
                 is_known = stall.kind is kinds.HELD_UP and audience.knows_clock(job.name)
                 is_muted = is_quiet or has_own_event or is_known or not audience.selects(job)
                 audience.add(key, job.name, stall, is_blocking=is_blocking, is_muted=is_muted)
+
+    def _withholds_clocks(self, job: Job) -> bool:
+        """Whether a silent pause keeps back the report of runs that it does not hold."""
+        is_possible = self._state.schema >= schemas.TWO_SIGNALS
+        return is_possible and silence.covers(self._state, job, self._now_ms)
 
     def _is_silenced(self, job: Job, stall: Stall) -> bool:
         root = self._state.job(stall.subject) if stall.kind.about_job else None
