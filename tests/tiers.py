@@ -195,6 +195,7 @@ BROAD_FILES = (
     "web/test_forms.py",
     "web/test_job_json.py",
     "web/test_log_settings.py",
+    "web/test_undone_list.py",
     "worker/test_guest.py",
     "worker/test_handlers.py",
     "worker/test_untold.py",

@@ -1,48 +1,92 @@
-"""Retrying all of a job's failed work, and finding the run that holds up a job."""
+"""Repairing and dismissing undone work, and finding the run that holds up a job."""
 
 from datetime import timedelta
 
 from playwright.async_api import expect
 
+from tests.support.billing_site import CUSTOMERS, billing  # noqa: F401
 from tests.web.test_failures import ONCE, site  # noqa: F401
 from tocsin import Cron, Job, Snooze, Worker
 
 # ruff: noqa: F811
 
 
-async def test_failed_work_is_listed_and_then_retried(site, page, inspect, click):
-    await site.create("ingest", schedules=[Cron("0-2 1 * * *")], **ONCE)
-    names = [(await site.client.trigger("ingest")).name for _ in range(4)]
-    await site.cluster.advance("4m")
-    site.failing.clear()
-    await page.goto(f"{site.url}/jobs/default/ingest")
-    await expect(page.locator("#undone")).to_contain_text("4 failed runs and 3 failed times")
-    await inspect("failed-work")
-    await click("Retry 4 failed runs")
-    await expect(page.locator("#affected li")).to_have_text(names[::-1])
-    await inspect("failed-work-dialog")
-    await site.client.retry_runs(names[:1])
+async def test_three_bad_nights_are_finished_and_nobody_is_charged_twice(
+    billing, page, inspect, click
+):
+    billing.declined = {(2, "acme"), (3, "globex")}
+    billing.hung = {(4, "initech")}
+    await billing.advance("72h35m")
+    entries, plan = page.locator("#undone .entry"), page.locator("#plan")
+    await page.goto(f"{billing.url}/?namespace=pay#undone")
+    await expect(entries.locator("strong")).to_have_text(CUSTOMERS)
+    await expect(entries.locator(".badge")).to_have_text(["Failed", "Failed", "Stuck"])
+    await inspect("undone-overview")
+
+    await entries.nth(1).get_by_role("button", name="Dismiss").click()
+    await page.get_by_label("What to write off").select_option("globex")
+    await page.get_by_label("Note").fill("account closed")
+    await inspect("undone-dismiss")
     await click("Confirm")
-    await expect(page.get_by_text("Retrying 3 runs")).to_be_visible()
-    await click("Repair 3 failed times")
-    await expect(page.locator("#question")).to_contain_text("In all, 3 scheduled times will run.")
+    await expect(page.locator("#toast")).to_contain_text("Dismissed. This starts pay/report.")
+    await billing.advance(5)
+    assert billing.reports == {1: 1, 3: 1}
+
+    billing.declined, billing.hung = {(3, "globex")}, set()
+    charges = billing.charges.copy()
+    await click("Repair all")
+    await expect(plan).to_contain_text("stop 1 attempt, run 2 parts")
+    await expect(plan).to_contain_text("may already have had its effect")
+    await inspect("undone-plan")
+    await click("Back")
+    await billing.advance(5)
+    assert billing.charges == charges
+
+    await entries.last.get_by_role("button", name="Repair").click()
+    await expect(plan).to_contain_text("run 1 part with its usual key, then pay/report")
     await click("Confirm")
-    await expect(page.get_by_text("Retrying default/ingest")).to_be_visible()
-    await site.cluster.advance(10)
-    await expect(page.locator("#undone")).to_have_count(0)
+    await expect(page.locator("#toast")).to_have_text("Repairing pay/bill")
+    await billing.advance("1m")
+    assert billing.charges - charges == {(4, "initech"): 1}
+
+    await page.goto(f"{billing.url}/jobs/pay/bill")
+    await expect(entries.locator("strong")).to_have_text(["acme"])
+    await inspect("undone-job")
+    await click("Trigger")
+    await expect(page.locator("#question")).to_contain_text("pay/bill has undone work")
+    await click("Back")
+    await page.locator("#heading").get_by_role("button", name="Repair").click()
+    await click("Confirm")
+    await expect(page.locator("#toast")).to_have_text("Repairing pay/bill")
+    await billing.advance("2m")
+
+    expected = {(day, name): 1 for day in (1, 2, 3, 4) for name in CUSTOMERS}
+    del expected[3, "globex"]
+    assert billing.charges == expected
+    assert billing.reports == {1: 1, 2: 1, 3: 1, 4: 1}
+    assert {len(keys) for keys in billing.keys.values()} == {1}
+    await page.goto(billing.url)
+    await expect(page.locator("main")).to_contain_text("Nothing needs attention")
     await page.goto("about:blank")
 
 
-async def test_a_repair_says_that_it_also_runs_skipped_times(site, page, click):
-    await site.create("ingest", schedules=[Cron("0,10,20 1 * * *")], **ONCE)
-    await site.cluster.advance("5m")
-    await site.client.pause_job("ingest")
-    await site.cluster.advance("10m")
-    await site.client.resume_job("ingest", skip=True)
-    await site.cluster.advance("10m")
-    await page.goto(f"{site.url}/jobs/default/ingest")
-    await click("Repair 2 failed times")
-    await expect(page.locator("#question")).to_contain_text("That includes 1 skipped, missed or")
+async def test_failed_times_and_triggers_are_repaired_together(site, page, inspect, click):
+    await site.create("ingest", schedules=[Cron("0-2 1 * * *")], latest_only=False, **ONCE)
+    for _ in range(4):
+        await site.client.trigger("ingest")
+    await site.cluster.advance("4m")
+    site.failing.clear()
+    await page.goto(site.url)
+    await inspect("undone-many")
+    await click("All entries of default/ingest", "link")
+    await expect(page.locator("#undone .entry")).to_have_count(7)
+    site.started.clear()
+    await click("Repair all")
+    await click("Confirm")
+    await expect(page.get_by_text("Repairing default/ingest")).to_be_visible()
+    await site.cluster.advance(30)
+    assert site.started.count("ingest") == 7
+    await expect(page.locator("#undone")).to_have_count(0)
     await page.goto("about:blank")
 
 

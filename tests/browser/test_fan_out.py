@@ -58,6 +58,8 @@ async def test_a_failed_host_is_explained_and_tried_alone(served, page, inspect,
     await page.wait_for_load_state()
     await page.get_by_label("Only these hosts").fill(" web2 ")
     await click("Trigger")
+    await expect(page.locator("#question")).to_contain_text("default/logs has undone work")
+    await click("Confirm")
     await expect(page.locator("h1")).to_contain_text("Partial")
     await cluster.advance(5)
     await page.goto(f"{url}/jobs/default/logs")

@@ -20,28 +20,28 @@ async def test_failed_reminders_stay_in_view_beside_timers(site, page, inspect, 
         await site.client.trigger("ingest", delay="1d")
 
     await page.goto(f"{site.url}/jobs")
-    await expect(page.locator("tbody")).to_contain_text("3 still failed")
+    await expect(page.locator("tbody")).to_contain_text("3 undone")
     await expect(page.locator(".results i")).to_have_class(["cell failed"] * 3 + ["cell succeeded"])
     await expect(page.locator("td.number time")).to_have_count(2)  # the last success and next timer
     await inspect("on-call-jobs")
 
     await page.goto(site.url)
-    await expect(page.locator(".attention")).to_contain_text("default/ingest: 3 triggered runs")
+    await expect(page.locator("#undone .entry")).to_have_count(3)
     await inspect("on-call-overview")
-    await click("Retry or dismiss", "link")
+    await click("default/ingest", "link")
     await expect(page.locator("#recent tbody tr")).to_have_count(4)
     await expect(page.locator("#timers tbody tr")).to_have_count(8)
     await expect(page.locator("#subscribers")).to_contain_text("No subscription watches")
     await site.create("ops", notify=Notify(), queue="unserved")
     await expect(page.locator("#subscribers")).to_contain_text("ops No sender")
     await inspect("on-call-job")
-    await click("Dismiss")
+    await click("Dismiss all")
     await click("Confirm")
     await expect(page.locator("#undone")).to_have_count(0)
     await click("All started runs", "link")
     await expect(page.locator("tbody tr")).to_have_count(4)
     await page.goto(site.url)
-    await expect(page.locator("main")).not_to_contain_text("Still failed")
+    await expect(page.locator("main")).not_to_contain_text("Undone work")
     await page.goto("about:blank")
 
 

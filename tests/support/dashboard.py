@@ -2,6 +2,8 @@
 
 import contextlib
 import html
+import json
+import re
 
 import httpcore
 
@@ -26,6 +28,24 @@ class Pages(Team):
             response = await pool.request("GET", self.url + path)
         assert response.status == status, response.content[-1500:]
         return html.unescape(response.content.decode())
+
+    async def post(self, path, body, status=200):
+        headers = {"Content-Type": "application/json", "X-Tocsin-Request": "1"}
+        async with httpcore.AsyncConnectionPool() as pool:
+            content = json.dumps(body).encode()
+            response = await pool.request("POST", self.url + path, headers=headers, content=content)
+        assert response.status == status, response.content[-1500:]
+        return html.unescape(response.content.decode())
+
+    async def press(self, markup, label, **fields):
+        """Does what the script does when a user presses the one such button, and confirms."""
+        button = rf"""(?:data-plan|data-rpc="(\S*)") data-body='([^']*)'.*>{label}</button>"""
+        ((rpc, body),) = re.findall(button, markup)
+        if not rpc:
+            return await self.press(await self.post("/undone/plan", json.loads(body)), "Confirm")
+        answer = await self.post(f"/v1/{rpc}", json.loads(body) | fields)
+        await self.cluster.advance(5, while_running=True)
+        return json.loads(answer)
 
 
 @contextlib.asynccontextmanager

@@ -71,7 +71,12 @@ async def test_the_plan_lists_the_after_jobs_that_a_repair_starts(site):
 async def test_the_page_of_a_blocked_job_offers_to_repair_the_cause(site):
     for job in "report", "publish":
         text = (await site.page(f"/jobs/default/{job}")).partition("Blocked:")[2]
-        (body,) = re.findall(r"data-body='(.*?)'.*>Repair<", text.partition("</p>")[0])
-        assert json.loads(body)["name"] == "default/orders"
+        (body,) = re.findall(r"data-plan data-body='(.*?)'>Repair<", text.partition("</p>")[0])
+        assert json.loads(body) == {"parent": "default/orders"}
+    for job in "orders", "report":
+        await site.client.dismiss_failures(job)
+    text = (await site.page("/jobs/default/report")).partition("Blocked:")[2]
+    (body,) = re.findall(r"data-body='(.*?)'.*>Repair<", text.partition("</p>")[0])
+    assert json.loads(body)["name"] == "default/orders"
     await site.create("copy", after=["orders"])
     assert 'repair=plan">Repair<' in await site.page("/jobs/default/copy")

@@ -16,6 +16,7 @@ from tocsin_node.web.pages import attention
 
 ONCE = {"retry_policy": RetryPolicy(max_attempts=1)}
 ONE, TWO = "2025-03-01T01:00:00Z", "2025-03-01T02:00:00Z"
+REPAIR = "Repair", "", {"parent": "default/ingest"}  # It shows a plan before it calls the API.
 
 
 @pytest.fixture
@@ -40,7 +41,7 @@ async def problems(site):
 
 async def main_button(site, job):
     heading = re.search(r'(?s)id="heading".*?<template', await site.page(f"/jobs/default/{job}"))[0]
-    button = r"""class="button primary" data-rpc="(.*?)" data-body='(.*?)' .*>(.*?)</button>"""
+    button = r"""class="button primary" data-(?:plan|rpc="(.*?)") data-body='(.*?)'.*>(.*?)</b"""
     ((rpc, body, label),) = re.findall(button, heading)
     return label, rpc, json.loads(body)
 
@@ -58,11 +59,11 @@ def repair(label, first, last):
 
 async def test_a_failed_time_is_offered_for_as_long_as_it_blocks_a_job(site):
     await pipeline(site)
-    assert await main_button(site, "ingest") == repair("Repair the failed time", ONE, ONE)
+    assert await main_button(site, "ingest") == REPAIR
     assert "failed with RuntimeError: broken" in await site.page("/jobs/default/ingest")
     site.failing.clear()
     await site.cluster.advance("61m")
-    assert await main_button(site, "ingest") == repair("Repair the failed time", ONE, ONE)
+    assert await main_button(site, "ingest") == REPAIR
     page = text(await site.page("/jobs/default/ingest"))
     assert f"Blocks 1 job: default/ingest at {ONE} failed" in page
     assert "Failing" not in page
@@ -75,11 +76,11 @@ async def test_a_failed_time_is_offered_for_as_long_as_it_blocks_a_job(site):
 async def test_a_failure_is_listed_once_with_what_it_blocks(site):
     await pipeline(site)
     await site.cluster.advance("61m")
-    assert await main_button(site, "ingest") == repair("Repair 2 failed times", ONE, TWO)
+    assert await main_button(site, "ingest") == REPAIR
     (row,) = await problems(site)
     assert row.startswith(f"Failing RuntimeError broken default/ingest default/ingest at {ONE}")
     assert "Blocks default/report" in row
-    assert re.search("default/ingest has 2 failed times, .* Repair Dismiss", row)
+    assert (await site.page("/")).count('<li class="entry">') == 2
     assert "Default/" not in await site.page("/runs/default/report/20250301T020100Z")
 
 
@@ -89,6 +90,8 @@ async def test_a_failed_trigger_shows_its_message_and_is_retried_as_a_run(site):
     run = (await site.client.get_job("ingest")).last_run
     banner = re.search(r'(?s)<p id="outcome".*?</p>', await site.page(f"/runs/{run}"))[0]
     assert text(banner) == "RuntimeError: broken 1 of 1 attempts used"
+    assert await main_button(site, "ingest") == REPAIR
+    await site.client.dismiss_failures("ingest")
     body = {"names": [run], "currentDefinition": True}
     assert await main_button(site, "ingest") == (
         "Retry the failed run",

@@ -78,6 +78,8 @@ async def test_a_team_sees_nothing_of_another(web):
         await text_of(web, path, status=403, token=token)
     for path in ("/usage?namespace=blue", "/grid?namespace=blue", "/grid?job=blue/report"):
         await text_of(web, path, status=403, token=token)
+    assert "manual-1" in await text_of(web, "/undone/plan", {"parent": "red"}, token=token)
+    await text_of(web, "/undone/plan", {"parent": "blue"}, status=403, token=token)
     review = await text_of(web, "/editor/review", FORM | {"job": "blue/report"}, token=token)
     assert "editor:blue" in review
 
@@ -85,7 +87,7 @@ async def test_a_team_sees_nothing_of_another(web):
 @pytest.mark.slow
 async def test_roles_decide_what_is_shown_and_offered(web):
     operator = {"confidential", "TriggerJob", "RetryRuns", "/backfill", "data-bulk", "/v1/logs"}
-    operator.add("PauseQueue")
+    operator |= {"PauseQueue", "data-plan", "DismissFailures"}
     editor = operator | {"/edit", "/jobs/new"}
     admin = editor | {"for all teams?", '"/access"'}
     roles = {"admin": admin, "editor:red": editor, "operator:red": operator, "viewer:red": set()}

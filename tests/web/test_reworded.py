@@ -8,7 +8,7 @@ from datetime import datetime
 import httpcore
 import pytest
 
-from tests.web.test_failures import ONE, TWO, main_button, pipeline, repair, site
+from tests.web.test_failures import ONE, REPAIR, TWO, main_button, pipeline, repair, site
 from tests.web.test_forms import Fields
 from tocsin import Cron
 from tocsin.v1 import job_pb2
@@ -57,7 +57,9 @@ async def test_a_blocking_job_offers_the_widest_repair(site, reworded):
     await site.cluster.advance("61m")
     (group,) = await site.client.list_stalls()
     assert (group.job_count, group.stall.repair_to_time) == (3, datetime.fromisoformat(TWO))
-    assert await main_button(site, "ingest") == repair("Repair 2 failed times", ONE, TWO)
+    assert await main_button(site, "ingest") == REPAIR
+    await site.client.dismiss_failures("ingest")
+    assert await main_button(site, "ingest") == repair("Repair the failed times", ONE, TWO)
 
 
 def test_an_older_leader_gives_the_period_in_its_command():

@@ -21,9 +21,9 @@ async def test_an_unrepaired_time_and_dropped_runs_are_listed_until_dismissed(we
 
     for path in "/", "/jobs/red/extract":
         text = await page(web, path)
-        for part in "1 failed time", "1 failed triggered run", "/RepairJob", "/DismissFailures":
+        for part in "Jan 1 2020", ">Dropped<", "1 triggered run", "data-plan", "/DismissFailures":
             assert part in text
-    assert "Unrepaired" in await page(web, "/jobs")
+    assert "2 undone" in await page(web, "/jobs")
     report = await tocsin(web, "doctor")
     assert "1 unrepaired time" in report
     assert "lost 1 failed triggered run" in report

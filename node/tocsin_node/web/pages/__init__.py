@@ -20,6 +20,7 @@ from tocsin_node.web.pages import (
     subscriptions,
     tokens,
     trigger,
+    undone,
     usage,
 )
 from tocsin_node.web.pages.frame import login, page
@@ -42,6 +43,7 @@ ROUTES = [
     Route("/editor/choices", editor.choices, methods=["POST"]),
     Route("/editor/preview", editor.preview, methods=["POST"]),
     Route("/editor/review", editor.review, methods=["POST"]),
+    Route("/undone/plan", undone.plan, methods=["POST"]),
     Route("/runs", page(runs.search)),
     Route("/runs/{namespace}/{job}/{run}", page(runs.run)),
     Route("/calendars", page(calendars.calendars)),

@@ -85,26 +85,6 @@ def unheard(summary: Summary, groups: Sequence[Stalled], reported: Collection[st
     return Unheard(unwatched & failing, others)
 
 
-@dataclass(frozen=True, slots=True)
-class Undone:
-    of_failing: dict[str, job_pb2.Stall]  # unrepaired times that are shown with their job's failure
-    run_counts: dict[str, int]  # likewise, the triggered runs that are still failed
-    others: list[job_pb2.Stall]
-
-
-def undone(summary: Summary, groups: Sequence[Stalled]) -> Undone:
-    failing = {_job_of(run) for group in summary.failures for run in group.runs}
-    found = Undone({}, {}, [])
-    for stall in (group.stall for group in groups if group.jobs):
-        if stall.kind == "unrepaired" and stall.subject in failing:
-            found.of_failing[stall.subject] = stall
-        elif stall.kind == "failed_runs" and stall.subject in failing:
-            found.run_counts[stall.subject] = stall.run_count
-        elif stall.kind in ("unrepaired", "failed_runs", "dropped_runs"):
-            found.others.append(stall)  # An older leader returns its stalls instead.
-    return found
-
-
 def _late_jobs(summary: Summary) -> list[Summary.LateJob]:
     if summary.late_jobs:
         return list(summary.late_jobs)

@@ -17,7 +17,7 @@ from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import namespace_of
-from tocsin_node.web.pages import failed, history, trigger
+from tocsin_node.web.pages import failed, history, trigger, undone
 from tocsin_node.web.pages.cluster import list_stalls
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
@@ -32,7 +32,7 @@ PERIODS = {
     "": ("All kept", None),
 }
 
-_FLAGS = ("paused", "alert", "dead_letters", "finished")
+_FLAGS = ("undone", "paused", "alert", "dead_letters", "finished")
 _FILTER_TERM = re.compile(r'(?<!\S)[^\s=]+=(?:"[^"]*"|\S*)')
 
 
@@ -58,7 +58,7 @@ async def search(view: View) -> Response:
             found=found,
             problem="",
             only_namespace=_only_namespace(view, found),
-            trigger_warning=trigger.warning,
+            trigger_warning=trigger.warning_in_list,
         )
     except InvalidArgument as error:
         return view.render(
@@ -86,19 +86,20 @@ async def job(view: View) -> Response:
             raise
         return view.render("history", 404, changes=changes, is_deleted=True)
     # These are small, and a follower may not have a job that was just created.
-    timeline, runs, filling, preview, explanations, grid = await asyncio.gather(
+    timeline, runs, filling, preview, explanations, grid, listing = await asyncio.gather(
         view.get(times),
         _recent_runs(view, found.job),
         view.get(job_pb2.GetBackfillRequest(name=name)),
         _preview(view, found.job),
         _explain(view),
         _grid(view, found.job),
+        undone.read(view, name),
     )
     timers, durations, changes, failure = await asyncio.gather(
         _timers(view, found.job),
         _durations(view),
         history.recent(view),
-        failed.find(view, found),
+        failed.find(view, found, listing),
     )
     return view.render(
         "job",
@@ -113,7 +114,7 @@ async def job(view: View) -> Response:
         timers=timers,
         changes=changes,
         backfill=filling.backfill,
-        trigger_warning=trigger.warning(found.job),
+        trigger_warning=trigger.warning(found.job, listing.has_any),
         has_input=trigger.has_input(view, found.job),
         params=[describe(from_param(each)) for each in found.job.params],
         preview=preview,
@@ -122,6 +123,7 @@ async def job(view: View) -> Response:
         durations=durations,
         periods={key: label for key, (label, _) in PERIODS.items()},
         failed=failure,
+        listing=listing,
     )
 
 

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from starlette.responses import RedirectResponse, Response
 
 from tocsin.v1 import overview_pb2, worker_pb2
-from tocsin_node.web.pages import attention
+from tocsin_node.web.pages import attention, undone
 from tocsin_node.web.pages.cluster import QUEUE_STALLS, list_stalls, list_workers
 from tocsin_node.web.pages.view import View
 
@@ -20,13 +20,13 @@ async def overview(view: View) -> Response:
     if not view.has("viewer"):
         return RedirectResponse("/cluster", 303)
     request = overview_pb2.GetOverviewRequest(parent=view.query("namespace"))
-    summary, fleet, alarms, stalls, groups, undone = await asyncio.gather(
+    summary, fleet, alarms, stalls, groups, listing = await asyncio.gather(
         view.scan(request),
         list_workers(view, worker_pb2.ListWorkersRequest(page_size=1)),
         _alarms(view),
         list_stalls(view, request.parent),
         list_stalls(view, request.parent, notifications=True),
-        list_stalls(view, request.parent, undone=True),
+        undone.read(view, request.parent),
     )
     served = set(fleet.counts.queues)
     stalls = [  # Queues that have neither a worker nor a waiting run share one entry.
@@ -58,7 +58,7 @@ async def overview(view: View) -> Response:
         alarms=alarms,
         listed=listed,
         unheard=unheard,
-        undone=attention.undone(summary, undone),
+        listing=listing,
     )
 
 

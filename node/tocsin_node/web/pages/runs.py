@@ -6,7 +6,7 @@ import contextlib
 import re
 from collections.abc import Iterable
 
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 
 from tocsin import _older_messages
 from tocsin._convert.params import key_term
@@ -58,7 +58,14 @@ async def _find(view: View, terms: list[str]) -> object:
 
 async def run(view: View) -> Response:
     request = run_pb2.GetRunRequest(name=view.name, with_payload=True, with_archived=True)
-    found = (await view.get(request)).run
+    try:
+        found = (await view.get(request)).run
+    except NotFound:
+        # An entry of undone work outlives its run, so its link also has the scheduled time.
+        if not view.query("at"):
+            raise
+        job_page = "/jobs/" + view.name.rpartition("/")[0]
+        return RedirectResponse(view.link(job_page, at=view.query("at")), 303)
     try:
         about = await view.get(job_pb2.GetJobRequest(name=view.name.rpartition("/")[0]))
         job, has_dependants = about.job, bool(about.dependants)

@@ -9,6 +9,7 @@ export async function call(rpc, body) {
   // An older leader would ignore these fields.
   if (body.hold || body.skip || body.resumeTime || body.params || body.downstream || body.ignoreNeeds) await post("/v1/ClusterService/RequireSchema", { schema: 6 });
   if (body.silent) await post("/v1/ClusterService/RequireSchema", { schema: 7 });
+  if (rpc === "JobService/DismissFailures" && (body.run || body.note)) await post("/v1/ClusterService/RequireSchema", { schema: 12 });
   const key = JSON.stringify([rpc, body]);
   if (!requestIds.has(key)) requestIds.set(key, crypto.randomUUID().replaceAll("-", "").slice(-20));
   const answer = await (await post(`/v1/${rpc}`, { requestId: requestIds.get(key), ...body })).json();
@@ -33,10 +34,15 @@ function chosen() {
   return fields;
 }
 
+// The template of a dialog's options: the button's own, or the page's for its RPC.
+function optionsOf(button, rpc) {
+  const next = button.nextElementSibling;
+  return next?.matches("[data-own-options]") ? next : $(`template[data-options="${rpc}"]`);
+}
+
 // Resolves to the chosen fields, or to null if the user goes back.
-export function confirmed(question, names = [], rpc = "") {
+export function confirmed(question, names = [], options = null) {
   const dialog = $("#confirm");
-  const options = $(`template[data-options="${rpc}"]`);
   $("#options").replaceChildren(options?.content.cloneNode(true) ?? "");
   $("#options").hidden = !options;
   $("#question").textContent = question;
@@ -59,25 +65,36 @@ async function planned(rpc, body) {
 }
 
 on("click", "[data-rpc]:not([aria-busy])", async (button) => {
-  const { rpc, confirm, done, then, affected = "[]" } = button.dataset;
+  const { rpc, confirm, done, then } = button.dataset;
   const body = JSON.parse(button.dataset.body);
   button.setAttribute("aria-busy", "true");
   try {
-    const fields = confirm ? await confirmed(confirm + (await planned(rpc, body)), JSON.parse(affected), rpc) : {};
+    const fields = confirm ? await confirmed(confirm + (await planned(rpc, body)), [], optionsOf(button, rpc)) : {};
     if (!fields) return button.removeAttribute("aria-busy");
-    const { run, repair, backfill, matchedCount = 0, changedCount = 0 } = await call(rpc, { ...body, ...fields });
+    const { run, repair, backfill, plan, dismissals = [] } = await call(rpc, { ...body, ...fields });
     document.dispatchEvent(new Event("saved"));
     if (run || then) return location.assign(then || pageOf(run));
-    const refused = matchedCount - changedCount;
-    if (body.filter && refused) toast(`Retrying ${changedCount} of ${counted(matchedCount, "run")}. Retry one of the others to see why it was refused.`, "failed");
-    else if (body.filter) toast(`Retrying ${counted(changedCount, "run")}`);
-    else toast((repair ?? backfill)?.repeated ? "An earlier try had already started this" : done);
+    button.closest("dialog")?.close();
+    const followers = new Set(dismissals.flatMap((each) => each.followers));
+    if ((repair ?? backfill ?? plan)?.repeated) toast("An earlier try had already started this");
+    else toast(followers.size ? `${done}. This starts ${[...followers].join(", ")}.` : done);
     await refresh();
   } catch (error) {
     const dialog = button.closest("dialog");
     dialog?.close();
     if (dialog && error.reason === "ETAG_MISMATCH") $("#editor").requestSubmit();
     else toast(error.message, "failed");
+  }
+  button.removeAttribute("aria-busy");
+});
+
+on("click", "[data-plan]:not([aria-busy])", async (button) => {
+  button.setAttribute("aria-busy", "true");
+  try {
+    $("#plan").innerHTML = await (await post("/undone/plan", JSON.parse(button.dataset.body))).text();
+    $("#plan").showModal();
+  } catch (error) {
+    toast(error.message, "failed");
   }
   button.removeAttribute("aria-busy");
 });
@@ -114,7 +131,7 @@ on("click", "[data-bulk]:not([aria-busy])", async (button) => {
   const warnings = rpc === "JobService/TriggerJob" ? boxes.map((box) => box.dataset.triggerWarning).filter(Boolean) : [];
   const others = warnings.length > 1 ? [`${counted(warnings.length - 1, "other job")} may also repeat work.`] : [];
   const question = [...warnings.slice(0, 1), ...others, confirm.replace("%s", chosenRows)].join(" ");
-  const fields = await confirmed(question, boxes.map((box) => box.value), rpc);
+  const fields = await confirmed(question, boxes.map((box) => box.value), optionsOf(button, rpc));
   if (!fields) return;
   button.setAttribute("aria-busy", "true");
   const errors = [];

@@ -1,0 +1,168 @@
+"""The list of undone work as the overview and a job's page show it, and the plan of a repair."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import groupby
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from tocsin import _advice
+from tocsin._transport.retry import new_request_id
+from tocsin.errors import ApiError, InvalidArgument, NotAllowed
+from tocsin.v1 import job_pb2
+from tocsin_node.web import guards, request_json
+from tocsin_node.web.pages import undone_buttons
+from tocsin_node.web.pages.cluster import list_stalls
+from tocsin_node.web.pages.undone_buttons import Buttons
+from tocsin_node.web.pages.view import View
+
+PAGE_SIZE = 25
+ROWS_PER_JOB = 5  # on the overview, so that one job cannot hide the others
+PLAN_REQUEST_BYTES_MAX = 4096
+
+# The query parameters that hold the page tokens.
+LOUD_PAGE = "undone_page"
+QUIET_PAGE = "quiet_page"
+
+
+@dataclass(frozen=True, slots=True)
+class JobWork:
+    """The rows of one job on one page."""
+
+    name: str
+    rows: list[tuple[job_pb2.UndoneWork, Buttons]]
+    has_more: bool
+    buttons: Buttons
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """One page of the rows that need attention, or of the quiet rows."""
+
+    jobs: Sequence[JobWork] = ()
+    next_page: str = ""
+    is_paged: bool = False  # There may be rows on other pages.
+
+    def __bool__(self) -> bool:
+        return bool(self.jobs) or self.is_paged
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """A namespace's or job's undone work.
+
+    Attributes:
+        problem: why the list, or some of it, could not be read.
+        older: what a leader before release 0.9.0 reports instead of the list.
+    """
+
+    loud: Section = Section()
+    quiet: Section = Section()
+    problem: str = ""
+    older: Sequence[job_pb2.Stall] = ()
+
+    @property
+    def has_any(self) -> bool | None:
+        """None if that is not known."""
+        if self.loud or self.quiet or self.older:
+            return True
+        return None if self.problem else False
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it is known that no work is undone."""
+        return self.has_any is False
+
+
+async def read(view: View, parent: str) -> Listing:
+    """Reads the pages that the query selects, for all namespaces, one namespace or one job."""
+    try:
+        loud, quiet = await asyncio.gather(
+            _page(view, parent, view.query(LOUD_PAGE), is_quiet=False),
+            _page(view, parent, view.query(QUIET_PAGE), is_quiet=True),
+        )
+    except (InvalidArgument, NotAllowed):
+        raise
+    except ApiError as error:
+        if type(error) is ApiError and not error.reason:  # The method is unknown.
+            older = await _older(view, parent)
+            return Listing(problem="the leader runs a release before 0.9.0", older=older)
+        return Listing(problem=str(error))
+    loud_section = _section(loud, bool(view.query(LOUD_PAGE)), others=Section())
+    quiet_section = _section(quiet, bool(view.query(QUIET_PAGE)), others=loud_section)
+    return Listing(loud_section, quiet_section, _why_incomplete(view))
+
+
+async def has_any(view: View, job: str, *, skip_quiet: bool = False) -> bool | None:
+    """Whether a job has undone work. None if the list cannot be read."""
+    request = job_pb2.ListUndoneRequest(parent=job, page_size=1, skip_quiet=skip_quiet)
+    try:
+        found = await view.get(request)
+    except ApiError:
+        return None
+    return bool(found.work or found.next_page_token)
+
+
+async def plan(request: Request) -> Response:
+    """Takes a `RepairUndoneRequest`, and returns its plan with a button that starts it."""
+    view = View(request)
+    await view.identify()  # before any parsing
+    body = await guards.read_object(request, PLAN_REQUEST_BYTES_MAX)
+    asked = request_json.parse(body, job_pb2.RepairUndoneRequest.DESCRIPTOR)
+    asked.validate_only = True
+    asked.request_id = new_request_id()
+    found = (await view.call(asked)).plan
+    return view.render("_plan", plan=found, summary=_advice.plan_summary(found), body=body)
+
+
+async def _page(
+    view: View, parent: str, token: str, *, is_quiet: bool
+) -> job_pb2.ListUndoneResponse:
+    is_one_job = "/" in parent
+    request = job_pb2.ListUndoneRequest(
+        parent=parent,
+        page_size=PAGE_SIZE,
+        page_token=token,
+        skip_quiet=not is_quiet,
+        only_quiet=is_quiet,
+        rows_per_job=0 if is_one_job else ROWS_PER_JOB,
+    )
+    found: job_pb2.ListUndoneResponse = await view.get(request)
+    return found
+
+
+def _section(found: job_pb2.ListUndoneResponse, is_continued: bool, *, others: Section) -> Section:
+    """Groups rows by job. A job's own buttons must not reach its rows in `others`."""
+    by_job = [list(rows) for _, rows in groupby(found.work, key=lambda row: row.job)]
+    elsewhere = {job.name for job in others.jobs}
+    jobs = []
+    for rows in by_job:
+        name = rows[0].job
+        has_more = rows[-1].has_more
+        may_begin_earlier = is_continued and rows is by_job[0]
+        may_continue = bool(found.next_page_token) and rows is by_job[-1]
+        is_whole = not (may_begin_earlier or may_continue or has_more)
+        buttons = Buttons()
+        if not (others.is_paged or name in elsewhere):
+            buttons = undone_buttons.of_job(rows, is_whole=is_whole)
+        own = [(row, undone_buttons.of_row(row)) for row in rows]
+        jobs.append(JobWork(name, own, has_more, buttons))
+    return Section(jobs, found.next_page_token, is_continued or bool(found.next_page_token))
+
+
+def _why_incomplete(view: View) -> str:
+    if view.stale:
+        return "the cluster has no leader"
+    if view.missing_shards:
+        return "some shards did not answer"
+    return ""
+
+
+async def _older(view: View, parent: str) -> list[job_pb2.Stall]:
+    namespace, _, job = parent.partition("/")
+    groups = await list_stalls(view, namespace, undone=True)
+    return [group.stall for group in groups if not job or group.stall.subject == parent]

@@ -1,0 +1,129 @@
+"""Chooses the requests behind Repair and Dismiss, for one row of the list or for a whole job."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from google.protobuf.timestamp_pb2 import Timestamp
+
+from tocsin.v1.job_pb2 import UndoneWork
+from tocsin_node.core.undone import Kind
+
+REPAIR = "JobService/RepairUndone"
+DISMISS = "JobService/DismissFailures"
+
+_UNFINISHED = (Kind.STUCK, Kind.RETRYING)
+_LEFT_BY_REPAIR = (Kind.GAP, Kind.RETRYING, Kind.DROPPED, Kind.OLDER)
+
+
+@dataclass(frozen=True, slots=True)
+class Button:
+    """A button that calls the API after a question. `REPAIR` shows its plan instead."""
+
+    label: str
+    rpc: str
+    body: dict[str, Any]
+    question: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Buttons:
+    repair: Button | None = None
+    dismiss: Button | None = None
+
+
+def of_row(row: UndoneWork) -> Buttons:
+    return Buttons(_repair(row), _dismiss(row))
+
+
+def of_job(rows: Sequence[UndoneWork], *, is_whole: bool) -> Buttons:
+    """`is_whole` says that the job has no such rows besides these."""
+    # A job's only row needs no second pair of buttons.
+    own = of_row(rows[0]) if is_whole and len(rows) == 1 else Buttons()
+    repair = None if own.repair else _repair_all(rows)
+    dismiss = None if own.dismiss else _dismiss_all(rows, is_whole=is_whole)
+    return Buttons(repair, dismiss)
+
+
+def retry(label: str, run: str) -> Button:
+    body = {"names": [run], "currentDefinition": True}
+    question = f"Retry {run} with the job's current definition?"
+    return Button(label, "RunService/RetryRuns", body, question)
+
+
+def repair_period(label: str, job: str, first: str, last: str) -> Button:
+    """For times that `REPAIR` leaves alone: those from before the upgrade, or not on the list."""
+    period = f"for {first}" if first == last else f"for what it lacks from {first} to {last}"
+    question = (
+        f"Run {job} {period}, with its current definition? This also repairs the jobs above and "
+        "below it for that period."
+    )
+    body = {"name": job, "fromTime": first, "toTime": last}
+    return Button(label, "JobService/RepairJob", body, question)
+
+
+def _repair(row: UndoneWork) -> Button | None:
+    if row.running and row.kind != Kind.STUCK:
+        return None
+    if row.before_upgrade and row.HasField("from_time"):
+        return repair_period("Repair", row.job, *_period(row))
+    if row.before_upgrade:
+        return retry("Retry", row.run) if row.run else None
+    if row.kind == Kind.GAP:
+        # A job that the same deploy created may be this one, renamed, and have done the work.
+        body = {"parent": row.job, "gap": True}
+        return None if row.created_jobs else Button("Repair with the gap", REPAIR, body)
+    if row.run and row.kind != Kind.RETRYING:
+        return Button("Repair", REPAIR, {"parent": row.job, "run": row.run})
+    return None
+
+
+def _repair_all(rows: Sequence[UndoneWork]) -> Button | None:
+    if all(row.before_upgrade or row.kind in _LEFT_BY_REPAIR for row in rows):
+        return None
+    return Button("Repair all", REPAIR, {"parent": rows[0].job})
+
+
+def _dismiss(row: UndoneWork) -> Button | None:
+    is_earlier_time = row.before_upgrade and row.HasField("from_time")
+    if row.run and not is_earlier_time:
+        question = f"Write off the undone work of {row.run}? It will not run again."
+        if row.kind in _UNFINISHED:
+            question += " This stops it, but an attempt may already have had its effect."
+        return Button("Dismiss", DISMISS, {"name": row.job, "run": row.run}, question)
+    if not row.HasField("from_time"):
+        return None
+    first, last = _period(row)
+    period = f"for {first}" if first == last else f"from {first} to {last}"
+    question = f"Write off all undone work of {row.job} {period}? It will not run."
+    body = {"name": row.job, "fromTime": first, "toTime": last}
+    return Button("Dismiss", DISMISS, body, question)
+
+
+def _dismiss_all(rows: Sequence[UndoneWork], *, is_whole: bool) -> Button | None:
+    ended = [row for row in rows if row.kind not in _UNFINISHED]
+    if not ended:
+        return None
+    job = rows[0].job
+    body = {"name": job}
+    scope = "including any that this page does not show"
+    # Only a dismissal without a period covers dropped runs.
+    if is_whole and all(row.kind != Kind.DROPPED for row in rows):
+        last = max(map(_last_time, ended), key=Timestamp.ToNanoseconds)
+        body["toTime"] = last.ToJsonString()  # so that a later failure stays listed
+        scope = f"quiet or not, up to {body['toTime']}"
+    question = f"Write off all undone work of {job}, {scope}? It will not run, and nothing starts."
+    if len(ended) < len(rows):
+        question += " Runs that have not ended continue."
+    return Button("Dismiss all", DISMISS, body, question)
+
+
+def _period(row: UndoneWork) -> tuple[str, str]:
+    return row.from_time.ToJsonString(), row.to_time.ToJsonString()
+
+
+def _last_time(row: UndoneWork) -> Timestamp:
+    """A dismissal selects scheduled work by its time, and a triggered run by its end."""
+    return row.to_time if row.HasField("to_time") else row.since_time
