@@ -47,7 +47,7 @@ def reminders(tocsin):
 def test_a_success_does_not_hide_failed_runs(tocsin, reminders):
     reminders.send(*"abc", fail=True)
     reminders.send("other")
-    assert "SUCCEEDED, 3 still failed" in tocsin("job list").stdout
+    assert "SUCCEEDED, 3 undone" in tocsin("job list").stdout
     assert tocsin("job list --filter failed_runs=true -o name").stdout == "default/remind\n"
     assert json.loads(tocsin("job get remind -o json").stdout)["failedRunCount"] == "3"
     assert undone(tocsin.client) == {"default/remind": ("failed_runs", 3)}
@@ -73,7 +73,7 @@ def test_the_advised_retry_leaves_dismissed_runs_alone(tocsin, reminders):
     reminders.send("a", "b", fail=True)
     reminders.send("other")
     (group,) = tocsin.client.list_stalls(undone=True)
-    assert group.stall.fix in tocsin("job get remind").stdout
+    assert "to finish it: tocsin job repair default/remind" in tocsin("job get remind").stdout
     assert tocsin(group.stall.fix.removeprefix("tocsin ") + " --yes").exit_code == 0
     tocsin.advance("1m")
     assert (reminders.job.failed_run_count, reminders.job.dead_letter_count) == (0, 1)
@@ -113,10 +113,10 @@ def test_the_advised_retry_uses_a_corrected_definition(tocsin, reminders):
     reminders.send("a", fail=True)
     tocsin.client.pause_job("remind")
     tocsin.client.resume_job("remind")
-    assert "--current" not in tocsin("job get remind").stdout
+    assert "--current" not in tocsin.client.list_stalls(undone=True)[0].stall.fix
     tocsin.client.update_job("remind", handler="hear")
     (group,) = tocsin.client.list_stalls(undone=True)
-    assert group.stall.fix in tocsin("job get remind").stdout
+    assert "to finish it: tocsin job repair default/remind" in tocsin("job get remind").stdout
     tocsin(group.stall.fix.removeprefix("tocsin ") + " --yes")
     tocsin.advance("1m")
     assert reminders.job.failed_run_count == 0

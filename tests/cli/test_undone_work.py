@@ -136,8 +136,8 @@ def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsi
     tocsin.advance("33d")
     tocsin.job("p/extract")
     assert undone(client, "p") == {"p/extract": ("unrepaired", 1), "p/load": ("unrepaired", 3)}
-    assert "SUCCEEDED, 3 unrepaired" in tocsin("job list").stdout
-    assert "tocsin job repair p/load --from 2027-03-29T01:00:00Z" in tocsin("job get p/load").stdout
+    assert "SUCCEEDED, 3 undone" in tocsin("job list").stdout
+    assert "2027-03-29 01:00:00Z: failed" in tocsin("job get p/load").stdout
     assert [job.name for job in client.list_jobs("p", filter="unrepaired=false")] == ["p/alone"]
 
     assert tocsin("job dismiss p/load --from 2027-03-30").exit_code == 0

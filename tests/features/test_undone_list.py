@@ -232,6 +232,16 @@ async def test_times_that_a_policy_drops_enter(nights, keys):
     assert (nights.done, await nights.listed()) == ([], ["a 01T01..01T03: skipped"])
 
 
+async def test_times_that_an_edit_skips_during_a_pause_enter(nights):
+    await nights.job("a", HOURLY, misfire="all")
+    await nights.client.pause_job("pay/a")
+    await nights.to("01T02:30")
+    await nights.job("a", HOURLY, misfire="all", priority=7)
+    await nights.client.resume_job("pay/a")
+    await nights.to("01T03:30")
+    assert (nights.done, await nights.listed()) == (["a 01T03"], ["a 01T01..01T02: skipped"])
+
+
 async def test_resume_with_skip_adds_nothing(nights):
     await nights.job("a", HOURLY, **EACH_TIME)
     await nights.job("b", after="pay/a")

@@ -353,6 +353,29 @@ def update_tzdata(s):
         shard.apply(c.BeginTzdata(state.tzdata, release, keys, len(state.jobs)))
 
 
+def leave_undone(s):
+    """Gives two new jobs more undone work than the bounds allow, and then deletes them."""
+    if s.state.schema < schemas.UNDONE_WORK:
+        return
+    names = [f"{s.namespace}/{name}" for name in ("x", "y")]
+    past = m.Schedule(m.ScheduleKind.AT, at_time_ms=s.now_ms // 1_000 * 1_000 - 1_000)
+    spec = m.JobSpec("h", schedules=(past,), overlap=m.Overlap.ALLOW, keep_runs=10)
+    for name in names:
+        s.apply(s.definition(s.key(), name, spec))
+        for number in range(5):
+            s.apply(c.TriggerJob(s.key(), name, None, key=f"a-long-key-{number}"))
+    waiting = [run for name in names for run in s.state.pending.get(name, ())]
+    stuck = tuple(sorted(waiting, reverse=True)[1:])  # The scheduled runs come last.
+    s.apply(c.CancelRuns(s.key(), stuck, "", stuck=stuck))
+    for run in set(waiting).difference(stuck):
+        s.apply(c.Grant(run, "w1", "w1"))
+        token = s.state.runs[run].last_token if run in s.state.runs else 0
+        s.apply(c.Complete(run, token, m.AttemptOutcome.FAILED, retryable=False))
+        s.apply(c.RetryRuns(s.key(), (run,)))
+    for name in names:
+        s.apply(c.DeleteJob(s.key(), name, 0, True))
+
+
 ACTIONS = {
     focus: 4,
     apply_file: 1,
@@ -380,6 +403,7 @@ ACTIONS = {
     backfill: 3,
     repair: 3,
     dismiss: 0.5,
+    leave_undone: 0.3,
     repair_undone: 1,
     dismiss_runs: 1,
     cancel_backfill: 1,

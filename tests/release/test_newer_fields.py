@@ -33,7 +33,7 @@ EXEMPT = {
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related SearchJobsRequest.blocked
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
         ListStallsRequest.notifications ListStallsRequest.undone ListStallsRequest.ignored_shebangs
-        ListStallsRequest.failing
+        ListStallsRequest.failing ListStallsRequest.undone_work
         ListStallsRequest.script_warnings GetJobRequest.with_failures GetJobRequest.with_subscribers
         ListStallsRequest.short_leases ListWorkersRequest.queue ListWorkersRequest.query
         ListWorkersRequest.state ListWorkersRequest.with_counts ListRunsRequest.with_small_payloads

@@ -79,6 +79,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.Fire: job_pb2.PreviewFireTimesResponse.Fire,
     types.Host: worker_pb2.Host,
     types.Job: job_pb2.Job,
+    types.UndoneWork: job_pb2.UndoneWork,
     types.JobAlert: job_pb2.JobAlert,
     types.JobAudit: job_pb2.JobAudit,
     types.JobChange: job_pb2.JobChange,

@@ -14,7 +14,7 @@ from tocsin.types import Reconciliation, RunUpdate, UndoneWork
 from tocsin.v1 import job_pb2
 
 UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender", "blocked_unwatched")
-UNDONE_KINDS = ("unrepaired", "failed_runs", "dropped_runs")
+UNDONE_KINDS = ("unrepaired", "failed_runs", "dropped_runs", "undone", "undone_earlier")
 FAILING_KINDS = ("failing", "overdue", "alert")
 SCRIPT_KINDS = (
     "ignored_shebang",
@@ -29,7 +29,12 @@ SCAN_TRIES = 30  # the node waits two seconds for its scan in each
 
 class StallCalls(ServiceCalls):
     async def list_undone(
-        self, parent: str = "", *, skip_quiet: bool = False, stale_ok: bool = False
+        self,
+        parent: str = "",
+        *,
+        skip_quiet: bool = False,
+        rows_per_job: int = 0,
+        stale_ok: bool = False,
     ) -> list[UndoneWork]:
         """Returns the work that is still undone, by job and then oldest first.
 
@@ -38,6 +43,7 @@ class StallCalls(ServiceCalls):
         Args:
             parent: A namespace, or a job as `namespace/job`. Default: all that the caller may view.
             skip_quiet: Leave out the rows that need no attention.
+            rows_per_job: Return only this many rows of each job, up to 1,000. Default: all.
 
         Raises:
             NotFound: The job does not exist.
@@ -50,6 +56,7 @@ class StallCalls(ServiceCalls):
             parent=parent.removesuffix("/"),
             page_size=UNDONE_PAGE_SIZE,
             skip_quiet=skip_quiet,
+            rows_per_job=rows_per_job,
             stale_ok=stale_ok,
         )
         pages = self._pages(lambda s: s.jobs.ListUndone, request)
@@ -66,6 +73,7 @@ class StallCalls(ServiceCalls):
         ignored_shebangs: bool = False,
         script_warnings: bool = False,
         failing: bool = False,
+        undone_work: bool = False,
     ) -> list[StallGroup]:
         """Returns up to 100 causes that keep work from starting, those with the most jobs first.
 
@@ -82,12 +90,15 @@ class StallCalls(ServiceCalls):
                 bash syntax under `/bin/sh`, and those that use their own location.
             failing: Instead, list the jobs that have an overdue run or an alert, or that have
                 failed with no success or dismissal since.
+            undone_work: Instead, list the jobs with an `undone_count`, and those with failures
+                from before 0.9.0. Until every node runs that release, it is the same as `undone`.
 
         Example:
             >>> queue = client.pause_queue("default")
             >>> [group.stall.message for group in client.list_stalls()]
             ['queue default is paused']
         """
+        undone = undone or undone_work
         request = job_pb2.ListStallsRequest(
             parent=parent,
             stale_ok=stale_ok,
@@ -97,6 +108,7 @@ class StallCalls(ServiceCalls):
             ignored_shebangs=ignored_shebangs or script_warnings,
             script_warnings=script_warnings,
             failing=failing,
+            undone_work=undone_work,
         )
         for tries_left in reversed(range(SCAN_TRIES)):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,6 +30,8 @@ class UndoneWork:
         created_jobs: For a gap, up to 5 jobs that the deleting deploy created. They may have done
             the work.
         fix: The command that finishes it, or else what to check.
+        stuck_for: For a stuck run, the time since `since_time`, by the cluster's clock.
+        has_more: The job has later rows, which `rows_per_job` left out.
     """
 
     job: str
@@ -49,3 +51,5 @@ class UndoneWork:
     since_time: datetime | None = None
     created_jobs: tuple[str, ...] = ()
     fix: str = ""
+    stuck_for: timedelta | None = None
+    has_more: bool = False

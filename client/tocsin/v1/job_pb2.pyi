@@ -534,7 +534,9 @@ class Job(_message.Message):
     description: _builtins.str
     """What the job is for. At most 1,024 characters. Default: empty."""
     last_run: _builtins.str
-    """Output only. The name of the run that finished last, even if it was evicted. Empty if there is none."""
+    """Output only. The name of the run that finished last, even if it was evicted. Empty if there is none.
+    A run for an older time does not replace a newer time's failure that is still undone.
+    """
     last_run_state: _run_pb2.RunState.ValueType
     """Output only. SUCCEEDED, FAILED or CANCELLED. Unspecified if there is no `last_run`."""
     payload_hidden: _builtins.bool
@@ -1278,6 +1280,7 @@ class ListStallsRequest(_message.Message):
     IGNORED_SHEBANGS_FIELD_NUMBER: _builtins.int
     SCRIPT_WARNINGS_FIELD_NUMBER: _builtins.int
     FAILING_FIELD_NUMBER: _builtins.int
+    UNDONE_WORK_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
@@ -1316,6 +1319,11 @@ class ListStallsRequest(_message.Message):
     (see `Job.finish_within`) and `alert` (see `Job.alert`). It needs the viewer role. An older
     leader ignores this field. Default: false.
     """
+    undone_work: _builtins.bool
+    """With `undone`, from command schema 12: summarize ListUndone instead, without stuck runs. The kinds
+    are `undone` (see `Job.undone_count`) and `undone_earlier` (failures from before that schema, which
+    are quiet). An older leader ignores this field. Default: false.
+    """
     def __init__(
         self,
         *,
@@ -1327,10 +1335,11 @@ class ListStallsRequest(_message.Message):
         ignored_shebangs: _builtins.bool = ...,
         script_warnings: _builtins.bool = ...,
         failing: _builtins.bool = ...,
+        undone_work: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "stale_ok", b"stale_ok", "undone", b"undone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "stale_ok", b"stale_ok", "undone", b"undone", "undone_work", b"undone_work"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1498,6 +1507,7 @@ class UndoneWork(_message.Message):
     CREATED_JOBS_FIELD_NUMBER: _builtins.int
     FIX_FIELD_NUMBER: _builtins.int
     HAS_MORE_FIELD_NUMBER: _builtins.int
+    STUCK_FOR_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job, as `{namespace}/{job}`."""
     kind: _builtins.str
@@ -1551,6 +1561,10 @@ class UndoneWork(_message.Message):
     def created_jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a gap, up to 5 jobs that the deleting deploy created. They may have done the work."""
 
+    @_builtins.property
+    def stuck_for(self) -> _duration_pb2.Duration:
+        """For a stuck run, the time since `since_time`, by the cluster's clock."""
+
     def __init__(
         self,
         *,
@@ -1572,10 +1586,11 @@ class UndoneWork(_message.Message):
         created_jobs: _abc.Iterable[_builtins.str] | None = ...,
         fix: _builtins.str = ...,
         has_more: _builtins.bool = ...,
+        stuck_for: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "to_time", b"to_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "job", b"job", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "job", b"job", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

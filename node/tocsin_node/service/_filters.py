@@ -45,11 +45,13 @@ from tocsin_node.core.model import (
     namespace_of,
     new_run,
 )
+from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
-from tocsin_node.core.store.last_runs import dead_letter_count, last_finished
+from tocsin_node.core.store.last_runs import dead_letter_count
 from tocsin_node.core.store.state import State
+from tocsin_node.planning.undone import newest_result
 
 LABEL = "label."
 PARAM = "param."
@@ -95,8 +97,8 @@ RUN_TERMS = (
 )
 JOB_TERMS = (
     "job=, namespace=, queue=, handler=, key=, result=, calendar=, label.{key}=, and paused, "
-    "finished, alert, dead_letters, dropped_runs, failed_runs, unrepaired or subscription with "
-    "=true or =false"
+    "finished, alert, dead_letters, dropped_runs, failed_runs, undone, unrepaired or subscription "
+    "with =true or =false"
 )
 
 QUEUE_TERMS = "paused or limited with =true or =false"
@@ -396,7 +398,7 @@ def _job_test(term: Term, faults: Violations) -> JobTest | None:
         ended = {str(state): state for state in RunState if state in FINAL_STATES}
         result = _word(term, ended, faults)
         return lambda job, state: (
-            (last := last_finished(state, job.name)) is not None and last.state is result
+            (last := newest_result(state, job.name)) is not None and last.state is result
         )
     if term.operator == "=":
         if value in ("true", "false") and key in _JOB_FLAGS:
@@ -428,6 +430,7 @@ _JOB_FLAGS: Mapping[str, JobTest] = {
     "dead_letters": lambda job, state: dead_letter_count(state, job.name) > 0,
     "dropped_runs": lambda job, state: job.name in state.dropped_runs,
     "failed_runs": lambda job, state: failed_runs.count(state, job.name) > 0,
+    "undone": lambda job, state: undone.count(state, job.name) > 0,
     "unrepaired": lambda job, state: unrepaired.of(state, job) is not None,
 }
 

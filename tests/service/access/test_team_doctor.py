@@ -25,6 +25,8 @@ CALLS = {
     "stalls": ("ListStalls", {}),
     "notifications": ("ListStalls", {"notifications": True}),
     "undone": ("ListStalls", {"undone": True}),
+    "undone work": ("ListStalls", {"undone": True, "undone_work": True}),
+    "list": ("ListUndone", {}),
     "jobs": ("ListStalls", {"failing": True}),
     "leases": ("ListStalls", {"short_leases": True}),
     "scripts": ("ListStalls", {"script_warnings": True}),

@@ -403,7 +403,8 @@ def undone(groups: Iterable[StallGroup], level: Level = Level.WARNING) -> Iterat
     for group in groups:
         stall = group.stall
         message = stall.message if group.jobs else f"{stall.message} ({stall.run_count} in all)"
-        yield Finding("undone", stall.subject or "jobs", message, level, stall.fix)
+        own_level = Level.WARNING if stall.kind == "undone_earlier" else level
+        yield Finding("undone", stall.subject or "jobs", message, own_level, stall.fix)
 
 
 def _stalled(group: StallGroup) -> str:

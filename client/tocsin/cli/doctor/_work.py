@@ -27,7 +27,7 @@ SNOOZED_SHOWN = 5
 _SCANS: dict[str, dict[str, bool]] = {
     "stalls": {},
     "notifications": {"notifications": True},
-    "undone": {"undone": True},
+    "undone": {"undone_work": True},
     "leases": {"short_leases": True},
     "scripts": {"script_warnings": True},
 }

@@ -19,7 +19,7 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
-from tocsin.cli.job import dismiss
+from tocsin.cli.job import undone
 from tocsin.cli.job._summary import shown_labels, shown_next, shown_starts
 from tocsin.types import Job
 
@@ -29,31 +29,56 @@ WATCH_EVERY_S = 2.0
 @click.command("list")
 @click.argument("namespace", default="", shell_complete=_complete.namespaces)
 @filter_option("jobs", "label.team=pay result=FAILED paused=true alert=true")
+@click.option(
+    "--undone", "is_undone", is_flag=True, help="List the work that is still undone instead."
+)
 @click.option("--watch", is_flag=True, help="Refresh every two seconds until Ctrl-C.")
 @stale_option
 @partial_option
 @global_options
 @pass_settings
-def list_(settings: Settings, /, *, namespace: str, filter_: str, watch: bool, stale: bool) -> None:
+def list_(
+    settings: Settings,
+    /,
+    *,
+    namespace: str,
+    filter_: str,
+    is_undone: bool,
+    watch: bool,
+    stale: bool,
+) -> None:
     """List the jobs in NAMESPACE (billing or billing/), or in all namespaces, sorted by name.
+
+    With --undone, it lists the runs and times that failed, are stuck, or were cancelled or skipped,
+    until they succeed or are dismissed. NAMESPACE may then also be a job, as billing/report.
 
     \b
     Examples:
       tocsin job list
       tocsin job list billing/ --filter 'label.team=pay'
+      tocsin job list billing/ --undone
       tocsin job list --filter result=FAILED
       tocsin job list -o name | xargs -n1 tocsin job pause
       tocsin job list -o wide --local --watch
     """
     parent = namespace.removesuffix("/")
+    if is_undone and filter_:
+        raise click.UsageError("--undone and --filter cannot be used together")
     with settings.client() as client:
 
-        def show() -> None:
+        def show_undone() -> None:
+            rows = client.list_undone(parent, stale_ok=stale)
+            if parent and "/" not in parent and not rows:
+                check_namespace(client, parent, stale=stale)
+            undone.show(settings, rows)
+
+        def show_jobs() -> None:
             jobs = list(client.list_jobs(parent=parent, filter=filter_, stale_ok=stale))
             if parent and not jobs:
                 check_namespace(client, parent, stale=stale)
             _show_jobs(settings, jobs)
 
+        show = show_undone if is_undone else show_jobs
         if watch:
             _output.again(show, every_s=WATCH_EVERY_S)
         else:
@@ -69,7 +94,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         [
             Column("JOB", lambda job: job.name),
             Column("SCHEDULE", shown_starts),
-            Column("RESULT", dismiss.shown_result),
+            Column("RESULT", undone.shown_result),
             Column("LAST RUN", lambda job: shown_instant(job.last_run_time)),
             Column("NEXT", shown_next),
             Column("ACTIVE", lambda job: str(job.active_run_count), right=True),
@@ -90,4 +115,4 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
     )
     if settings.output in ("table", "wide"):
         _stalls.note_blocked(jobs)
-        dismiss.note_unrepaired(jobs)
+        undone.note_hidden(jobs)

@@ -26,7 +26,7 @@ from tocsin.cli._options import (
     stale_option,
 )
 from tocsin.cli._output import Column
-from tocsin.cli.job import dismiss
+from tocsin.cli.job import undone
 from tocsin.cli.job._missed_deadlines import missed_deadline_fields
 from tocsin.cli.job._summary import (
     shown_after,
@@ -77,6 +77,7 @@ def get(settings: Settings, /, *, name: str, stale: bool) -> None:
                     *error_fields(client, found, stale=stale),
                     *missed_deadline_fields(client, found, stale=stale),
                 ],
+                list(undone.fields(client, found, stale=stale)),
             ),
         )
 
@@ -98,7 +99,12 @@ def _shown_priority(priority: int | None, cap: int | None) -> str:
     return f"{priority} (capped at {cap} in this namespace)" if is_capped else str(priority)
 
 
-def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, str]]) -> None:
+def _print_job(
+    job: Job,
+    priority_cap: int | None,
+    errors: Sequence[tuple[str, str]],
+    undone_fields: Sequence[tuple[str, str]],
+) -> None:
     misfire = f"{job.misfire_policy.lower()}, grace {shown_duration(job.misfire_grace)}"
     _output.fields(
         [
@@ -125,7 +131,7 @@ def _print_job(job: Job, priority_cap: int | None, errors: Sequence[tuple[str, s
                 if job.dead_letter_count
                 else []
             ),
-            *dismiss.undone_fields(job),
+            *undone_fields,
             ("handler", job.handler),
             ("payload", _shown_payload(job)),
             *_content_type_fields(job),

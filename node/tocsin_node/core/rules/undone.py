@@ -24,6 +24,7 @@ from tocsin_node.core.model import (
     Disposal,
     Job,
     Misfire,
+    Outcome,
     Overlap,
     Range,
     Run,
@@ -65,11 +66,13 @@ DELETED_MAX = 100_000  # deleted jobs that keep their entries
 EXPIRED_MAX = 20  # jobs whose names or entries one log entry erases
 
 STOPPED = "it was stopped while stuck"
+_EDIT = "edit"  # The ledger has "pause" for these times, as for those of `resume --skip`.
 # The reasons of skipped times, by the ledger's reason. The ledger's other reasons add no entry.
 _SKIPS = {
     "misfire": "missed, and dropped by the misfire policy",
     "overlap": "an earlier run was unfinished",
     "deadline": "the start deadline passed",
+    _EDIT: "the job was edited while it was paused",
 }
 _END_MS = 2**53
 
@@ -391,6 +394,13 @@ def times_dropped(state: State, job: Job, decision: Decision, reason: str) -> No
     for times in decision.stretches:
         if not times.excluded:
             _skip(state, job, times, reason)
+
+
+def job_edited(state: State, job: Job, decisions: Iterable[Decision]) -> None:
+    """Lists the times of a pause that an edit has skipped, as nobody chose to drop them."""
+    for decision in decisions if job.paused else ():
+        if decision.behind_outcome is Outcome.SKIPPED and not decision.behind_reason:
+            times_dropped(state, job, decision, _EDIT)
 
 
 def time_skipped(state: State, job: Job, time_ms: int, reason: str) -> None:

@@ -15,8 +15,9 @@ from google.protobuf.message import Message
 from tocsin.v1 import job_pb2, log_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import Run, namespace_of
 from tocsin_node.core.rules.events import failed_runs
-from tocsin_node.core.store.last_runs import EvictedRun, last_finished
+from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
+from tocsin_node.planning.undone import newest_result
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.access.caller import ALL, Caller, Role
@@ -85,7 +86,7 @@ class _Hider:
         state = self._state
         if not state.access.offboarded_ms(namespace_of(job.name)):
             return
-        if (last := last_finished(state, job.name)) and hides_last(state, last, self._caller):
+        if (last := newest_result(state, job.name)) and hides_last(state, last, self._caller):
             for name in ("last_run", "last_run_state", "last_run_time"):
                 job.ClearField(name)
         if state.access.is_earlier(job.name, job.last_success_time.ToMilliseconds()):

@@ -6,8 +6,9 @@ from itertools import islice
 
 from tocsin.v1 import overview_pb2
 from tocsin_node.core.model import SECOND_MS, AttemptOutcome, Cause, Run, RunState
-from tocsin_node.core.store.last_runs import EvictedRun, last_finished
+from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
+from tocsin_node.planning.undone import newest_result
 from tocsin_node.service import _convert
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.access.earlier import hides_last
@@ -44,8 +45,8 @@ def is_late(run: Run, late_ms: int) -> bool:
 
 
 def last_failure(state: State, job: str, caller: Caller) -> Run | EvictedRun | None:
-    """The job's last finished run, if it failed and the caller may see it."""
-    run = last_finished(state, job) if job in state.failed else None
+    """The job's newest result, if it failed and the caller may see it."""
+    run = newest_result(state, job) if job in state.failed or job in state.undone else None
     if run is None or run.state is not RunState.FAILED:
         return None
     return None if hides_last(state, run, caller) else run

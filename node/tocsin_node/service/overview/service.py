@@ -309,7 +309,7 @@ def _candidates(
     state: State, names: list[str], words: list[str], caller: Caller, *, failing: bool
 ) -> list[str]:
     if failing:
-        failed = filter(state.failed.__contains__, names)
+        failed = (name for name in names if name in state.failed or name in state.undone)
         names = [name for name in failed if failure_since_success(state, name, caller)]
     if not words:
         return names

@@ -1,27 +1,36 @@
-"""Lists work that is still undone: unrepaired times, and failed or dropped triggered runs."""
+"""Summarizes undone work by job, for ListStalls: as a whole, or in the kinds that 0.8.0 had."""
 
 from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Iterator
 from datetime import UTC
+from itertools import islice
 
-from tocsin import _failed_runs
+from tocsin import _advice, _failed_runs
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.undone import ENTRIES_MAX
 from tocsin_node.core.store.state import State
+from tocsin_node.planning import advice, undone
 from tocsin_node.planning.needs import time_text
+from tocsin_node.planning.undone import Row
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.access.earlier import hides_failed_runs
 from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
+from tocsin_node.service.stalls.undone import candidates, is_hidden
+
+SAMPLE_MAX = 20  # failed triggered runs of a job that its advice is based on
 
 # By kind, the message and the fix for a caller who may see counts but no job names.
 _UNNAMED = {
+    "undone": ("jobs have undone work", "tocsin job list --undone"),
+    "undone_earlier": ("jobs have failures from before the upgrade", "tocsin job list --undone"),
     "unrepaired": ("pipelines have unrepaired times", "tocsin job list --filter unrepaired=true"),
     "failed_runs": ("triggered runs are still failed", "tocsin job list --filter failed_runs=true"),
     "dropped_runs": (
@@ -32,17 +41,20 @@ _UNNAMED = {
 
 
 async def scan(
-    state: State, now_ms: int, scope: JobScope, pace: TimeSlice
+    state: State, now_ms: int, scope: JobScope, pace: TimeSlice, *, as_list: bool
 ) -> job_pb2.ListStallsResponse:
     response, groups, unnamed = job_pb2.ListStallsResponse(), list[Group](), dict[str, Group]()
     caller = scope.caller
-    for name in scope.among(state.failed, state.retention.results, state.dropped_runs):
+    as_list = as_list and advice.has_list(state)
+    for name in await candidates(state, scope, pace):
         await pace.pause_if_expired()
         job = state.job(name)
         if job is None:
             continue
-        stalls = list(_of_job(state, job))
-        stalls += await _still_failed(state, name, caller, pace)
+        if as_list:
+            stalls = list(_of_list(state, job, caller))
+        else:
+            stalls = [*_of_job(state, job), *await _still_failed(state, name, caller, pace)]
         response.job_count += bool(stalls)
         for stall in stalls:
             if caller.sees(name):
@@ -57,6 +69,46 @@ async def scan(
     response.groups.extend(sorted([*groups, *unnamed.values()], key=order)[:GROUPS_SHOWN])
     put_time(response.scan_time, now_ms)
     return response
+
+
+def _of_list(state: State, job: Job, caller: Caller) -> Iterator[job_pb2.Stall]:
+    counts = undone.counts(state, job)
+    if not (counts.loud or counts.quiet):
+        return
+    rows = (row for row in undone.rows(state, job) if not is_hidden(state, row, caller))
+    sample = list(islice(rows, ENTRIES_MAX + SAMPLE_MAX))
+    loud = [row for row in sample if not row.quiet]
+    if counts.loud and (loud or len(sample) >= SAMPLE_MAX):
+        items = _advice.counted(counts.loud, "item")
+        stall = job_pb2.Stall(
+            kind="undone",
+            subject=job.name,
+            message=f"job {job.name} has {items} of undone work",
+            fix=_fix(state, job, loud),
+            run_count=counts.loud,
+        )
+        put_time(stall.since_time, min((row.time_ms for row in loud), default=None))
+        yield stall
+    if earlier := [row for row in sample if row.is_earlier]:
+        count = sum(row.count for row in earlier)
+        failures = _advice.counted(count, "failure")
+        yield job_pb2.Stall(
+            kind="undone_earlier",
+            subject=job.name,
+            message=f"job {job.name} has {failures} from before the upgrade",
+            fix=_fix(state, job, earlier),
+            run_count=count,
+        )
+
+
+def _fix(state: State, job: Job, rows: list[Row]) -> str:
+    """The advice for a job's only row. Several can need different advice, which the list has."""
+    if len(rows) == 1:
+        return advice.for_row(state, rows[0])
+    repair = _advice.repair(job.name)
+    fixes = [advice.for_row(state, row) for row in rows[:SAMPLE_MAX] if not row.is_earlier]
+    is_repairable = any(fix == repair or fix.startswith(f"{repair} --run ") for fix in fixes)
+    return repair if is_repairable else _advice.listing(job.name)
 
 
 async def _still_failed(

@@ -102,7 +102,15 @@ class Stalls(ServiceBase):
 
         options = request.stale_ok, request.notifications, request.undone, request.short_leases
         scripts = request.ignored_shebangs, request.script_warnings
-        key = namespace, caller.roles, caller.closed, options, scripts, request.failing
+        key = (
+            namespace,
+            caller.roles,
+            caller.closed,
+            options,
+            scripts,
+            request.failing,
+            request.undone_work,
+        )
         newest = job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
         newest.outdated = self._scans.is_outdated(key)
         return newest
@@ -123,7 +131,9 @@ class Stalls(ServiceBase):
             problems = ProblemScan(state, now_ms, self.serving, caller)
             response = await failing.scan(state, problems, scope, pace)
         elif request.undone:
-            response = await failed_work.scan(state, now_ms, scope, pace)
+            response = await failed_work.scan(
+                state, now_ms, scope, pace, as_list=request.undone_work
+            )
         elif request.notifications:
             is_paged = self.central_paging.is_on()
             unheard = UnheardScan(state, now_ms, self.diagnosis(caller), scope, is_paged=is_paged)

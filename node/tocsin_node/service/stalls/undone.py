@@ -72,7 +72,8 @@ class UndoneList(ServiceBase):
         after = (decode_token(request.page_token, *parameters(request)) or (0, ""))[1]
         await self._fresh(request.stale_ok, context)
         state, caller, pace = self._replica.state, context.caller, self._slices.begin()
-        reader = Reader(state, self._replica.clock.now_ms(), self._serving, caller, pace)
+        now_ms = self._replica.clock.now_ms()
+        reader = Reader(state, now_ms, self._serving, caller, pace)
         if parent.job:
             jobs = [require_job(state, parent.job).name]
         else:
@@ -81,6 +82,8 @@ class UndoneList(ServiceBase):
         async for row, has_more in _selected(reader, jobs, request, after, most=size + 1):
             work = _message(state, row, caller)
             work.has_more = has_more
+            if row.kind is Kind.STUCK:
+                work.stuck_for.FromMilliseconds(max(0, now_ms - row.time_ms))
             if not page.takes(work.ByteSize()):
                 last = position(response.work[-1])
                 response.next_page_token = encode_token(last, *parameters(request))
@@ -139,12 +142,7 @@ class Reader:
 
     async def jobs(self, scope: JobScope) -> list[str]:
         """The sorted names of the jobs that may have a row."""
-        state, found = self._state, SortedNames()
-        for namespace in [""] if scope.namespaces is None else scope.namespaces:
-            names = undone.names(state, namespace) + undone.names_with_failures(state, namespace)
-            async for part in self._pace.parts(names):
-                for name in filter(scope.covers, part):
-                    found.add(name)
+        found = await candidates(self._state, scope, self._pace)
         for stuck in self._stuck.scan(scope.batches(), is_narrow=scope.is_narrow):
             if stuck is not None and scope.covers(stuck[0].name):
                 found.add(stuck[0].name)
@@ -187,7 +185,11 @@ class Reader:
             own = stuck.pop(row.run, None)
             found.append(row if own is None or own.quiet else own._replace(entry=row.entry))
             await self._pace.pause_if_expired()
-        return [row for row in (*found, *stuck.values()) if not self._is_hidden(row)]
+        return [
+            row
+            for row in (*found, *stuck.values())
+            if not is_hidden(self._state, row, self._caller)
+        ]
 
     async def _failed_runs(
         self, job: str, after: str, most: int, is_wanted: Callable[[bool], bool]
@@ -230,11 +232,23 @@ class Reader:
             )
         return found
 
-    def _is_hidden(self, row: Row) -> bool:
-        state, run = self._state, self._state.runs.get(row.run)
-        if run is not None:
-            return self._caller.is_hidden(state, run)
-        return state.access.is_earlier(row.job, row.time_ms) and not self._caller.has(Role.ADMIN)
+
+async def candidates(state: State, scope: JobScope, pace: TimeSlice) -> SortedNames:
+    """The jobs that may have a row other than a stuck run. It reads only the scope's namespaces."""
+    found = SortedNames()
+    for namespace in [""] if scope.namespaces is None else scope.namespaces:
+        names = undone.names(state, namespace) + undone.names_with_failures(state, namespace)
+        async for part in pace.parts(names):
+            for name in filter(scope.covers, part):
+                found.add(name)
+    return found
+
+
+def is_hidden(state: State, row: Row, caller: Caller) -> bool:
+    """Whether a row is an earlier team's."""
+    if (run := state.runs.get(row.run)) is not None:
+        return caller.is_hidden(state, run)
+    return state.access.is_earlier(row.job, row.time_ms) and not caller.has(Role.ADMIN)
 
 
 def _fix_of_stuck(state: State, stuck: list[Stuck]) -> str:

@@ -1,0 +1,125 @@
+"""Shows the list of undone work, for `tocsin job list` and `tocsin job get`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from tocsin import _advice
+from tocsin._specs.times import shown_elapsed, shown_instant
+from tocsin.cli import _output
+from tocsin.cli._json import as_json
+from tocsin.cli._options import Settings
+from tocsin.cli._output import Column
+from tocsin.cli.job import dismiss
+from tocsin.types import Job, UndoneWork
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+PARTS_SHOWN = 3
+ROWS_SHOWN = 5  # by `job get`
+NOTES_SHOWN = 5
+
+_COUNTED = {"older": "older item", "dropped": "failed triggered run"}
+
+
+def show(settings: Settings, rows: Sequence[UndoneWork]) -> None:
+    _output.show_list(
+        settings,
+        rows,
+        [
+            Column("JOB", lambda row: row.job),
+            Column("WORK", _work),
+            Column("PARTS", lambda row: _parts(row) or "-"),
+            Column("WHY", _why),
+            Column("RUN", lambda row: row.run or "-", wide=True),
+            Column("SINCE", lambda row: shown_instant(row.since_time), wide=True),
+            Column("FIX", lambda row: row.fix or "-", wide=True),
+        ],
+        to_json=as_json,
+        name=lambda row: row.run or row.job,
+        empty="no undone work",
+    )
+    if settings.output == "table":
+        notes = list(_notes([row for row in rows if not row.quiet] or rows))
+        for text in notes[:NOTES_SHOWN]:
+            _output.note(text)
+        if len(notes) > NOTES_SHOWN:
+            _output.note("-o wide shows what to do about each row")
+
+
+def _notes(rows: Sequence[UndoneWork]) -> Iterator[str]:
+    """One command for each job that a repair finishes, and each other advice once."""
+    fixes: dict[str, dict[str, None]] = {}
+    for row in rows:
+        if row.fix and not row.running:
+            fixes.setdefault(row.job, {})[row.fix] = None
+    for job, own in fixes.items():
+        plain = _advice.repair(job)
+        repairs = [fix for fix in own if fix == plain or fix.startswith(f"{plain} --run ")]
+        if repairs:
+            yield f"to finish it: {repairs[0] if len(repairs) == 1 else plain}"
+        for fix in (fix for fix in own if fix not in repairs):
+            yield f"to finish it: {fix}" if fix.startswith("tocsin ") else f"{job}: {fix}"
+
+
+def fields(client: Client, job: Job, *, stale: bool) -> Iterator[tuple[str, str]]:
+    """The lines of `job get`."""
+    if not (job.undone_count or job.quiet_undone_count):
+        yield from dismiss.undone_fields(job)  # A leader before 0.9.0 has only these counts.
+        return
+    rows = client.list_undone(
+        job.name, skip_quiet=job.undone_count > 0, rows_per_job=ROWS_SHOWN, stale_ok=stale
+    )
+    for row in rows:
+        yield "undone", f"{' '.join(filter(None, (_work(row), _parts(row))))}: {_why(row)}"
+    if any(row.has_more for row in rows) or (job.undone_count and job.quiet_undone_count):
+        yield "undone", f"there is more: {_advice.listing(job.name)}"
+    for text in _notes(rows):
+        yield "undone", text.removeprefix(f"{job.name}: ")
+
+
+def shown_result(job: Job) -> str:
+    """A job's newest result, with the undone work that it does not show."""
+    if not job.undone_count:
+        return dismiss.shown_result(job)
+    result: str = job.last_run_state or "-"
+    return f"{result}, {job.undone_count} undone" if _is_hidden(job) else result
+
+
+def note_hidden(jobs: Sequence[Job]) -> None:
+    namespaces = {job.name.partition("/")[0]: None for job in jobs if _is_hidden(job)}
+    for namespace in list(namespaces)[:NOTES_SHOWN]:
+        _output.note(f"to see the undone work: {_advice.listing(f'{namespace}/')}")
+    dismiss.note_unrepaired([job for job in jobs if job.quiet_undone_count or not job.undone_count])
+
+
+def _is_hidden(job: Job) -> bool:
+    return job.undone_count > (job.last_run_state == "FAILED")
+
+
+def _work(row: UndoneWork) -> str:
+    if row.kind in _COUNTED:
+        return _advice.counted(row.count, _COUNTED[row.kind])
+    if row.from_time is None:
+        return row.run.rpartition("/")[2]
+    first = shown_instant(row.from_time)
+    return first if row.to_time == row.from_time else f"{first} to {shown_instant(row.to_time)}"
+
+
+def _parts(row: UndoneWork) -> str:
+    if not row.parts:
+        return _advice.counted(row.part_count, "part") if row.part_count else ""
+    shown = row.parts[:PARTS_SHOWN]
+    more = row.part_count - len(shown)
+    return ", ".join(shown) + (f" and {more} more" if more else "")
+
+
+def _why(row: UndoneWork) -> str:
+    text = f"{row.kind}: {detail}" if (detail := row.error or row.reason) else row.kind
+    if row.kind == "stuck" and row.stuck_for is not None:
+        text = f"stuck for {shown_elapsed(row.stuck_for)}"
+    quiet = "before the upgrade" if row.before_upgrade else "quiet"
+    marks = [quiet] * row.quiet + ["running"] * row.running
+    return f"{text} ({', '.join(marks)})" if marks else text
