@@ -36,6 +36,7 @@ BUILT_BY_HAND = {
     *(types.ItemResult, types.JobResult, types.Need, types.RunChanges, types.Trigger),
     types.WideChange,
     types.RunUpdate,
+    types.Dismissed,
     types.Reconciliation,
     types.UndoneWork,
     types.HandledJob,

@@ -98,6 +98,22 @@ async def test_no_command_is_printed_for_the_gap_of_a_renamed_job(shop, latest_o
     assert (shop.hours("charge"), shop.hours("cards")) == ([1], [2, 3])
 
 
+async def test_no_gap_gets_a_command_while_another_may_have_been_done(shop):
+    job = {"cron": HOURLY, "latest_only": False}
+    texts = []
+    for others in {"cards": job}, {}:
+        shop.deploy("good", other={}, charge=job)
+        await shop.cluster.advance("1h")
+        shop.deploy("good", other={}, **others)
+        await shop.cluster.advance("1h")
+        texts.append(shop.deploy("good", other={}, charge=job))
+    fixes = [work.fix for work in await shop.client.list_undone("shop/charge")]
+    assert len(fixes) == 2
+    for text in (*texts, *fixes, shop.tocsin("job audit shop/charge")):
+        assert "shop/cards" in text
+        assert "tocsin job repair" not in text
+
+
 async def test_a_gap_counts_only_in_the_period_that_was_asked_for(shop):
     await lose_three_hours(shop)
     assert "1 of 4 times succeeded" in shop.tocsin(REPAIR)

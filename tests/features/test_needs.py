@@ -85,7 +85,9 @@ async def test_a_paused_upstream_is_not_met_and_its_skipped_times_need_a_backfil
     await p.client.resume_job("a", skip=True)
     await p.cluster.advance(5)
     assert p.ran == ["relaxed 01 02:00"]
-    assert (await p.reason("b/20270301T020000Z")).endswith("run: tocsin job repair default/a")
+    assert (await p.reason("b/20270301T020000Z")).endswith(
+        "run: tocsin job repair default/a --from 2027-03-01T01:00:00Z --to 2027-03-01T01:00:00Z"
+    )
     await p.client.backfill("a", day(1, 1), day(1, 1), downstream=True)
     await p.cluster.advance(5)
     # The run that was still waiting is released, and not run a second time.

@@ -6,8 +6,10 @@ import json
 import pytest
 
 from tests.support.billing import BILL, CUSTOMERS, billing, run_of  # noqa: F401
+from tests.support.recovery_site import at, running
 from tocsin import InvalidArgument, Need, NotFound
 from tocsin.cli.job import _repair_undone
+from tocsin_node.core.rules import undone
 
 # ruff: noqa: F811
 
@@ -211,10 +213,14 @@ async def test_the_command_follows_the_repair_to_its_end(billing, monkeypatch, h
     await billing.until(1)
     if heals:
         billing.heal()
-    command = asyncio.ensure_future(asyncio.to_thread(billing.tocsin, "job repair pay/ -y", code))
+    command = asyncio.ensure_future(
+        asyncio.to_thread(billing.tocsin, f"job repair pay/ --run {run_of(1)}", code)
+    )
     while not command.done():
         await billing.cluster.advance(1)
-    assert ("finished 1 run" if heals else "(globex): still undone") in await command
+    output = await command
+    assert ("finished 1 run" if heals else "(globex): still undone") in output
+    assert "warning" not in output
 
 
 async def test_a_repeated_request_retries_nothing(billing):
@@ -235,3 +241,41 @@ async def test_bad_input_is_refused(billing):
         with pytest.raises(InvalidArgument):
             await billing.client.repair_undone(parent, run=run)
     assert "leave out --from" in billing.tocsin(f"job repair {BILL} --gap --from yesterday", 2)
+
+
+async def test_the_progress_includes_triggered_runs_that_have_no_entry(billing, monkeypatch):
+    monkeypatch.setattr(undone, "RETRIES_MAX", 0)
+    billing.failing.add((None, None))
+    await billing.start(parts=None, cron="0 1 1 6 *")
+    await billing.client.trigger(BILL)
+    await billing.cluster.advance(5)
+    billing.heal()
+    await billing.client.pause_queue("default")
+    await billing.client.repair_undone(BILL)
+    plan = await billing.client.repair_undone(BILL, validate_only=True)
+    assert (plan.in_progress, plan.complete) == (True, False)
+
+
+@pytest.mark.parametrize("part", ["initech", None])
+async def test_a_cancellation_overrides_a_restart(billing, part):
+    await billing.start_and_hang(part)
+    billing.heal()
+    await asyncio.gather(
+        billing.client.repair_undone(BILL), billing.client.cancel_runs([run_of(2)])
+    )
+    await billing.cluster.advance(20)
+    assert (await billing.client.get_run(run_of(2))).state == "CANCELLED"
+    assert billing.charges[2, part] == 0
+    assert [run for _, run, _ in await billing.listed()] == [run_of(2)]
+
+
+def test_the_plan_warns_after_a_restore():
+    with running() as site:
+        site.serve()
+        site.client.apply_job(
+            "a", handler="work", cron="0 1 * * *", args={"fail": True}, max_attempts=1
+        )
+        site.advance(at(1, 5))
+        assert not site.client.repair_undone("a", validate_only=True).notes
+        site.restore(at(3), suffix="")
+        assert "restored from a backup" in site("job repair a", code=2).stderr

@@ -114,7 +114,7 @@ async def test_the_fix_covers_every_failed_time_that_a_run_needs(p):
     p.broken |= {"ingest 01 14:00", "ingest 01 17:00"}
     await p.to("02 00:01")
     reason = await p.reason("report/20270302T000000Z")
-    assert reason.endswith("ingest --from 2027-03-01T14:00:00Z --to 2027-03-01T17:00:00Z")
+    assert reason.endswith("run: tocsin job repair default/ingest")
 
 
 async def test_a_later_run_that_is_blocked_is_found_behind_one_that_only_waits(p):

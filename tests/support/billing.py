@@ -66,11 +66,11 @@ class Billing:
     async def until(self, hour, minute=5):
         await self.cluster.advance(f"2027-01-01T{hour:02}:{minute:02}:00Z")
 
-    async def start_and_hang(self, part, **options):
-        """The run of 02:00 hangs until it is stuck. That of 01:00 has taught the allowance."""
-        self.hanging.add((2, part))
+    async def start_and_hang(self, part, *, hour=2, **options):
+        """One run hangs until it is stuck. An earlier success has taught the allowance."""
+        self.hanging.add((hour, part))
         await self.start(parts=part and "listed", **options)
-        await self.until(2, 32)
+        await self.until(hour, 32)
 
     def heal(self):
         self.failing.clear()

@@ -21,6 +21,8 @@ from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.undone import Row
 
+RIVALS_NAMED = 5
+
 _THEN_DISMISS = "do what is still needed by hand, and then dismiss it"
 _REFUSALS = {
     Reason.RUN_NOT_FOUND: f"its run is gone, with the input of its trigger; {_THEN_DISMISS}",
@@ -134,7 +136,7 @@ def for_entry(state: State, job: Job, entry: Entry) -> str:
     if entry.kind is Kind.OLDER:
         return OLDER
     if entry.kind is Kind.GAP:
-        return for_gap(job.name, entry.created)
+        return for_gap(job.name, entry.created, rivals(state, job.name))
     if not entry.run:
         return _advice.repair(job.name)
     return for_listed_run(state, job, state.runs.get(entry.run), entry)
@@ -150,12 +152,28 @@ def why_refused(reason: Reason | None) -> str:
     return _REFUSALS.get(reason, f"it cannot be retried ({reason})") if reason else ""
 
 
-def for_gap(job: str, created: Sequence[str]) -> str:
-    """For listed times at which a job was deleted. Under another name, they had other keys."""
+def rivals(state: State, job: str) -> tuple[str, ...]:
+    """The jobs that may have done the work of any of a job's listed gaps."""
+    created = (name for entry in undone.entries(state, job) for name in entry.created)
+    return tuple(dict.fromkeys(created))[:RIVALS_NAMED]
+
+
+def for_gap(job: str, created: Sequence[str], all_rivals: Sequence[str]) -> str:
+    """For listed times at which a job was deleted. Under another name, they had other keys.
+
+    Args:
+        created: the jobs that the deploy which began this gap created.
+        all_rivals: see `rivals`. It matters because --gap runs every gap of the job.
+    """
     if created:
         return (
             f"the deploy that deleted it created {', '.join(created)}, which may have done that "
             "work; check that, and then either dismiss these times or repair them with --gap"
+        )
+    if all_rivals:
+        return (
+            f"--gap would also run another gap, whose work {' or '.join(all_rivals)} may have "
+            "done; check that gap, and dismiss it if so, before you repair these times"
         )
     return f"if no other job has done that work, run: {_advice.repair(job, gap=True)}"
 

@@ -132,7 +132,9 @@ class BlockedJobs:
             return None
         message, since_ms = f"upstream job {name} failed", last.end_time_ms
         fix = advice.for_failure(self._state, name, last.name)
-        failed = Blocked(Kind.UPSTREAM_FAILED, name, message, fix, since_ms=since_ms)
+        failed = Blocked(
+            Kind.UPSTREAM_FAILED, name, message, fix, since_ms=since_ms, fixes_subject=True
+        )
         if isinstance(last, EvictedRun):
             return failed
         root = self._causes.of_run(last, self._sees)

@@ -61,6 +61,7 @@ class Gap:
         is_removed: a deploy has removed the job again, so its definition should not run.
         created: some jobs that the deleting deploy created, which may have done the work.
         listed: the intervals that are on the list of undone work, so that a repair runs them.
+        rivals: like `created`, for all of the job's gaps on that list.
     """
 
     job: str
@@ -74,6 +75,7 @@ class Gap:
     is_removed: bool = False
     created: tuple[str, ...] = ()
     listed: tuple[tuple[int, int], ...] = ()
+    rivals: tuple[str, ...] = ()
 
     def stretches(self, first_ms: int = 0, last_ms: int = _END_MS) -> Iterator[Stretch]:
         after_ms, until_ms = max(self.after_ms, first_ms - 1), min(self.until_ms, last_ms)
@@ -114,7 +116,7 @@ class Gap:
             from_ms <= stretch.last_ms and stretch.first_ms <= to_ms
             for from_ms, to_ms in self.listed
         ):
-            return f"{fact}; {advice.for_gap(self.job, self.created)}"
+            return f"{fact}; {advice.for_gap(self.job, self.created, self.rivals)}"
         return (
             f"{fact}; {advice.for_unlisted_gap(self.created, can_backfill=self.source == self.job)}"
         )
@@ -136,7 +138,11 @@ def of_job(state: State, job: Job) -> Gap | None:
     is_removed = holds.is_removed(state, job.name)
     listed = _intervals(undone.entries(state, job.name))
     return gap and dataclasses.replace(
-        gap, is_removed=is_removed, created=deletion.created, listed=listed
+        gap,
+        is_removed=is_removed,
+        created=deletion.created,
+        listed=listed,
+        rivals=advice.rivals(state, job.name),
     )
 
 
@@ -176,7 +182,10 @@ def creation_warnings(
     gap = of_new_job(state, name, spec, anchor_ms=now_ms, now_ms=now_ms)
     if gap is None:
         return ()
-    return dataclasses.replace(gap, created=created, listed=_intervals(entries)).report().notes
+    gap = dataclasses.replace(
+        gap, created=created, listed=_intervals(entries), rivals=advice.rivals(state, name)
+    )
+    return gap.report().notes
 
 
 def _gap(

@@ -46,17 +46,16 @@ def repair(
         _plan.review(
             _plan_lines(found), yes=yes or dry_run, warnings=found.notes, required=is_risky
         )
-        noted = found.notes if found.run_count else ()
-        failures, started = FailedAttempts(datetime.now(UTC)), found
+        for note in () if found.run_count else found.notes:  # An empty plan is not printed.
+            _output.note(f"warning: {note}")
+        failures = FailedAttempts(datetime.now(UTC))
+        started = found
         if found.run_count and not dry_run:
             started = request()
             found = survey()
         if not (dry_run or no_wait):
             jobs = {step.job for step in started.steps if step.action in _TO_DO}
             found = _follow(client, survey, found, jobs, failures)
-    for note in found.notes:
-        if note not in noted and note != _advice.STOPPED_ATTEMPT:
-            _output.note(f"warning: {note}")
     lines = _dry_run_lines(scope, found) if dry_run else _outcome_lines(scope, started, found)
     _output.show_object(
         settings,

@@ -361,7 +361,9 @@ def marked(state: State, run: Run, disposal: Disposal) -> Run:
 def add_stuck(state: State, run: Run) -> None:
     """Lists an unfinished run whose stuck attempt is being stopped, until the run succeeds."""
     whole = run if run.origin.child is None else children.awaiting(state, run)
-    if whole is not None and _entry_for(state, whole) is None:
+    if whole is None or whole.cause is Cause.EVENT:  # The delivery of an event never has an entry.
+        return
+    if _entry_for(state, whole) is None:
         _enter(state, whole, Kind.CANCELLED, STOPPED)
 
 

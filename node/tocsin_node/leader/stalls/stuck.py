@@ -98,10 +98,12 @@ class StuckRuns:
 
     def of(self, job: Job) -> list[Stuck]:
         """A job's stuck runs and parts, oldest first."""
-        if (clocks := self._clocks.of(job)) is None:
-            return []
-        reported = [*clocks.slow(), *filter(None, [clocks.stopped()])]
         held_up = self._progress.of(job)
+        if (clocks := self._clocks.of(job)) is None:
+            # The report of a held-up job advises a repair, whatever the job's clocks say.
+            run = self._state.runs[held_up.blocked_by] if held_up else None
+            return [Stuck(run, assigned_ms(run) or run.due_time_ms, self._why(run))] if run else []
+        reported = [*clocks.slow(), *filter(None, [clocks.stopped()])]
         rows = list(self._started(clocks, reported, held_up.blocked_by if held_up else ""))
         if all(row.why is Why.BACKOFF for row in rows):
             rows += self._waiting(reported)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from tocsin import _parts
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
-from tocsin_node.admission import RequestError, Violations
+from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core.model import CHILD_MARK, Job, Period
 from tocsin_node.core.rules.by_request.dismissing import Dismissal, Effect
@@ -108,10 +108,8 @@ class Dismissals(ServiceBase):
         state, part = self._replica.state, chosen.part
         for row in undone.rows(state, job):
             run = state.runs.get(row.run)
-            if row.is_earlier and row.period is not None:
-                if row.run and row.run == chosen.run:
-                    raise _from_before_upgrade(row.run)
-                yield None
+            if row.is_earlier and not chosen.run:
+                yield None  # Its followers must not start long afterwards, unless it is named.
             elif row.entry is not None:
                 has_part = not part or part in row.entry.part_names
                 yield _Found(row.run, row.period, row.time_ms) if row.run and has_part else None
@@ -150,11 +148,6 @@ def _message(
     if done.effect is Effect.SUCCEEDED:
         message.followers.extend(below)
     return message
-
-
-def _from_before_upgrade(run: str) -> RequestError:
-    allowed = "a run that failed since the upgrade to 0.9.0; dismiss an earlier one by its time"
-    return admission.refuse_field("run", run, allowed)
 
 
 def _admitted(request: job_pb2.DismissFailuresRequest, faults: Violations) -> _Selection:

@@ -9,10 +9,10 @@ from __future__ import annotations
 import enum
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import chain, groupby, islice
 
 from tocsin_node.core.command import CountedTimes
-from tocsin_node.core.model import Job, Period, Run
+from tocsin_node.core.model import Disposal, Job, Period, Run
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import finishing
 from tocsin_node.core.rules.hooks import stops
@@ -28,6 +28,8 @@ from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.undone import Row
 from tocsin_node.planning.undone_times import UndoneTimes
 from tocsin_node.service.access.caller import Caller
+
+RETRIES_READ = 1_000
 
 _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
 
@@ -107,6 +109,23 @@ class JobPlanner:
         for whole, stuck in unlisted.items():
             if only is None or whole in only:
                 yield self._of_stuck(stuck)
+        if (run := self._unlisted_retry()) is not None and (only is None or run.name in only):
+            yield self._waiting(Row(run.job, Kind.FAILED, run.create_time_ms, run=run.name), run)
+
+    def _unlisted_retry(self) -> Run | None:
+        """Of very many triggered runs that are being retried, only the first have an entry."""
+        own = self._state.run_indexes.get(self._job.name)
+        newest = (
+            chain(islice(own.active, RETRIES_READ), islice(reversed(own.pending), RETRIES_READ))
+            if own
+            else ()
+        )
+        retried = (run for run in map(self._state.runs.__getitem__, newest) if run.hand_retry_count)
+        listed = (run for run in retried if run.stage.disposal is Disposal.LIST)
+        return next(
+            (run for run in listed if not run.cancel_requested and run.name not in self._stuck),
+            None,
+        )
 
     def _of_stuck(self, stuck: list[Stuck]) -> Step:
         """The step for one run. `stuck` has the run itself, or some of its parts."""
@@ -173,7 +192,7 @@ class JobPlanner:
         if found.upstream_is_busy and not wanted:
             return Step(row, Action.WAIT, f"it follows {found.upstream}", is_moving=True)
         if entry.kind is Kind.GAP and not self._gap:
-            return Step(row, Action.REFUSE, advice.for_gap(row.job, entry.created))
+            return Step(row, Action.REFUSE, advice.for_entry(self._state, self._job, entry))
         if not wanted:
             return Step(row, Action.REFUSE, found.problem)
         step = self._backfill(row, wanted, found.upstream)

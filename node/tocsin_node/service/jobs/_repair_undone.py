@@ -114,18 +114,27 @@ class UndoneRepairs(ServiceBase):
     async def _start(
         self, work: list[JobWork], key: commands.RequestKey, seen_index: int, context: CallContext
     ) -> bool:
-        """Proposes the commands. Returns False if another repair began since the plan."""
+        """Proposes the commands. Returns False if another repair began since the plan.
+
+        Raises:
+            Refused: a limit has refused the times of a job. The rest of the work has started.
+        """
         unnamed = replace(key, id="")
+        over_limit: Refused | None = None
         every = [each for one in work for each in _commands(one, unnamed, seen_index)]
-        if every:
-            every[-1] = replace(every[-1], request=key)
         for command in every:
+            is_complete = command is every[-1] and over_limit is None
+            named = replace(command, request=key) if is_complete else command
             try:
-                await self._replica.execute(command, timeout=context.timeout_s())
+                await self._replica.execute(named, timeout=context.timeout_s())
             except Refused as refused:
-                if refused.rejected.reason not in (Reason.STALE_PLAN, Reason.JOB_NOT_FOUND):
+                if refused.rejected.reason in (Reason.STALE_PLAN, Reason.JOB_NOT_FOUND):
+                    return False
+                if refused.rejected.reason is not Reason.QUOTA_EXCEEDED:
                     raise
-                return False
+                over_limit = refused
+        if over_limit is not None:
+            raise over_limit
         return True
 
 
@@ -169,7 +178,10 @@ class _Plan:
 
     def of_namespace(self, scope: JobScope, *, gap: bool) -> Iterator[None]:
         state = self._state
-        names = set(reader.names(state, scope.namespace))
+        names = {
+            *reader.names(state, scope.namespace),
+            *reader.names_with_failures(state, scope.namespace),
+        }
         for found in self._stuck.scan(scope.batches(), is_narrow=scope.is_narrow):
             if found is not None and scope.covers(found[0].name):
                 names.add(found[0].name)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from bisect import insort
 
+from tocsin import _advice
 from tocsin.v1 import job_pb2
+from tocsin_node.core.rules import undone
 from tocsin_node.core.store.state import State
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.job_scope import JobScope
@@ -15,7 +17,7 @@ from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
 _WORDS = {
     "dead_letter": (
         "has failed, and has not succeeded since",
-        "tocsin job get {job} shows the error; to accept the failure: tocsin job dismiss {job}",
+        "see the error with tocsin job get {job}; to accept the failure: tocsin job dismiss {job}",
     ),
     "finish_within": ("has an overdue run", "tocsin run list {job} shows it"),
     "must_succeed_within": ("has not succeeded in time", "see tocsin job get {job}"),
@@ -35,6 +37,8 @@ async def scan(
             continue
         job = problem.job.name
         message, fix = _WORDS[problem.cause]
+        if problem.cause == "dead_letter" and undone.count(state, job):
+            fix = _advice.repair(job)
         stall = job_pb2.Stall(
             kind=problem.kind, subject=job, message=f"job {job} {message}", fix=fix.format(job=job)
         )

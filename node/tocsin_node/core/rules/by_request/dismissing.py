@@ -16,9 +16,9 @@ from tocsin_node.core.model import CHILD_MARK, Disposal, Family, Job, Run, RunSt
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.by_request import recreating, requeueing
-from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks, runs
+from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
@@ -62,12 +62,14 @@ def _dismiss_run(state: State, job: Job, name: str, *, is_stuck: bool) -> Effect
     if run is not None and is_stuck and not checks.ended(run):
         runs.cancel(state, undone.marked(state, run, Disposal.DISMISS), REASON)
         return _stopping_or_dismissed(state, name)
-    if run is not None and run.state is RunState.FAILED and run.origin.period is None:
-        if entry is None and run.stage.disposal is Disposal.DISMISS:
-            return None
+    if run is None or run.state is not RunState.FAILED:
+        return None if entry is None else Effect.DISMISSED
+    # A failed run has no entry if it was triggered, or if it failed before the list existed.
+    if (period := run.origin.period) is None:
         undone.marked(state, run, Disposal.DISMISS)
-        return Effect.DISMISSED
-    return None if entry is None else Effect.DISMISSED
+    else:
+        unrepaired.mark(state, job.name, period.from_ms, period.to_ms, is_dismissed=True)
+    return Effect.DISMISSED
 
 
 def _stopping_or_dismissed(state: State, name: str) -> Effect:
@@ -84,7 +86,7 @@ def _dismiss_part(state: State, job: Job, name: str, part: str) -> Effect | None
         return _of_unfinished(state, run, part) or (Effect.DISMISSED if is_in_entry else None)
     if entry is not None and is_in_entry and recreating.is_needed(run):
         return _of_gone(state, job, entry, part)
-    if run is None or not (is_in_entry or failed_runs.is_listed(state, run)):
+    if run is None or not (is_in_entry or run.state is RunState.FAILED):
         return None
     if (family := _with_dismissed(state, run, part)) is None:
         return None

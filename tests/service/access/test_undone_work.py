@@ -1,0 +1,38 @@
+"""A team repairs and dismisses only its own work, and the access log has its reasons."""
+
+
+async def failed_run(teams, name):
+    await teams.root.create(name, retry_policy={"max_attempts": 1})
+    session = await teams.root.work(name.partition("/")[0])
+    run = await teams.root.trigger(name)
+    await fail(session)
+    return run, session
+
+
+async def fail(session):
+    lease = await session.lease()
+    await session.report(items=[{"lease": lease, "error": {"kind": "declined"}}])
+    return lease.run
+
+
+async def test_an_operator_acts_on_the_list_of_its_namespace(teams):
+    red = await teams.user("operator:red", name="ann")
+    outsiders = await teams.user("viewer:red"), await teams.user("operator:blue")
+    run, session = await failed_run(teams, "red/a")
+    for outsider in outsiders:
+        assert (await outsider.error("RepairUndone", parent="red")).reason == "PERMISSION_DENIED"
+        error = await outsider.error("DismissFailures", name="red/a", run=run)
+        assert error.reason == "PERMISSION_DENIED"
+
+    assert (await red.call("RepairUndone", parent="red")).plan.run_count == 1
+    assert await fail(session) == run
+    await red.call("DismissFailures", name="red/a", run=run, note="account closed")
+    await red.call("DismissFailures", name="red/a", note="all of it")
+    assert (await red.call("RepairUndone", parent="red")).plan.complete
+
+    events = (await teams.root.call("ListAccessEvents")).events
+    assert [(e.action, e.target, e.note) for e in events if e.principal == "ann"] == [
+        ("RepairUndone", run, ""),
+        ("DismissFailures", run, "account closed"),
+        ("DismissFailures", "red/a", "all of it"),
+    ]
