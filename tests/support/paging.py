@@ -83,7 +83,8 @@ def paging(folder, targets):
 
 def _alertmanager_file(folder, port):
     config = yaml.safe_load((SHIPPED / "alertmanager.yml").read_text())
-    config["route"] |= {"group_wait": "0s", "group_interval": "1s"}
+    # Without a wait, an alert could be sent before the one that inhibits it has been stored.
+    config["route"] |= {"group_wait": "2s", "group_interval": "1s"}
     for receiver in config["receivers"]:
         if receiver["name"] == "nobody":
             continue
