@@ -70,6 +70,24 @@ async def test_three_bad_nights_are_finished_and_nobody_is_charged_twice(
     await page.goto("about:blank")
 
 
+async def test_a_whole_night_is_dismissed_beside_a_quiet_one(billing, page, inspect, click):
+    await billing.client.update_job("pay/bill", tolerate=1)
+    billing.declined = {(1, "globex"), (2, "acme"), (2, "globex")}
+    await billing.advance("25h")
+    billing.declined.clear()
+    charges = billing.charges.copy()
+    await page.goto(billing.url)
+    await expect(page.locator("#quiet .badge")).to_have_text(["Tolerated"])
+    await inspect("undone-quiet")
+    await page.locator("#undone > ul").get_by_role("button", name="Dismiss").click()
+    await page.get_by_label("What to write off").select_option(label="The whole run")
+    await click("Confirm")
+    await expect(page.locator("#undone .badge")).to_have_text(["Tolerated"])
+    await billing.advance("1m")
+    assert (billing.charges, billing.reports) == (charges, {1: 1})
+    await page.goto("about:blank")
+
+
 async def test_failed_times_and_triggers_are_repaired_together(site, page, inspect, click):
     await site.create("ingest", schedules=[Cron("0-2 1 * * *")], latest_only=False, **ONCE)
     for _ in range(4):

@@ -87,9 +87,11 @@ async def test_lists_and_bulk_actions(company, page, inspect, click):
     main = page.locator("main")
 
     await page.goto(url)
-    await expect(main.locator("li", has_text="ConnectionError")).to_contain_text("2 jobs")
-    await expect(main.locator("li", has_text="No worker offers")).to_contain_text("gpu")
-    await expect(main.locator("li", has_text="data/churn-model")).to_have_count(1)
+    await expect(main.locator(".attention li", has_text="ConnectionError")).to_contain_text(
+        "2 jobs"
+    )
+    await expect(main.locator(".attention li", has_text="No worker offers")).to_contain_text("gpu")
+    await expect(main.locator(".attention li", has_text="data/churn-model")).to_have_count(1)
     await inspect("overview")
     for name, text in {"Queues": "batch-1", "Runs": PAYMENTS, "Forecast": "00:00"}.items():
         await click(name, "link")
