@@ -49,6 +49,10 @@ async def customers(ctx: Context):
     return ["acme", "globex", "initech", "umbrella"] + ([] if IS_FAULTY else ["newcomer"])
 
 
+async def decline():
+    raise Permanent("declined")
+
+
 async def alert(ctx: Context):
     record(ctx, f"event {ctx.event.kind.name} {ctx.event.job}")
 
@@ -56,5 +60,6 @@ async def alert(ctx: Context):
 worker = Worker(queues=["pay"] if IS_FAULTY else ["pay", "mail"])
 worker.add_handler("work", work)
 worker.add_handler("bill", work, parts=customers)
+worker.add_handler("decline", decline)
 worker.add_handler("alert", alert)
 worker.run()

@@ -13,6 +13,7 @@ from tests.release.test_sharded_cluster import Unpacked, assert_whole, start, un
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_8
 from tests.support.upgrades import until_schema
+from tests.support.waiting import until
 from tocsin_node.core.command import SCHEMA
 
 pytestmark = pytest.mark.parametrize("release", [V0_8], ids=str)
@@ -126,3 +127,34 @@ async def test_the_work_opens_whole_and_is_finished_once(cluster, release, relea
             await assert_history(cluster, admin)
         await finish_old_failures(team)
         team.assert_keys_are_kept()
+
+
+async def test_failures_from_before_the_upgrade_are_quiet_and_page_nobody(cluster):
+    scratch = cluster.scratch
+    start(cluster)
+    async with scratch.client("fixture/admin.cred") as admin:
+        await until_schema(cluster, admin, SCHEMA, ["n1"])
+        team = Team(cluster, admin)
+        await team.continue_work()  # Its only event ends the incident that was open.
+        rows = await admin.list_undone("pay")
+        assert [(row.run, row.parts) for row in rows] == [
+            ("pay/bill/20270201T010000Z", ("globex",)),
+            ("pay/export/20270202T010000Z", ()),
+            ("pay/payout/20270201T010000Z", ()),
+            ("pay/refund/manual-a", ()),
+            ("pay/refund/manual-b", ()),
+        ]
+        assert all(row.quiet and row.before_upgrade for row in rows)
+
+        # A new failure does page, so the leader has looked at the jobs since the switch.
+        await admin.apply_job("pay/new", handler="decline", queue="pay")
+        await admin.trigger("pay/new")
+        await team.assert_calls("event DEAD_LETTER pay/new")
+
+        def new_series():
+            found = set(billing.paging_series(scratch.folder / "fixture"))
+            return found - set(scratch.expected["paging"])
+
+        until(lambda: "pay/new undone" in new_series())
+        assert new_series() == {"pay/new failing", "pay/new undone"}
+        await team.assert_calls()
