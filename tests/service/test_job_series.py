@@ -210,6 +210,31 @@ def test_jobs_beyond_the_limit_are_counted(site, monkeypatch):
     assert (omitted.labels, omitted.value) == ({"tocsin_namespace": "big", "kind": "blocked"}, 2)
 
 
+@pytest.mark.parametrize("has_report", [False, True])
+def test_the_next_night_does_not_end_the_page_for_a_failed_customer(site, has_report):
+    worker, billed = Worker(app="pay"), []
+
+    def customers():
+        return ["acme", "globex"]
+
+    @worker.job("bill", cron="0 * * * *", misfire="all", overlap="queue_all", parts=customers)
+    def bill(ctx):
+        if (ctx.nominal_time.hour, ctx.part) == (1, "globex"):
+            raise Permanent("card expired")
+        billed.append((ctx.nominal_time.hour, ctx.part))
+
+    def report(ctx):
+        pass
+
+    if has_report:
+        worker.job("report", after="bill")(report)
+    asyncio.run(site.cluster.serve(worker))
+    worker.sync()
+    site.advance(at(2, 5))
+    assert sorted(billed) == [(1, "acme"), (2, "acme"), (2, "globex")]
+    assert causes(site) == ["undone"]
+
+
 def test_undone_work_has_its_own_budget_and_obeys_a_silent_pause(site, monkeypatch):
     def fail(ctx):
         raise Permanent("no")
