@@ -122,3 +122,17 @@ async def test_the_options_of_a_need_treat_a_gap_as_skipped_times(nights, need, 
     await nights.job("report", "45 4 * * *", needs=[{"job": "pay/a", **need}])
     await lose_three_hours(nights)
     assert ("report 01T04" in nights.done) == starts
+
+
+@pytest.mark.parametrize("keys", [EACH_TIME, {"after": "pay/up"}], ids=["cron", "after"])
+@pytest.mark.parametrize("hours", [(2, 3, 4), (3, 4, 2)])
+async def test_dismissing_times_one_by_one_leaves_exactly_the_others(nights, keys, hours):
+    await nights.job("up", HOURLY)
+    await lose_three_hours(nights, **keys)
+    left = {2, 3, 4}
+    for hour in hours:
+        await nights.client.dismiss_failures("pay/a", at(hour), at(hour))
+        left.remove(hour)
+        rows = await nights.client.list_undone("pay/a")
+        assert {time for row in rows for time in (row.from_time, row.to_time)} == set(map(at, left))
+        assert sum(row.count for row in rows) == len(left)

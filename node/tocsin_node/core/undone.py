@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import hashlib
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -95,6 +96,13 @@ class Undone(Record, frozen=True):
     deleted_ms: int = 0  # when the job was deleted, if it has not returned
 
 
+class Remainder(Record, frozen=True):
+    """What a dismissal leaves of an entry without a run. The leader has counted each piece."""
+
+    period: Period
+    pieces: tuple[Period, ...]
+
+
 def split_of(spec: JobSpec) -> str:
     """Identifies how a definition divides a run. Part names mean the same under an equal split."""
     fan_out = spec.fan_out
@@ -131,6 +139,15 @@ def without(entry: Entry, done: Period) -> Entry | None:
     if entry.is_exact and sum(each.count for each in settled) >= own.count:
         return None
     return replace(entry, settled=settled)
+
+
+def with_parts(entry: Entry, names: Sequence[str], done_count: int) -> Entry:
+    return replace(entry, parts=" ".join(names), part_count=len(names), done_count=done_count)
+
+
+def narrowed(entry: Entry, piece: Period) -> Entry:
+    settled = tuple(each for each in entry.settled if overlaps(each, piece))
+    return replace(entry, period=piece, settled=settled, is_exact=piece.count < TIMES_MAX)
 
 
 def outside(entry: Entry, before_ms: int, after_ms: int) -> list[Entry]:

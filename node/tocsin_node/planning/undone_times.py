@@ -6,6 +6,7 @@ Generators yield between small steps, and the state may change during each pause
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
@@ -14,7 +15,7 @@ from tocsin_node.core.model import Condition, Job, Period, RunState, ScheduleKin
 from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Entry, Kind
+from tocsin_node.core.undone import Entry, Kind, Remainder, span
 from tocsin_node.planning.backfill import candidates
 from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.states import JobStates
@@ -73,6 +74,28 @@ class UndoneTimes:
                 found.times.append(time_ms)
             yield
         return found
+
+    def without(
+        self, entry: Entry, from_ms: int, to_ms: int
+    ) -> Generator[None, None, Remainder | None]:
+        """What is left of an entry once a period is dismissed; None if its times are not known."""
+        period = entry.period
+        times = (yield from self.of(entry)).all_times
+        if period is None or not 0 < len(times) < 2 * RUNS_MAX:
+            return None
+        if entry.is_exact and len(times) != period.count:
+            return None
+        pieces = []
+        for side in times[: bisect_left(times, from_ms)], times[bisect_right(times, to_ms) :]:
+            places = []
+            for at, time_ms in enumerate(side):
+                if entry.has(time_ms):
+                    places.append(at)
+                yield
+            if places:
+                first, last = places[0], places[-1]
+                pieces.append(span(side[first], side[last], last - first + 1))
+        return Remainder(period, tuple(pieces))
 
     def _states_of(self, job: Job) -> Generator[None, None, JobStates]:
         if job.name not in self._states:

@@ -10,6 +10,7 @@ from tocsin_node.core.model import (
     AttemptOutcome,
     Record,
 )
+from tocsin_node.core.undone import Remainder
 
 
 class CancelRuns(Command, frozen=True, tag=9):
@@ -273,6 +274,7 @@ class DismissFailures(Command, frozen=True, tag=247):
     from_ms: int | None  # inclusive; None: no limit
     to_ms: int | None
     note: Annotated[str, Since(12)] = ""  # for the access log
+    remainders: Annotated[tuple[Remainder, ...], Since(12)] = ()
 
 
 class DismissRuns(Command, frozen=True, tag=249):

@@ -16,9 +16,12 @@ from tocsin_node.core.model import CHILD_MARK, Job, Period
 from tocsin_node.core.rules.by_request.dismissing import Dismissal, Effect
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.resources import splitting
+from tocsin_node.core.rules.undone import entries
+from tocsin_node.core.undone import Entry, Kind, Remainder
 from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.leader.stalls.stuck import StuckRuns
 from tocsin_node.planning import undone
+from tocsin_node.planning.undone_times import UndoneTimes
 from tocsin_node.replica import Replica
 from tocsin_node.service import _convert
 from tocsin_node.service._pages import Slices
@@ -89,10 +92,31 @@ class Dismissals(ServiceBase):
                 (commands.DismissRuns if note else commands.DismissFailures).schema
             )
             period = chosen.from_ms, chosen.to_ms
-            await self._execute(commands.DismissFailures(key, job.name, *period, note), context)
+            remainders = await self._remainders(job, chosen)
+            dismissal = commands.DismissFailures(key, job.name, *period, note, remainders)
+            await self._execute(dismissal, context)
         state = self._replica.state
         response.job.CopyFrom(_convert.job(state, require_job(state, job.name)))
         return response
+
+    async def _remainders(self, job: Job, chosen: _Selection) -> tuple[Remainder, ...]:
+        """What stays of the skipped times and gaps that the chosen period cuts."""
+        state = self._replica.state
+        from_ms = chosen.from_ms or 0
+        to_ms = self._replica.clock.now_ms() if chosen.to_ms is None else chosen.to_ms
+        times, pace = UndoneTimes(state, job), self._slices.begin()
+        found: list[Remainder | None] = []
+
+        def steps(entry: Entry) -> Iterator[None]:
+            found.append((yield from times.without(entry, from_ms, to_ms)))
+
+        for entry in entries(state, job.name):
+            period = entry.period
+            if period is None or entry.run or entry.kind is Kind.OLDER:
+                continue
+            if period.from_ms < from_ms <= period.to_ms or period.from_ms <= to_ms < period.to_ms:
+                await pace.run(steps(entry))
+        return tuple(filter(None, found))
 
     async def _select(self, job: Job, chosen: _Selection, caller: Caller) -> dict[str, _Found]:
         state, pace, selected = self._replica.state, self._slices.begin(), {}

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tocsin_node.core.command import DismissRuns
 from tocsin_node.core.model import CHILD_MARK, Disposal, Family, Job, Run, RunState, changed
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import undone
+from tocsin_node.core.rules import undone, undone_runs
 from tocsin_node.core.rules.by_request import recreating, requeueing
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks, runs
@@ -60,13 +60,13 @@ def _dismiss_run(state: State, job: Job, name: str, *, is_stuck: bool) -> Effect
     if entry is not None:
         undone.remove(state, job.name, entry)
     if run is not None and is_stuck and not checks.ended(run):
-        runs.cancel(state, undone.marked(state, run, Disposal.DISMISS), REASON)
+        runs.cancel(state, undone_runs.marked(state, run, Disposal.DISMISS), REASON)
         return _stopping_or_dismissed(state, name)
     if run is None or run.state is not RunState.FAILED:
         return None if entry is None else Effect.DISMISSED
     # A failed run has no entry if it was triggered, or if it failed before the list existed.
     if (period := run.origin.period) is None:
-        undone.marked(state, run, Disposal.DISMISS)
+        undone_runs.marked(state, run, Disposal.DISMISS)
     else:
         unrepaired.mark(state, job.name, period.from_ms, period.to_ms, is_dismissed=True)
     return Effect.DISMISSED

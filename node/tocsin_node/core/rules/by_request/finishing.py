@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from tocsin_node.core.command import RepairRuns
 from tocsin_node.core.model import Job, Period, Run, RunState, changed, utc_name
 from tocsin_node.core.result import Applied, Reason, Result
-from tocsin_node.core.rules import undone
+from tocsin_node.core.rules import undone, undone_runs, undone_skips
 from tocsin_node.core.rules.by_request import cancel_retry, recreating, requeueing, restarts
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.kernel import checks
@@ -64,7 +64,7 @@ def repair_runs(state: State, command: RepairRuns) -> Result:
     if (job := state.job(command.name)) is None:
         return checks.no_job(command.name)
     for times in command.counted:
-        undone.divide(state, job.name, times.times, times.before_ms, times.after_ms)
+        undone_skips.divide(state, job.name, times.times, times.before_ms, times.after_ms)
     busy = Busy(state, job)
     names = [name for name, count in command.stuck if _restart(state, job, name, count)]
     names += [name for name in command.runs if _retry(state, job, name, busy)]
@@ -80,7 +80,7 @@ def _restart(state: State, job: Job, name: str, hand_retry_count: int) -> bool:
         return False
     if run.stage.must_stop or run.hand_retry_count != hand_retry_count:
         return False  # Another request has dealt with it since the plan.
-    undone.add_stuck(state, run)
+    undone_runs.add_stuck(state, run)
     restarts.begin(state, state.runs[name])
     return True
 

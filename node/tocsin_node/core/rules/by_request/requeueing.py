@@ -8,7 +8,7 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import NOTIFY_SCHEMA
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Disposal, Extra, KeyState, Run, RunState, changed
-from tocsin_node.core.rules import undone
+from tocsin_node.core.rules import undone_runs
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
@@ -27,7 +27,7 @@ def requeue(state: State, run: Run, *, current_definition: bool) -> None:
         run = replace(run, origin=replace(run.origin, key_state=key_state))
     job, again = state.jobs[run.job], anew(state, run)
     if run.stage.disposal is Disposal.LIST and run.state is RunState.FAILED:
-        again = changed(again, disposal=undone.retrying(state, run))
+        again = changed(again, disposal=undone_runs.retrying(state, run))
     if current_definition and run.version != job.version:
         if run.checkpoint and not same_execution(state.spec_of(run), job.spec):
             # The new handler or payload may not understand the old one's checkpoint.

@@ -1,0 +1,153 @@
+"""Adds the times that get no run to the list of undone work (undone.py)."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from tocsin_node.core import schemas
+from tocsin_node.core.command import Behind, Decision
+from tocsin_node.core.model import (
+    Job,
+    Outcome,
+    Range,
+)
+from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
+from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import (
+    TIMES_MAX,
+    Entry,
+    Kind,
+    outside,
+    overlaps,
+    span,
+)
+
+_EDIT = "edit"  # The ledger has "pause" for these times, as for those of `resume --skip`.
+# The reasons of skipped times, by the ledger's reason. The ledger's other reasons add no entry.
+_SKIPS = {
+    "misfire": "missed, and dropped by the misfire policy",
+    "overlap": "an earlier run was unfinished",
+    "deadline": "the start deadline passed",
+    _EDIT: "the job was edited while it was paused",
+}
+
+
+def times_dropped(state: State, job: Job, decision: Decision, reason: str) -> None:
+    """Lists the times before a decision's occurrence, which the ledger is about to drop."""
+    if not _lists_skips(state, job, reason):
+        return
+    if decision.behind_count:
+        times = Behind(decision.behind_from_ms, decision.behind_to_ms, decision.behind_count)
+        add_times(state, job, times, reason)
+    for times in decision.stretches:
+        if not times.excluded:
+            add_times(state, job, times, reason)
+
+
+def job_edited(state: State, job: Job, decisions: Iterable[Decision]) -> None:
+    """Lists the times of a pause that an edit has skipped, as nobody chose to drop them."""
+    for decision in decisions if job.paused else ():
+        if decision.behind_outcome is Outcome.SKIPPED and not decision.behind_reason:
+            times_dropped(state, job, decision, _EDIT)
+
+
+def time_skipped(state: State, job: Job, time_ms: int, reason: str) -> None:
+    if _lists_skips(state, job, reason):
+        add_times(state, job, Behind(time_ms, time_ms, 1), reason)
+
+
+def _lists_skips(state: State, job: Job, reason: str) -> bool:
+    is_listed = state.schema >= schemas.UNDONE_WORK and reason in _SKIPS
+    return is_listed and not undone.is_latest_only(state, job)
+
+
+def add_times(state: State, job: Job, times: Behind, reason: str) -> None:
+    new = Entry(
+        Kind.SKIPPED,
+        span(times.from_ms, times.to_ms, times.count),
+        state.time_ms,
+        reason=_SKIPS[reason],
+        uid=job.uid,
+        quiet=undone.is_skip_quiet(state, job),
+        is_exact=times.count < TIMES_MAX,
+    )
+    stored = undone.all_entries(state, job.name)
+    if stored and (both := _joined(state, job, stored[-1], new)) is not None:
+        undone.put(state, job.name, [*stored[:-1], both])
+    else:
+        undone.add(state, job.name, new)
+
+
+def _joined(state: State, job: Job, last: Entry, new: Entry) -> Entry | None:
+    """One entry for two skips, if the job had no other time between them."""
+    left, right = last.period, new.period
+    if left is None or right is None or left.to_ms >= right.from_ms:
+        return None
+    is_alike = replace(last, period=right, time_ms=new.time_ms) == new
+    total = left.count + right.count
+    if (
+        not is_alike
+        or total >= TIMES_MAX
+        or offboarding.precedes_handover(state, job.name, last.time_ms)
+    ):
+        return None
+    ledger = state.ledger[job.name]
+    later = ledger.ranges_after(left.to_ms, len(ledger.older) + 1)
+    between = (kept for kept in later if kept.from_ms < right.from_ms and kept.reason != EXCLUDED)
+    # The only range that may reach between them is the one that records both.
+    if ledger.floor_ms > left.to_ms or any(kept.from_ms > left.to_ms for kept in between):
+        return None
+    if (kept := ledger.range_at(left.to_ms)) is None or left.to_ms < kept.to_ms < right.to_ms:
+        return None
+    if _is_dismissed_between(state, job.name, left.to_ms, right.from_ms):
+        return None
+    return replace(new, period=span(left.from_ms, right.to_ms, total))
+
+
+def _is_dismissed_between(state: State, job: str, after_ms: int, before_ms: int) -> bool:
+    edges = state.dismissed.get(job, ())
+    return bisect_right(edges, after_ms) != bisect_right(edges, before_ms)
+
+
+def divide(state: State, job: str, times: Sequence[int], before_ms: int, after_ms: int) -> None:
+    """Gives consecutive times that now have runs an entry of their own, with an exact count.
+
+    An entry whose count is only a lower bound could not tell when its last time has succeeded.
+
+    Args:
+        before_ms, after_ms: the job's neighbouring times; 0 if there is none.
+    """
+    stored, started = undone.all_entries(state, job), span(times[0], times[-1], len(times))
+    divided: list[Entry] = []
+    for entry in stored:
+        is_divisible = not (entry.is_exact or entry.run or entry.kind is Kind.OLDER)
+        if not (is_divisible and entry.period and overlaps(entry.period, started)):
+            divided.append(entry)
+            continue
+        divided += outside(entry, before_ms, after_ms or entry.period.to_ms + 1)
+        if own := [time_ms for time_ms in times if entry.has(time_ms)]:
+            period = span(own[0], own[-1], len(own))
+            divided.append(replace(entry, period=period, settled=(), is_exact=True))
+    if tuple(divided) != stored:
+        undone.put(state, job, divided)
+
+
+def backfilled(state: State, job: str, times: Sequence[int]) -> None:
+    """Calls `divide` for times that a backfill has just recorded as a range of the ledger."""
+    if job in state.undone:
+        ranges = [kept for kept in state.ledger[job].ranges if kept.reason != EXCLUDED]
+        before = (min(kept.to_ms, times[0] - 1) for kept in ranges if kept.from_ms < times[0])
+        after = (max(kept.from_ms, times[-1] + 1) for kept in ranges if kept.to_ms > times[-1])
+        divide(state, job, times, max(before, default=0), min(after, default=0))
+
+
+def handled(state: State, job: str, ranges: Iterable[Range]) -> None:
+    """Settles skipped times that turn out to have run before a restore."""
+    for kept in ranges:
+        if kept.reason == HANDLED:
+            undone.remove_period(state, job, kept.from_ms, kept.to_ms)
