@@ -82,7 +82,7 @@ class Billing:
         words = shlex.split(line.removeprefix("tocsin "))
         result = CliRunner().invoke(cli, words, obj=settings)
         assert result.exit_code == code, (result.output, result.exception)
-        return result.stderr + result.stdout
+        return result.output
 
     async def repair(self, arguments=BILL, code=0):
         output = self.tocsin(f"job repair {arguments} --yes --no-wait", code)
