@@ -27,6 +27,8 @@ class Stopwatch:
         Args:
             run: None for work that has no run.
         """
+        if not self.has_passed(since_ms + length_ms):
+            return False  # An excuse can only make it later.
         state = self._state
         since_ms = max(since_ms, self._restart_ms(job, run))
         end_ms = halts.extended(since_ms, length_ms, stopped_periods(state, job.name))
