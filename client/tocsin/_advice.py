@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Protocol
 
 STOPPED_ATTEMPT = (
-    "a stopped attempt may already have had its effect; the retry has the same idempotency key, so "
-    "it is safe if the handler checks that key"
+    "a stopped attempt may already have had its effect; unless its handler checks the idempotency "
+    "key, find out first, and dismiss the work if it was done"
 )
 
 

@@ -68,6 +68,7 @@ groups:
           description: &verbs >-
             "tocsin job list {{ $labels.tocsin_namespace }}/ --undone" shows the work and why it is undone.
             "tocsin job repair {{ $labels.tocsin_job }}" finishes it, and repeats no success.
+            Read its plan first: a stuck attempt may already have had its effect.
           dashboard: &dashboard >-
             {{ with printf "job:tocsin_dashboard_info:group{job=%q}" $labels.job | query -}}
             {{ . | first | label "url" }}/?namespace={{ $labels.tocsin_namespace }}#undone

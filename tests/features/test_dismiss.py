@@ -128,3 +128,11 @@ async def test_bad_input_is_refused(billing, options):
     await billing.start()
     with pytest.raises(InvalidArgument):
         await billing.client.dismiss(BILL, **options)
+
+
+async def test_a_mistyped_part_fails_and_names_the_listed_ones(billing):
+    billing.failing.add((1, "globex"))
+    await billing.start()
+    await billing.until(1)
+    assert "did you mean globex?" in billing.tocsin(f"job dismiss {BILL} --part globx", code=3)
+    assert await billing.listed() == [("failed", run_of(1), ("globex",))]

@@ -74,3 +74,25 @@ def test_a_narrow_scan_reads_only_its_own_jobs(t, is_narrow, jobs):
     t.until(HOUR)
     found = filter(None, stuck_runs(t).scan([[A, "default/healthy"]], is_narrow=is_narrow))
     assert sorted(job.name for job, _ in found) == jobs
+
+
+def test_a_run_that_has_only_just_started_after_a_long_wait_is_not_restarted(t):
+    healthy(t, A, overlap=Overlap.ALLOW)
+    overtaken = t.send(A)
+    t.is_stranded = lambda run: run.name == overtaken
+    t.until(HOUR)
+    assert rows(t) == [(overtaken, "waiting")]
+    assert not stuck_runs(t).is_catching_up(t.state.runs[overtaken])
+    t.is_stranded = lambda _: False
+    t.handlers[A] = Does(2)
+    t.until(HOUR + 1)
+    assert t.state.runs[overtaken].lease is not None
+    assert rows(t) == [(overtaken, "waiting")]
+    assert stuck_runs(t).is_catching_up(t.state.runs[overtaken])
+
+
+def test_a_job_without_a_worker_is_not_catching_up(t):
+    healthy(t, A)
+    t.is_stranded = lambda _: True
+    t.until(HOUR)
+    assert not stuck_runs(t).is_catching_up(t.state.runs[FIRST_BAD])

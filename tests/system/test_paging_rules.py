@@ -94,7 +94,8 @@ def undone_page(count, url, again=None):
     annotations = {
         "summary": f"pay/close {summary} ({count} on its list)",
         "description": f'"{_advice.listing("pay/")}" shows the work and why it is undone. '
-        f'"{_advice.repair("pay/close")}" finishes it, and repeats no success.',
+        f'"{_advice.repair("pay/close")}" finishes it, and repeats no success. '
+        "Read its plan first: a stuck attempt may already have had its effect.",
         "dashboard": f"{url}/?namespace=pay#undone",
     }
     return {"exp_labels": labels, "exp_annotations": annotations}

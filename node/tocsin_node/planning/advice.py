@@ -75,7 +75,10 @@ def _whole(run: Run) -> str:
 
 def for_waiting(job: str) -> str:
     """For a listed run that has no attempt which a repair should stop."""
-    return f"there is no attempt to stop; to see why it takes so long, run tocsin job get {job}"
+    return (
+        "it will still run, so do not do its work by hand; to see why it takes so long, run "
+        f"tocsin job get {job}"
+    )
 
 
 def for_slow(run: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import difflib
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -14,7 +15,7 @@ from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.errors import ApiError
+from tocsin.errors import ApiError, NotFound
 from tocsin.types import Dismissal, Job
 
 if TYPE_CHECKING:
@@ -65,6 +66,8 @@ def dismiss(
         )
         if not (run or part):
             _note_stuck(client, done.job.name)
+        elif part and not done.dismissals:
+            _refuse_if_mistyped(client, done.job.name, part)
     job, data = done.job, as_json(done.job)
     if run or part:
         data["dismissals"] = [as_json(each) for each in done.dismissals]
@@ -74,6 +77,16 @@ def dismiss(
     else:
         text = _what_is_left(job)
     _output.show_object(settings, lambda: data, name=job.name, text=lambda: click.echo(text))
+
+
+def _refuse_if_mistyped(client: Client, job: str, part: str) -> None:
+    """Fails if other parts are listed, because a repair would next run the one that was meant."""
+    listed = {name: None for work in client.list_undone(job) for name in work.parts}
+    if not listed or part in listed:
+        return
+    similar = difflib.get_close_matches(part, listed, n=1)
+    hint = f"did you mean {similar[0]}?" if similar else f"see {_advice.listing(job)}"
+    raise NotFound(f"nothing to dismiss: part {part} is not listed as undone in {job}", hint=hint)
 
 
 def _effect(done: Dismissal) -> str:

@@ -7,13 +7,20 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from tocsin_node.core import allowances
-from tocsin_node.core.model import Job, Run
-from tocsin_node.core.store.baselines import assigned_ms, due_since_ms, last_failure_ms
+from tocsin_node.core.model import CONCURRENT, Job, Run, RunState
+from tocsin_node.core.store.baselines import (
+    assigned_ms,
+    due_since_ms,
+    last_failure_ms,
+    last_success_ms,
+)
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Serving, Session
 from tocsin_node.leader.stalls.clocks import Clocks, Expiry, JobClocks, is_handed_back
 from tocsin_node.leader.stalls.progress import Progress
 from tocsin_node.leader.stalls.suspects import Seen, suspects, suspects_among
+
+NEXT_START_MS = 10_000  # after a run's end, the run behind it has started within this time
 
 
 class Why(enum.StrEnum):
@@ -88,6 +95,16 @@ class StuckRuns:
         run = self._blamed(parent.job).get(parent.name)
         return None if run is None or run.is_parent else run
 
+    def is_catching_up(self, run: Run) -> bool:
+        """Whether a run that is reported for its wait is now running, or about to."""
+        children = self._state.run_indexes[run.job].children
+        has_running_parts = run.state is RunState.LEASED and bool(children and children.leased)
+        if run.lease is not None or has_running_parts:
+            return True
+        if run.template.overlap in CONCURRENT:
+            return False  # It has not waited for the job's other runs.
+        return self._now_ms < last_success_ms(self._state, run.job) + NEXT_START_MS
+
     def is_moving(self, run: Run) -> bool:
         """Whether the progress that a run's handler reports has risen lately."""
         if (lease := run.lease) is None:
@@ -123,8 +140,13 @@ class StuckRuns:
             child = run.origin.child
             age_ms = self._now_ms - start_ms
             is_in_reported = is_stopped or (child is not None and child.parent in slow)
-            if run.name in slow or (is_in_reported and 2 * age_ms >= allowance_ms):
+            is_old = 2 * age_ms >= allowance_ms
+            is_reported = run.name in slow or is_in_reported
+            if run.name == holding_up or (is_reported and is_old):
                 yield Stuck(run, start_ms, self._why(run))
+            elif run.name in slow:
+                # It was reported for its wait. Stopping its attempt now could only do harm.
+                yield Stuck(run, due_since_ms(run), Why.WAITING)
             elif age_ms >= allowance_ms and last_failure_ms(run):
                 yield Stuck(run, start_ms, Why.BACKOFF)
 

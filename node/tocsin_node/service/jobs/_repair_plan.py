@@ -86,6 +86,7 @@ class JobPlanner:
         self._busy = finishing.Busy(state, job)
         self._times = UndoneTimes(state, job)
         self._causes = Causes(state)
+        self._is_catching_up = stuck.is_catching_up
         self._stuck: dict[str, list[Stuck]] = {}
         for each in stuck.of(job):
             if not caller.is_hidden(state, each.run):
@@ -136,6 +137,8 @@ class JobPlanner:
             why = "its progress still rises" if is_moving else "its retry policy has attempts left"
             return Step(row, Action.LEAVE, why)
         if not loud:
+            if self._is_catching_up(stuck[0].run):
+                return Step(row, Action.WAIT, "it had to wait, and needs no repair", is_moving=True)
             return Step(row, Action.REFUSE, advice.for_waiting(row.job))
         runs = [each.run for each in loud if not each.run.stage.must_stop]
         if not runs:
