@@ -55,7 +55,7 @@ async def test_a_failed_night_stays_listed_through_a_later_success(billing):
         assert re.fullmatch(r"Failed Mar 1 2025, 01:00:00 · globex .*card expired.*", entry)
         assert not quiet
     assert ALL_CLEAR not in await site.page("/?namespace=pay")
-    assert "1 undone" in await site.page("/jobs")
+    assert "1 undone" in await site.page("/jobs?show=undone")
 
     billing.declined.clear()
     await site.press(loud, "Repair")
