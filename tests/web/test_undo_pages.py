@@ -22,11 +22,13 @@ async def test_a_paused_namespace_names_the_step_before_its_resume(web):
 
 async def test_the_grid_and_its_repair_name_a_gap(web):
     every_second = [Cron("* * * * * *")]
-    job = Job(name="red/tick", handler="new", queue="red", schedules=every_second)
+    job = Job(
+        name="red/tick", handler="new", queue="red", schedules=every_second, latest_only=False
+    )
     await web.client.create_job(job)
     assert 'name="keepArchivedRuns"' in await page(web, "/jobs/red/tick/edit")
     await web.client.delete_job(job.name, cancel_active_runs=True)
     await asyncio.sleep(1.1)  # One of its times passes.
     await web.client.create_job(job)
-    assert "tocsin job backfill red/tick" in await page(web, "/grid?job=red/tick")
+    assert "tocsin job repair red/tick --gap" in await page(web, "/grid?job=red/tick")
     assert "not run while the job was deleted" in await page(web, "/grid?job=red/tick&repair=plan")

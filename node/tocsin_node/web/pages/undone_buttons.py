@@ -8,6 +8,7 @@ from typing import Any
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from tocsin import _advice
 from tocsin.v1.job_pb2 import UndoneWork
 from tocsin_node.core.undone import Kind
 
@@ -72,9 +73,10 @@ def _repair(row: UndoneWork) -> Button | None:
     if row.before_upgrade:
         return retry("Retry", row.run) if row.run else None
     if row.kind == Kind.GAP:
-        # A job that the same deploy created may be this one, renamed, and have done the work.
+        # The node advises no command if this job may have done the work under another name.
+        is_advised = row.fix.endswith(_advice.repair(row.job, gap=True))
         body = {"parent": row.job, "gap": True}
-        return None if row.created_jobs else Button("Repair with the gap", REPAIR, body)
+        return Button("Repair with the gap", REPAIR, body) if is_advised else None
     if row.run and row.kind != Kind.RETRYING:
         return Button("Repair", REPAIR, {"parent": row.job, "run": row.run})
     return None
