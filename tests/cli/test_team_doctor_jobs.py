@@ -21,7 +21,7 @@ def failures(tocsin):
 def test_a_scheduled_job_fails_it_until_a_success_or_a_dismissal(tocsin, is_dismissed):
     tocsin.job("report", 1)
     tocsin.advance("1h")
-    assert failures(tocsin) == {("jobs", "default/report")}
+    assert failures(tocsin) == {("jobs", "default/report"), ("undone", "default/report")}
     if is_dismissed:
         tocsin("job dismiss report")
     tocsin.advance("1m" if is_dismissed else "1d")

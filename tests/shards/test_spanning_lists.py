@@ -84,13 +84,15 @@ async def test_every_method_that_spans_has_a_merger(tmp_path):
 async def test_undone_work_is_listed_across_shards(tmp_path):
     async with spread(tmp_path) as cluster:
         caller, past = user(cluster, 1), [{"at": {"seconds": 1_600_000_000}}]
-        keys = {"schedules": past, "misfire_policy": "MISFIRE_POLICY_SKIP", "latest_only": False}
-        names = [f"{namespace}/missed" for namespace in PLACES]
+        keys = {"schedules": past, "latest_only": False}
+        names = [f"{namespace}/once" for namespace in PLACES]
         await caller.call("ApplyJobs", jobs=[job(name, **keys) for name in names])
+        runs = [run.name for run in (await caller.call("ListRuns")).runs]
+        await caller.call("CancelRuns", names=runs)
         for parent, wanted in ("", sorted(names)), (names[-1], names[-1:]):
             found = await pages(caller, "ListUndone", "work", parent=parent, page_size=1)
             rows = [(work.job, work.kind) for page in found for work in page]
-            assert rows == [(name, "skipped") for name in wanted]
+            assert rows == [(name, "cancelled") for name in wanted]
 
 
 async def test_three_shards_answer_as_one_does(tmp_path):

@@ -221,7 +221,9 @@ def from_job(message: job_pb2.Job) -> Job:
         pause_after_failures=message.pause_after_failures,
         start_paused=message.start_paused,
         latest_only=message.latest_only if message.HasField("latest_only") else None,
-        effective_latest_only=message.effective_latest_only,
+        effective_latest_only=message.effective_latest_only
+        if message.HasField("effective_latest_only")
+        else None,
         undone_count=message.undone_count,
         quiet_undone_count=message.quiet_undone_count,
         params=tuple(map(from_param, message.params)),

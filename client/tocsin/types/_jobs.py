@@ -323,7 +323,8 @@ class Job:
         latest_only: Whether a success makes up for earlier times, so that `list_undone` keeps
             only the newest one that failed. None for true, unless the job runs all missed times,
             queues all, has listed parts, or is in a pipeline within its namespace.
-        effective_latest_only: Output only. `latest_only`, or its default for this job.
+        effective_latest_only: Output only. `latest_only`, or its default for this job. None if
+            the leader is older than 0.9.0.
         undone_count, quiet_undone_count: Output only. How many items of `list_undone` need
             attention, and how many are quiet. Stuck runs are not counted.
         params: The values that an operator may set when triggering the job, at most 32.
@@ -460,7 +461,7 @@ class Job:
     skipped_to_time: datetime | None = None
     fixed_delay: timedelta | None = None
     latest_only: bool | None = None
-    effective_latest_only: bool = field(default=False, compare=False)
+    effective_latest_only: bool | None = field(default=None, compare=False)
     undone_count: int = 0
     quiet_undone_count: int = 0
 

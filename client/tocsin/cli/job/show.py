@@ -103,7 +103,7 @@ def _print_job(
     job: Job,
     priority_cap: int | None,
     errors: Sequence[tuple[str, str]],
-    undone_fields: Sequence[tuple[str, str]],
+    undone_fields: Sequence[tuple[str, str]] = (),
 ) -> None:
     misfire = f"{job.misfire_policy.lower()}, grace {shown_duration(job.misfire_grace)}"
     _output.fields(
@@ -169,8 +169,11 @@ def _print_job(
 
 
 def _latest_only_field(job: Job) -> list[tuple[str, str]]:
-    word = "yes" if job.effective_latest_only else "no"
-    return [("latest only", word if job.latest_only is not None else f"{word} (default)")]
+    if job.latest_only is not None:
+        return [("latest only", "yes" if job.latest_only else "no")]
+    if job.effective_latest_only is None:
+        return []
+    return [("latest only", "yes (default)" if job.effective_latest_only else "no (default)")]
 
 
 def _schedule_with_options(schedule: Schedule) -> str:
