@@ -156,6 +156,25 @@ async def test_a_run_that_gave_up_waiting_for_the_repaired_time_runs_once(billin
     assert await billing.listed() == []
 
 
+async def test_the_advice_for_a_needed_time_that_has_left_the_list_keeps_its_keys(billing):
+    billing.failing.add((1, "globex"))
+    await billing.start(report={"cron": "5 * * * *", "needs": [Need(BILL)]}, keep_runs=1)
+    await billing.until(1, 30)
+    billing.tocsin(f"job dismiss {BILL}")
+    assert f"tocsin run retry {run_of(1)}" in billing.tocsin("job get pay/report")
+    await evict(billing, 1)
+    shown = billing.tocsin("job get pay/report")
+    assert f"check what run {run_of(1)} has done" in shown
+    assert f"tocsin job repair {BILL} --from" not in shown
+
+
+async def test_no_repair_is_advised_for_a_time_that_a_later_success_has_settled(billing):
+    billing.failing.add((1, "globex"))
+    await billing.start(latest_only=True)
+    await billing.until(2)
+    assert "job repair" not in billing.tocsin(f"job get {BILL}") + billing.tocsin("job list pay/")
+
+
 @pytest.mark.parametrize("is_evicted", [False, True], ids=["kept", "evicted"])
 async def test_changed_parts_are_refused_with_the_reason(billing, is_evicted):
     billing.failing.add((1, "globex"))

@@ -11,11 +11,12 @@ from collections.abc import Sequence
 
 from tocsin import _advice
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Job, Run
+from tocsin_node.core.model import Job, Run, utc_name
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.by_request import cancel_retry, finishing
 from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.planning.needs import time_text
@@ -100,7 +101,7 @@ def for_failure(state: State, job: str, run: str) -> str:
 
 
 def for_unlisted_run(state: State, run: str) -> str:
-    """For a run from before the upgrade, or one that was dismissed."""
+    """For a run from before the upgrade, or one that has left the list without a success."""
     stored = state.runs.get(run)
     if stored is None or cancel_retry.cannot_retry(state, run) in _LASTING:
         return f"check what run {run} has done; it cannot be retried, and a new run has new keys"
@@ -113,10 +114,20 @@ def for_unlisted_run(state: State, run: str) -> str:
 def for_times(state: State, job: str, first_ms: int, last_ms: int) -> str:
     """Gets unsuccessful scheduled times done."""
     if (entry := undone.entry_at(state, job, first_ms)) is None:
+        if _has_left_list(state, job, first_ms):
+            # A repair of the period would give each evicted run new keys, and all its parts.
+            return for_unlisted_run(state, f"{job}/{utc_name(first_ms)}")
         return _advice.repair_period(job, time_text(first_ms), time_text(last_ms))
     own = for_entry(state, state.jobs[job], entry)
     is_one_run = entry.has(last_ms) or not own.startswith("tocsin ")
     return own if is_one_run else _advice.repair(job)
+
+
+def _has_left_list(state: State, job: str, time_ms: int) -> bool:
+    """Whether an unlisted time had a run since the upgrade, which was dismissed or outdone."""
+    if job not in state.unlisted_until or time_ms <= state.unlisted_until[job]:
+        return False
+    return ResultReader(state, state.jobs[job]).at(time_ms) is not None
 
 
 def for_row(state: State, row: Row) -> str:
