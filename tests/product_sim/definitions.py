@@ -288,6 +288,10 @@ def max_runs(sim, job):
     return {"max_runs": sim.rng.choice((0, 1, 3, 6))}
 
 
+def latest_only(sim, job):
+    return {"latest_only": sim.rng.choice((None, True, False, False))}
+
+
 def calendar(sim, job):
     policy = sim.rng.choice(("DEFAULT", "SKIP", "NEXT"))
     names = () if policy == "DEFAULT" else (f"{site.team_of(job.name)}/off",)
@@ -307,6 +311,6 @@ FEATURES_BY_NAME |= {
     feature.__name__: feature
     for feature in (
         *(per_key, fixed_delay, max_concurrent, concurrency_key, priority, retries, timeouts),
-        *(alerts, jitter, max_runs, calendar),
+        *(alerts, jitter, max_runs, calendar, latest_only),
     )
 }

@@ -24,6 +24,7 @@ class History:
         self.lives = []
         self.requests = []  # that have no answer yet
         self.repairs = []  # every request for one
+        self.verbs = []  # every `repair_undone` and `dismiss`
         self.keyed_writes = []  # the triggers and cancellations by key that have succeeded
         self.starts = []  # calls of handlers
         self.paused_subscriptions = set()
@@ -139,7 +140,7 @@ class History:
                 del run.life.unfinished[name]  # `FixedDelays` requires its replacement.
             self._tell("evicted", self.runs.pop(name))
             return
-        run = self.runs.get(name)
+        run = self.runs.get(name) or self._recreated(shown)
         if run is None:
             self._create(shown)
             return
@@ -163,9 +164,11 @@ class History:
             was_ended and run.state not in ENDS
         ):
             self._restart(run, before)
+            was_ended = False  # The dismissal of a part can end it again at once.
         elif run.times and shown.covers_to_ms != before.covers_to_ms:
             self._cover(run, before.covers_to_ms)
-        is_same_try = shown.hand_retry_count == before.hand_retry_count and not was_ended
+        is_same_try = shown.hand_retry_count == before.hand_retry_count
+        is_same_try = is_same_try and str(before.state) not in ENDS
         if is_same_try and shown.version != before.version:
             run.definition = run.life.definition
             self._tell("updated", run, run.definition.description, before)
@@ -188,6 +191,15 @@ class History:
             self._tell("cancelled", run, shown.reason, before)
         if run.state in ENDS and not was_ended:
             self._end(run)
+
+    def _recreated(self, shown):
+        """repair.md: an evicted run can return under its old name, which counts as its retry."""
+        if shown.origin.child or not self.asked(shown.name, "repair_undone", "dismiss"):
+            return None
+        earlier = reversed(self._lives[shown.job].runs)
+        if run := next((each for each in earlier if each.name == shown.name), None):
+            self.runs[run.name] = run
+        return run
 
     def _lease_ended(self, run, token):
         """handlers.md, "Released runs". A withdrawn lease leaves no record."""

@@ -178,6 +178,7 @@ class Simulation(simulation.Simulation):
         self.run_until(self._actions_done)
         for job in self.jobs:
             self.do(reads.audit, job)
+        self.check("finished")
         self.replicas.compare_all()
         self.run_for(0)
 

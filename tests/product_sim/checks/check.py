@@ -102,3 +102,6 @@ class Check:
     def awaited(self):
         """Describes what has yet to happen since `healed`. It must all happen in time."""
         return []
+
+    def finished(self):
+        """All that was awaited has happened. Only here may a check make requests of its own."""

@@ -3,6 +3,7 @@
 from tests.product_sim import site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.checks.executions import part_names, period_of
+from tests.product_sim.checks.repairs import dismissed_parts, verbs_for
 from tests.product_sim.checks.requests import names_job
 from tests.product_sim.checks.timers import cancels
 from tests.product_sim.model import ms
@@ -64,7 +65,8 @@ class Successes(Check):
             done = {
                 call.context.part for each in run.children for call in each.calls if call.result
             }
-        needed = max(1, len(targets) - run.definition.tolerate)
+        dismissed = dismissed_parts(self.history, run).intersection(targets)
+        needed = max(not dismissed, len(targets) - run.definition.tolerate - len(dismissed))
         assert len(done.intersection(targets)) >= needed, (
             f"{run} succeeded with only {sorted(done)}"
         )
@@ -122,7 +124,7 @@ class Cancellations(Check):
         if run.root.is_superseded and not run.is_running:
             return
         reasons = self._is_asked, self._is_skipped, self._is_backfill_over, self._is_replaced
-        reasons += (self._is_redone, self._is_reconciled)
+        reasons += (self._is_redone, self._is_reconciled, self._is_stopped_as_stuck)
         is_inherited = run.life.deleted or (run.parent and run.parent.shown.cancel_requested)
         is_inherited = is_inherited or (run.parent and run.parent.is_stopped and not run.is_running)
         assert is_inherited or any(each(run, before) for each in reasons), f"nobody cancelled {run}"
@@ -149,6 +151,11 @@ class Cancellations(Check):
             else names_job(request, run.life.name)
             for request in self.history.asked(run.name, "cancel_runs", "cancel_matching")
         )
+
+    def _is_stopped_as_stuck(self, run, before):
+        """repair.md: a dismissal stops a stuck run or part."""
+        asked = self.history.asked(run.name, "dismiss")
+        return any(request in asked for request in verbs_for(self.history, run))
 
     def _is_skipped(self, run, before):
         """pausing.md: `resume --skip` cancels held runs. Running attempts continue."""

@@ -1,5 +1,6 @@
 """pipelines.md, "Repair it": a repair runs each unsuccessful time, and only what it promises."""
 
+from tests.product_sim import site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.model import ms
 
@@ -10,12 +11,32 @@ def repair_of(history, run):
     return next(found, None) if not run.parent and run.cause != "TRIGGER" else None
 
 
+def verbs_for(history, run):
+    """repair.md: the repairs of undone work and the dismissals that may act on a run."""
+    return [
+        request
+        for request in history.verbs
+        if request.name in (run.life.name, f"{site.team_of(run.name)}/")
+        if request.run in ("", run.root.name) and request.user.may_use(run.name)
+    ]
+
+
+def dismissed_parts(history, run):
+    return {each.part for each in verbs_for(history, run) if each.method == "dismiss"}
+
+
 class Repairs(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._owed = {}  # by request and life: the unsuccessful times that it has yet to run
 
     def sent(self, request):
+        if request.method == "repair_undone":
+            request.name = request.parent
+            request.again = request.downstream = False
+            self.history.repairs.append(request)
+        if request.method in ("repair_undone", "dismiss"):
+            self.history.verbs.append(request)
         if request.method != "repair":
             return
         request.again = request.downstream = False  # its runs follow the ledger, like plain ones

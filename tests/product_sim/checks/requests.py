@@ -3,7 +3,7 @@
 from collections import Counter
 
 from tests.product_sim.checks.check import Check
-from tests.product_sim.checks.repairs import repair_of
+from tests.product_sim.checks.repairs import repair_of, verbs_for
 from tocsin.errors import NotAllowed
 
 
@@ -147,6 +147,7 @@ class Retries(Check):
                     self._done.add((request, run.name))
                 return
         is_repaired = repair_of(self.history, run) and run.definition is run.life.definition
+        is_repaired = is_repaired or verbs_for(self.history, run)
         assert is_repaired, f"nobody retried {run} with {run.definition.description}"
 
     def answered(self, request):

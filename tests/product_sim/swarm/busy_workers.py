@@ -26,10 +26,12 @@ class UsedAttempts(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._leases = {}  # by run
+        self._retries = {}  # by run, at its assignment; a repair's restart gives back all attempts
 
     def assigned(self, run):
         if not run.is_parent:
             self._leases[run] = run.shown.lease
+            self._retries[run] = run.shown.hand_retry_count
 
     def requeued(self, run):
         lease = self._leases.pop(run, None)
@@ -39,10 +41,12 @@ class UsedAttempts(Check):
         outcome = attempt.outcome if attempt else "withdrawn"
         is_used = run.shown.attempt_count >= lease.attempt
         if any(call.token == lease.token for call in run.calls):
-            assert is_used or outcome == "SNOOZED", f"a call of {run} used no attempt"
+            is_reset = outcome != "withdrawn" and run.shown.hand_retry_count > self._retries[run]
+            assert is_used or is_reset or outcome == "SNOOZED", f"a call of {run} used no attempt"
         elif is_used or run.state == "FAILED":
             is_reported = outcome == "FAILED" and attempt.error_kind in REPORTED
-            is_cancelled = outcome == run.state == "CANCELLED"
+            is_restarted = any(each.method == "repair_undone" for each in self.history.verbs)
+            is_cancelled = outcome == "CANCELLED" and (run.state == "CANCELLED" or is_restarted)
             is_moved = outcome == "FAILED" and attempt.error_message.startswith("stopped to move")
             assert is_reported or is_cancelled or is_moved or outcome == "LEASE_EXPIRED", (
                 f"{run} used an attempt that ended as {outcome}, without a call of its handler"

@@ -55,6 +55,7 @@ class NoEarlyEnd(Check):
     def _follow_chain(self, run):
         earlier, since_ms = self._chains.get(run.life, (run, 0))
         is_retried = any("retry" in request.method for request in self._answered_ms)
+        is_retried = is_retried or self.history.verbs
         if earlier is not run and not is_retried and not self.sim.withdraws_grants:
             delays = (job.fixed_delay for job in run.life.definitions)
             least_ms = min(ms(delay) if delay else 0 for delay in delays)

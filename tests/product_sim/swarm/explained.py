@@ -11,7 +11,7 @@ from tests.product_sim import definitions, site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.model import ms
 
-REPEATING = ("repair", "backfill", "retry_runs", "retry_matching", "move_runs")
+REPEATING = ("repair", "backfill", "retry_runs", "retry_matching", "move_runs", "repair_undone")
 
 
 class Explained(Check):
@@ -75,6 +75,8 @@ class Explained(Check):
 
     def _includes(self, request, context):
         """How many tries of this work a request explains (history.md and pipelines.md)."""
+        if request.method == "repair_undone":
+            return self._repairs(request, context)
         if request.method == "retry_matching":
             named = {job for job, _ in self.sim.definitions if job.startswith(request.parent)}
         elif request.method == "retry_runs":
@@ -95,6 +97,13 @@ class Explained(Check):
         if context.upstream_run:
             return count + (context.job in linked)
         return count or int(context.job in linked and context.nominal_time is not None)
+
+    def _repairs(self, request, context):
+        """repair.md: the listed work of the named jobs, and the runs that had waited for it."""
+        jobs = {job for job, _ in self.sim.definitions}
+        named = {job for job in jobs if request.parent in (job, f"{site.team_of(job)}/")}
+        is_named = context.job in named and context.run.startswith(request.run)
+        return is_named + (context.job in self._linked(named, down=True))
 
     def _linked(self, names, *, down):
         """The jobs below or above these, by any definition that was written."""

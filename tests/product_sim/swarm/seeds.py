@@ -16,6 +16,7 @@ from tests.product_sim.swarm import actions as contention
 from tests.product_sim.swarm import (
     busy_workers,
     connections,
+    finishing,
     handlers,
     listed_parts,
     long,
@@ -35,6 +36,7 @@ from tests.product_sim.swarm.predictions import Predictions
 from tests.product_sim.swarm.regrants import Regrants
 from tests.product_sim.swarm.repairing import Repairing
 from tests.product_sim.swarm.restarts import Restarting
+from tests.product_sim.undone import simulation as undone
 from tests.product_sim.users import User
 from tests.scheduler_sim.pacing import crowded, paced
 from tocsin import Calendar
@@ -55,6 +57,8 @@ DISPATCH = (
     *("overlap", "per_key", "priority", "parts", "each_host", "fixed_delay"),
     *("max_concurrent", "concurrency_key") * 2,
 )
+# Seeds with the two verbs add `latest_only` (finishing.py).
+OPTIONS = [name for name in definitions.FEATURES_BY_NAME if name != "latest_only"]
 POLICIES = ("ALLOW", "ALLOW", "PER_KEY", "QUEUE_ONE", "QUEUE_ALL", "SKIP", "CANCEL_RUNNING")
 TIMING = {"needs", "misfire", "jitter", "calendar"}  # the options that need a schedule
 LINKS = {"after", "needs", "across_teams"}
@@ -69,12 +73,14 @@ def play(seed, *, verbose=False):
     """One seed in eight has shards, one in 16 gives each job a fate, and one in 64 has 400 days.
 
     In one of five, the workers are paced and hold standbys. One in eight plays twins.
-    One in 16 repairs namespaces and jobs.
+    One in 16 repairs namespaces and jobs, and one in 16 checks the list of undone work.
     In one of 16, the whole cluster restarts without an agreed time.
     In half of the paced seeds, one team makes a crowd. One in 32 plays twins of a larger crowd.
     """
     if seed % 32 == 21:
         return crowds.play(seed, verbose=verbose)
+    if seed % 16 == 8:
+        return undone.play(seed, verbose=verbose)
     if seed % 8 == 1:
         return twins.play(seed, VARIATIONS[seed // 8 % len(VARIATIONS)], verbose=verbose)
     if seed % 64 == 14:
@@ -91,6 +97,8 @@ def play(seed, *, verbose=False):
     kind = run_logs.in_some_seeds(kind, seed)
     if not issubclass(kind, Watched):  # It gives each job one fate.
         kind = listed_parts.in_some_seeds(kind, seed)
+    if not issubclass(kind, (Watched, Repaired, listed_parts.Listing)):
+        kind = finishing.in_some_seeds(kind, seed)
     with ExitStack() as stack:
         if is_paced:
             # The checks allow no time for a slower pace.
@@ -146,7 +154,7 @@ class Swarm(simulation.Simulation):
         always = contention.change_option, jobs.edit, *rng.choices(TRIGGERS, k=2)
         self.actions = weighted(rng, [*always, *chosen])
         features = rng.sample(DISPATCH, rng.randint(1, width)) + ["retries"] * (rng.random() < 0.7)
-        features += rng.sample(list(definitions.FEATURES_BY_NAME), rng.randint(0, width))
+        features += rng.sample(OPTIONS, rng.randint(0, width))
         for action in chosen:
             features += rng.choice(getattr(action, "features", [()]))
         self.features = list(dict.fromkeys(features))

@@ -7,6 +7,7 @@ import pytest
 
 from tests.product_sim import definitions
 from tests.product_sim.actions import ACTIONS
+from tests.product_sim.swarm import finishing
 from tests.product_sim.swarm.handlers import HANDLERS
 from tests.product_sim.swarm.seeds import ACTION_GROUPS, Swarm, play
 from tocsin.types import Job
@@ -45,7 +46,7 @@ def test_seeds_draw_every_action_and_handler():
 def test_every_job_field_is_edited_or_has_a_reason():
     edited = set()
     for seed in range(300):
-        sim = Swarm(seed, (), False)
+        sim = finishing.in_some_seeds(Swarm, seed)(seed, (), False)
         old = definitions.new(sim, sim.jobs[-1])
         for new in definitions.edited(sim, old), definitions.new(sim, old.name):
             names = (each.name for each in fields(Job))

@@ -1,0 +1,219 @@
+"""What happens to a team. Each action begins and ends with the cluster at rest."""
+
+from dataclasses import replace
+from datetime import timedelta
+
+from tests.product_sim.undone import advice, jobs
+from tests.product_sim.undone.model import LISTING
+from tests.scheduler_sim import faults
+
+REPAIRED = (0, 10)  # exit codes
+
+
+# Deploys
+
+
+def edit(sim, job):
+    if sim.is_idle(job):
+        edited = jobs.with_other_policies(sim.rng, job.spec)
+        team = job.spec.team
+        sim.deploy(team, [edited if each == job.spec else each for each in sim.files[team]])
+
+
+def prune(sim, job):
+    """A bad deploy removes the job and those below it. The rollback comes some periods later."""
+    gone = _with_followers(sim, job)
+    if all(sim.is_idle(each) and not each.is_paused for each in gone):
+        team, specs = job.spec.team, [each.spec for each in gone]
+        _deploy_and_roll_back(sim, team, [each for each in sim.files[team] if each not in specs])
+
+
+def rename(sim, job):
+    spec = job.spec
+    if sim.is_idle(job) and not (job.is_paused or spec.needs or sim.model.followers(job)):
+        renamed = replace(spec, name=spec.name + jobs.RENAMED)
+        specs = [renamed if each == spec else each for each in sim.files[spec.team]]
+        _deploy_and_roll_back(sim, spec.team, specs)
+
+
+def _with_followers(sim, job):
+    return [job, *(e for each in sim.model.followers(job) for e in _with_followers(sim, each))]
+
+
+def _deploy_and_roll_back(sim, team, specs):
+    good = sim.files[team]
+    sim.deploy(team, specs)
+    sim.review()
+    sim.wait(sim.some_periods())
+    for name in {each.name for each in specs} - {each.name for each in good}:
+        _cancel_all(sim, sim.model.jobs[name])  # A prune would only pause a job that has runs.
+    sim.deploy(team, good)
+
+
+def _cancel_all(sim, job):
+    while job.is_busy:
+        for work in [work for work in job.work.values() if work.running][:1]:
+            _cancel(sim, work)
+        sim.review()
+
+
+# Pauses and outages
+
+
+def pause_or_resume(sim, job):
+    name, terminal = job.spec.name, sim.terminals[job.spec.team]
+    if job.is_paused:
+        resume(sim, job, skip=sim.rng.random() < 0.3)
+    elif job.spec.cron:
+        is_silent = sim.rng.random() < 0.4
+        until = f" --silent --until {sim.now() + timedelta(days=365):%FT%RZ}"
+        terminal.run(f"job pause {name}{until * is_silent}")
+        sim.model.paused(name, is_silent=is_silent)
+        sim.review()
+        sim.wait(sim.some_periods())
+        if sim.rng.random() < 0.7:
+            sim.rng.choice((edit, repair, trigger, _nothing, _nothing))(sim, job)
+            sim.review()
+        resume(sim, job, skip=sim.rng.random() < 0.3)
+
+
+def resume(sim, job, *, skip):
+    sim.model.resumed(job.spec.name, skip=skip)
+    sim.terminals[job.spec.team].run(f"job resume {job.spec.name}{' --skip' * skip}")
+
+
+def _nothing(sim, job):
+    pass
+
+
+def outage(sim, job):
+    sim.stop_for(sim.some_periods())
+
+
+def fail_over(sim, job):
+    """The leader changes while the next scheduled time fires."""
+    sim.at_next_time.append(lambda: strike_soon(sim))
+
+
+def strike_soon(sim):
+    def strike():
+        sim.cluster.focus = sim.rng.choice(sim.cluster.live)
+        sim.inject(sim.rng.choice((faults.hand_over, faults.kill_leader)))
+        sim.cluster.focus = sim.cluster.home
+
+    sim.later(sim.rng.uniform(0, 0.03), strike)
+
+
+def move(sim, job):
+    """A move waits for attempts, so those that hang are cancelled first."""
+    team = job.spec.team
+    while busy := [each for each in sim.model.present(team) if each.is_busy]:
+        _cancel_all(sim, busy[0])
+    sim.move(team)
+
+
+# Runs
+
+
+def trigger(sim, job):
+    if job.spec.upstream:
+        return
+    rng, name = sim.rng, job.spec.name
+    for _ in range(1 if job.spec.cron else rng.randint(1, 3)):
+        key = "" if job.spec.cron else rng.choice(("", "a", "b"))
+        delay = rng.choice((None, timedelta(minutes=7))) if key else None
+        run = sim.terminals[job.spec.team].client.trigger(name, key=key or None, delay=delay)
+        sim.model.triggered(name, run.name, key)
+        sim.review()
+
+
+def cancel_key(sim, job):
+    keys = sorted({work.key for work in job.work.values() if work.key})
+    if keys:
+        key = sim.rng.choice(keys)
+        for work in job.work.values():
+            if work.key == key and work.is_active:
+                sim.model.cancelled(work)
+        sim.model.key_settled(job.spec.name, key)
+        sim.terminals[job.spec.team].client.cancel_by_key(job.spec.name, key)
+
+
+def cancel(sim, job):
+    """Cancels a run that hangs, one of its parts, or a run that waits for its turn."""
+    hung = [work for work in job.work.values() if work.running]
+    has_own_runs = job.spec.cron and job.spec.overlap == "queue_all" and job.spec.misfire == "all"
+    waiting = [work for work in job.work.values() if work.is_due and has_own_runs]
+    if waiting and sim.rng.random() < 0.4:
+        work = sim.rng.choice(waiting)
+        if work.entry is None and not work.is_written_off:
+            work.run = f"{work.job}/{work.time:%Y%m%dT%H%M%SZ}"
+            _cancel(sim, work)
+    elif hung:
+        work = sim.rng.choice(hung)
+        part = sim.rng.choice(work.running).part
+        _cancel(sim, work, part if len(work.running) == 1 and sim.rng.random() < 0.5 else "")
+
+
+def _cancel(sim, work, part=""):
+    name = f"{work.run}@{part}" if part else work.run
+    sim.note_cancellation(name)
+    sim.terminals[work.job.partition("/")[0]].run(f"run cancel {name}")
+
+
+# The two verbs
+
+
+def repair(sim, job):
+    """While handlers can still fail and hang. The leader may change at the same moment."""
+    rng, name = sim.rng, job.spec.name
+    selections = [name, name, f"{job.spec.team}/"]
+    selections += [f"{name} --run {work.run}" for work in _listed(job) if work.run][-2:]
+    if rng.random() < 0.15:
+        strike_soon(sim)
+    command = f"job repair {rng.choice(selections)} --yes --no-wait"
+    sim.terminals[job.spec.team].run(command, codes=REPAIRED)
+
+
+def dismiss(sim, job):
+    name = job.spec.name
+    if any(work.entry or job.counts for work in job.work.values()):
+        for work in job.work.values():
+            sim.model.dismissed(work, stops=False)
+        job.counts = {}
+        sim.terminals[job.spec.team].run(f"job dismiss {name} --note 'not needed'")
+
+
+def dismiss_run(sim, job):
+    runs = [work.run for work in _listed(job) if work.run]
+    if runs and not job.spec.after_any:
+        run = sim.rng.choice(runs)
+        for work in job.work.values():
+            if work.run == run:
+                sim.model.dismissed(work, stops=True)
+        sim.terminals[job.spec.team].run(f"job dismiss {job.spec.name} --run {run}")
+
+
+def dismiss_part(sim, job):
+    parts = {part for row in sim.rows_of(job) for part in row.parts} - {LISTING}
+    if parts:
+        part = sim.rng.choice(sorted(parts))
+        sim.model.part_dismissed(job.spec.name, part)
+        sim.terminals[job.spec.team].run(f"job dismiss {job.spec.name} --part {part}")
+
+
+def _listed(job):
+    return [
+        work
+        for work in job.work.values()
+        if work.is_stuck or (work.entry and not work.entry.before_upgrade)
+    ]
+
+
+def read(sim, job):
+    """Collects advice, which is followed only at the end, when it may be out of date."""
+    advice.read_everything(sim, job.spec.team)
+
+
+BEFORE_UPGRADE = (trigger, cancel, fail_over, read)
+VERBS = (repair, repair, dismiss, dismiss_run, dismiss_part, dismiss_part)
+OTHERS = (edit, prune, rename, pause_or_resume, outage, fail_over, move, trigger, cancel_key, read)

@@ -1,0 +1,135 @@
+"""Oracle 2: the printed commands finish the work, repeat no success, and change no key."""
+
+from collections import defaultdict
+
+from tests.product_sim.undone.jobs import RENAMED
+from tests.product_sim.undone.listed import may_lack_names
+from tests.product_sim.undone.model import LISTING
+
+HOUR_MS = 3_600_000
+ROUNDS_MAX = 5  # A repair can release work that hangs behind it, or that is reported later.
+# A refusal is no harm. A usage error means that the command cannot be pasted.
+EXIT_CODES = [code for code in range(131) if code != 2]
+
+
+class Effects:
+    """What the handlers have done for each job, scheduled time and part."""
+
+    def __init__(self, sim):
+        self._sim = sim
+        self._keys = defaultdict(set)
+        self._successes = {}
+
+    def started(self, call):
+        sim = self._sim
+        job = sim.model.jobs[call.job]
+        is_asked = call.first or call.run in job.work or job.spec.after
+        if sim.following and not is_asked:
+            sim.report("Advice", f"{sim.following} starts {call.run}, which nobody is owed")
+        for piece in self._pieces(call):
+            keys = self._keys[call.job, *piece]
+            keys.add(call.key)
+            if len(keys) > 1:
+                self._report(call, piece, f"has had the keys {sorted(keys)}")
+
+    def ended(self, call):
+        if call.result != "succeeded":
+            return
+        for piece in self._pieces(call):
+            first = self._successes.setdefault((call.job.removesuffix(RENAMED), *piece), call)
+            if first is not call:
+                self._report(call, piece, f"succeeds in {first.run}, and again in {call.run}")
+
+    def _pieces(self, call):
+        model = self._sim.model
+        if call.part == LISTING or model.jobs[call.job].spec.after_any:
+            return []
+        # Failures from before the upgrade keep their released advice.
+        covered = (work for work in model.covered_by(call) if work not in self._sim.earlier_work)
+        return [(str(work.time or work.run), call.part) for work in covered]
+
+    def _report(self, call, piece, what):
+        cause = f", after {self._sim.following}" if self._sim.following else ""
+        self._sim.report("Advice", f"{call.job} {' '.join(piece).strip()} {what}{cause}")
+
+
+def finish_the_work(sim):
+    """What a team does once its handlers are healed. Attempts that hang still hang."""
+    sim.wait(5 * HOUR_MS)
+    for team in sim.teams:
+        _follow_all(sim, team)
+        _decide_gaps(sim, team)
+        _follow_all(sim, team)
+        for work, why in _left(sim, team):
+            sim.report("Advice", f"{work} is still undone ({why}) after all advice was followed")
+    sim.run_for(0)
+
+
+def _follow_all(sim, team):
+    """The first round also follows old advice, from anywhere in the history."""
+    terminal = sim.terminals[team]
+    for _ in range(ROUNDS_MAX):
+        if not (terminal.advice or any(_left(sim, team))):
+            return
+        read_everything(sim, team)
+        advice, terminal.advice = list(terminal.advice.items()), {}
+        sim.rng.shuffle(advice)
+        for command, source in advice:
+            _follow(sim, team, command, source)
+        if not any(_left(sim, team)):
+            terminal.advice.clear()
+
+
+def _follow(sim, team, command, source):
+    sim.following = f"`{command}` from `{source}`"
+    asks = command.startswith(("tocsin job repair", "tocsin job reconcile"))
+    if command.startswith("tocsin run cancel"):
+        sim.note_cancellation(command.split()[3])
+    sim.terminals[team].run(command + " --yes" * asks, codes=EXIT_CODES)
+    sim.review()
+    sim.following = ""
+
+
+def read_everything(sim, team):
+    terminal = sim.terminals[team]
+    for job in sim.model.present(team):
+        terminal.run(f"job get {job.spec.name}")
+    terminal.run("doctor --team", codes=(0, 8))
+    terminal.run(f"job audit {team}/")
+    terminal.run(f"job list {team}/")
+    sim.read_undone_page(team)
+
+
+def _decide_gaps(sim, team):
+    """Only a person can know whether a renamed job has done the work of a gap."""
+    for job in sim.model.present(team):
+        name = job.spec.name
+        gap = [work for work in job.entered if work.entry.why == "gap"]
+        if gap and f"{name}{RENAMED}" in sim.model.jobs:
+            for row in sim.rows_of(job):
+                if row.kind == "gap":
+                    sim.dismiss_period(job, row.from_time, row.to_time)
+        elif gap:
+            sim.repair_gap(name)
+
+
+def _left(sim, team):
+    """Yields the work that advice should have finished, with its state."""
+    model = sim.model
+    for job in model.present(team):
+        for work in job.work.values():
+            if work.running:
+                yield work, "hung"
+            elif work.entry and work.entry.is_certain and not _needs_a_person(sim, job, work):
+                yield work, work.entry.why
+
+
+def _needs_a_person(sim, job, work):
+    """Whether no repair can be safe or succeed, so that the work can only be dismissed."""
+    if sim.model.lacks_input(job, work):
+        return True  # The upstream time is judged by itself.
+    if work.entry.why == "gap" and f"{work.job}{RENAMED}" in sim.model.jobs:
+        return True
+    if work.time is None and sim.is_evicted(work.run):
+        return True  # Its input is gone.
+    return may_lack_names(work, sim.now()) and bool(work.finished - {LISTING})
