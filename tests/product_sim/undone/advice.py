@@ -132,4 +132,4 @@ def _needs_a_person(sim, job, work):
         return True
     if work.time is None and sim.is_evicted(work.run):
         return True  # Its input is gone.
-    return may_lack_names(work, sim.now()) and bool(work.finished - {LISTING})
+    return may_lack_names(work, sim.now())

@@ -92,7 +92,7 @@ def note_hidden(jobs: Sequence[Job]) -> None:
     namespaces = {job.name.partition("/")[0]: None for job in jobs if _is_hidden(job)}
     for namespace in list(namespaces)[:NOTES_SHOWN]:
         _output.note(f"to see the undone work: {_advice.listing(f'{namespace}/')}")
-    dismiss.note_unrepaired([job for job in jobs if job.quiet_undone_count or not job.undone_count])
+    dismiss.note_unrepaired([job for job in jobs if not job.undone_count])
 
 
 def _is_hidden(job: Job) -> bool:

@@ -39,13 +39,21 @@ def refusal(state: State, job: Job, entry: Entry) -> Reason | None:
         return Reason.RUN_NOT_FOUND  # Only the run had the input of its trigger.
     if entry.split != split_of(job.template):
         return Reason.PARTS_CHANGED
-    if entry.done_count and not entry.parts:
+    if not entry.parts and _needs_names(job, entry):
         return Reason.RUN_ERASED
     if params.required(job.template):
         return Reason.PARAMS_CHANGED
     if entry.run in state.families.orphans:
         return Reason.BLOCKED  # The next entries evict the old children.
     return None
+
+
+def _needs_names(job: Job, entry: Entry) -> bool:
+    """Whether running all of the job would repeat a part, or could miss one that is undone."""
+    fan_out = job.template.fan_out
+    # A new listing or today's roster need not have the parts or hosts of that run.
+    are_names_fixed = fan_out is None or bool(fan_out.count and not fan_out.is_listed)
+    return entry.done_count > 0 or (entry.part_count > 0 and not are_names_fixed)
 
 
 def can_finish_parts(state: State, job: Job, entry: Entry) -> bool:
