@@ -8,13 +8,17 @@ from tests.support import transfers
 from tests.support.bounds import lowered
 from tests.support.machine import NAME
 from tocsin_node.core import command as c
-from tocsin_node.core.model import DAY_MS, After, ByteLimits, FanOut, Misfire, Overlap
+from tocsin_node.core.model import DAY_MS, LISTING, After, ByteLimits, FanOut, Misfire, Overlap
+from tocsin_node.core.result import Reason
 from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.by_request import recreating
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.core.undone import Entry, Kind, single, split_of
 from tocsin_node.planning import undone as reader
 
 PARTS = FanOut(2, ("acme", "globex"))
+LISTED = FanOut(1, (LISTING,))
 
 
 class Owing(Twinned):
@@ -144,6 +148,14 @@ def test_part_names_go_at_the_age_limit_and_the_entry_stays(m):
     assert [row.parts for row in m.rows()] == [("globex",)]
     m.passes(1)
     assert [(row.parts, row.part_count, row.quiet) for row in m.rows()] == [((), 1, False)]
+
+
+@pytest.mark.parametrize(("fan_out", "refusal"), [(PARTS, None), (LISTED, Reason.RUN_ERASED)])
+def test_only_fixed_parts_can_all_run_again_without_their_names(m, fan_out, refusal):
+    m.create(latest_only=False, fan_out=fan_out)
+    job = m.state.jobs[NAME]
+    entry = Entry(Kind.FAILED, single(m.now_ms), m.now_ms, part_count=2, split=split_of(job.spec))
+    assert recreating.refusal(m.state, job, entry) is refusal
 
 
 def test_part_names_beyond_their_bytes_go_oldest_first(m):

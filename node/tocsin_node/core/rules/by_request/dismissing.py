@@ -142,7 +142,9 @@ def _of_gone(state: State, job: Job, entry: Entry, part: str) -> Effect:
 def _succeed(state: State, retried: Run, family: Family) -> Effect:
     """Ends a parent again, as a retry would that has no child left to run."""
     started = changed(retried, last_token=state.index, released_to_ms=retried.covers_to_ms or 0)
-    runs.settle(state, children.with_family(state, started, replace(family, created=family.count)))
+    # The days that the run has spent on the list are no part of its duration.
+    family = replace(family, created=family.count, start_time_ms=state.time_ms)
+    runs.settle(state, children.with_family(state, started, family))
     return Effect.SUCCEEDED
 
 
