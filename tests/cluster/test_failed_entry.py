@@ -13,7 +13,7 @@ from tocsin_node.verify.scratch import Scratch
 
 # An ordinary pause would reach this rule too, because it first fires the times that are due.
 BUG = """
-from tocsin_node.core.rules import occurrences
+from tocsin_node.core.rules.kernel import occurrences
 def decide(state, job, *rest, sound=occurrences._decide):
     if job.name == "bravo/odd":
         raise KeyError("planted")

@@ -105,7 +105,7 @@ def test_a_full_outbox_and_a_full_home_shard_hide_no_failure(m):
         shard.done(c.ConfirmRelayed(outbox[-1].position))
         send_held_back(shard)
     jobs = [run.event.job for run in waiting(m, original.name)]
-    assert jobs == [JOB, JOB, *MANY[: 7]]
+    assert jobs == [JOB, JOB, *MANY[:7]]
     assert m.state.dropped_events[original.name].count == 15 - len(jobs)
 
 

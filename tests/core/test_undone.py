@@ -10,9 +10,9 @@ from tests.support.machine import NAME
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DAY_MS, LISTING, After, ByteLimits, FanOut, Misfire, Overlap
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.by_request import recreating
 from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.undone import Entry, Kind, single, split_of
 from tocsin_node.planning import undone as reader
@@ -87,7 +87,7 @@ def test_an_entry_outlives_its_run_with_what_makes_its_keys(m):
 
 def test_entries_beyond_the_bound_become_one_count_until_it_is_dismissed(m):
     m.create(latest_only=False)
-    with lowered({"rules.undone.ENTRIES_MAX": 2}):
+    with lowered({"rules.undone_work.undone.ENTRIES_MAX": 2}):
         runs = [m.fails() for _ in range(5)]
     assert [(row.kind, row.count, row.run) for row in m.rows()] == [
         ("older", 3, ""),
@@ -104,7 +104,7 @@ def test_entries_beyond_the_bound_become_one_count_until_it_is_dismissed(m):
 def test_quiet_entries_make_room_before_a_failure_does(m):
     m.create(overlap=Overlap.SKIP)
     m.create("default/next", every_s=0, after=(After(NAME),))
-    with lowered({"rules.undone.ENTRIES_MAX": 2}):
+    with lowered({"rules.undone_work.undone.ENTRIES_MAX": 2}):
         failed = m.fails()
         for _ in range(3):
             m.due()

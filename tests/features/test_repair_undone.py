@@ -9,7 +9,7 @@ from tests.support.billing import BILL, CUSTOMERS, billing, run_of  # noqa: F401
 from tests.support.recovery_site import at, running
 from tocsin import InvalidArgument, Need, NotFound
 from tocsin.cli.job import _repair_undone
-from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.undone_work import undone
 
 # ruff: noqa: F811
 

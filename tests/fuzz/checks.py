@@ -6,9 +6,9 @@ from itertools import product
 from tests.support import successes
 from tocsin_node.core import model as m
 from tocsin_node.core import schemas
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.planning import undone as undone_rows
 
 

@@ -9,9 +9,9 @@ from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core import schemas
 from tocsin_node.core.access import ADMIN_NAMESPACE
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.definitions import zones
 from tocsin_node.core.rules.pipelines import backfill as backfills
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.planning import downstream, planner
 from tocsin_node.planning.backfill import candidates
 from tocsin_node.planning.repair import Span, Survey

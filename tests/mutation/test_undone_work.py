@@ -5,8 +5,8 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught
 from tests.product_sim.undone.simulation import play
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.by_request import recreating
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.service.paging.problems import ProblemScan
 
 SEEDS_MAX = 200

@@ -1,4 +1,4 @@
-"""The records of undone work. rules/undone.py writes them, and planning/undone.py reads them.
+"""The records of undone work. rules/undone_work/ writes them, and planning/undone.py reads them.
 
 The state machine cannot evaluate schedules. An entry for several times therefore keeps its period,
 and counts the times in it that need no more work. It is finished when that count is complete.

@@ -13,9 +13,9 @@ from tocsin import _advice
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, Run, utc_name
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.by_request import cancel_retry, finishing
 from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind

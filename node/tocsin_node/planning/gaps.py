@@ -15,8 +15,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin_node.core.model import SECOND_MS, Condition, Job, JobSpec, ScheduleKind, namespace_of
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State

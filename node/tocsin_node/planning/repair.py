@@ -18,12 +18,12 @@ from graphlib import CycleError, TopologicalSorter
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Condition, Extra, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import params, recreating
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.pipelines.backfill import Order
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import gaps, graph, windows

@@ -7,7 +7,7 @@ from itertools import islice
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, JobSpec, namespace_of
-from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, span, split_of

@@ -45,10 +45,10 @@ from tocsin_node.core.model import (
     namespace_of,
     new_run,
 )
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.last_runs import dead_letter_count
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.undone import newest_result

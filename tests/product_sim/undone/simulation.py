@@ -34,7 +34,7 @@ IDLE = 0.3  # the same before a review; a leader retries a rejected command in t
 MOVE_WITHIN = 5  # seconds
 ORACLES = ("Listed", "Advice", "Paged")
 EVENTS = ("DEAD_LETTER", "RECOVERED", "BLOCKED", "UNBLOCKED")
-ENTRIES_BOUND = "rules.undone.ENTRIES_MAX"
+ENTRIES_BOUND = "rules.undone_work.undone.ENTRIES_MAX"
 BOUNDS = {
     "rules.fan_out.children.FAILED_NAMES_MAX": 1,
     "rules.fan_out.parents.STEP": 2,

@@ -133,7 +133,7 @@ class JobSpec(Record, frozen=True):
     params: Annotated[tuple[Param, ...], Since(6)] = ()
     fan_out: Annotated[FanOut | None, Since(6)] = None  # splits each run into child runs
     fixed_delay_ms: Annotated[int, Since(9)] = 0  # see rules/definitions/chains.py; 0: none
-    latest_only: Annotated[bool | None, Since(12)] = None  # None: see rules/undone.py
+    latest_only: Annotated[bool | None, Since(12)] = None  # None: see rules/undone_work/undone.py
 
     @property
     def max_parallel(self) -> int:

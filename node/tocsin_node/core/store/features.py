@@ -116,7 +116,7 @@ class FeatureState:
         # By job, the failed nominal times that an operator chose not to repair.
         self.dismissed: dict[str, tuple[int, ...]] = {}
 
-        # -- undone work; see rules/undone.py
+        # -- undone work; see rules/undone_work/undone.py
         self.undone = UndoneTable()
         # By job, its newest failed time from before the list existed, or 0. It is stored at the
         # job's first failure since. Until then, all its failed times are from before.

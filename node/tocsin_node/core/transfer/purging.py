@@ -8,8 +8,8 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from tocsin_node.core.model import ScopeKind
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.sharding import fence_ties
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.store.history import drop_calendar
 from tocsin_node.core.store.jobs import drop_job

@@ -16,7 +16,7 @@ from tocsin_node.core.model import CHILD_MARK, Job, Period
 from tocsin_node.core.rules.by_request.dismissing import Dismissal, Effect
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.resources import splitting
-from tocsin_node.core.rules.undone import entries
+from tocsin_node.core.rules.undone_work.undone import entries
 from tocsin_node.core.undone import Entry, Kind, Remainder
 from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.leader.stalls.stuck import StuckRuns

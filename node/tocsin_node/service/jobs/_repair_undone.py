@@ -21,9 +21,9 @@ from tocsin_node.core import machine
 from tocsin_node.core.model import CHILD_MARK, Condition, Job
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.by_request import cancel_retry
 from tocsin_node.core.rules.pipelines import dependants, needs
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Kind
 from tocsin_node.leader.dispatch.sessions import Serving

@@ -10,9 +10,9 @@ from itertools import chain
 from typing import NamedTuple
 
 from tocsin_node.core.model import Job, namespace_of
-from tocsin_node.core.rules import undone as undone_rules
 from tocsin_node.core.rules.events import failed_runs, overdue
 from tocsin_node.core.rules.pauses import silence
+from tocsin_node.core.rules.undone_work import undone as undone_rules
 from tocsin_node.core.store.baselines import due_since_ms
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Serving

@@ -12,7 +12,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
-from tocsin_node.core.rules.undone import ENTRIES_MAX
+from tocsin_node.core.rules.undone_work.undone import ENTRIES_MAX
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import advice, undone
 from tocsin_node.planning.needs import time_text

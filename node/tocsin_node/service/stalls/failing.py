@@ -6,7 +6,7 @@ from bisect import insort
 
 from tocsin import _advice
 from tocsin.v1 import job_pb2
-from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.state import State
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.job_scope import JobScope

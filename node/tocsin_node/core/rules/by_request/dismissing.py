@@ -1,7 +1,7 @@
 """Writes off single runs or parts on the list of undone work, for `job dismiss --run` and `--part`.
 
 A dismissed part counts as tolerated, so its run can succeed and start the jobs that follow it. A
-dismissed run keeps its result, and starts nothing. rules/undone.py dismisses whole periods.
+dismissed run keeps its result, and starts nothing. rules/undone_work/ dismisses whole periods.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from msgspec.structs import replace
 from tocsin_node.core.command import DismissRuns
 from tocsin_node.core.model import CHILD_MARK, Disposal, Family, Job, Run, RunState, changed
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import undone, undone_runs
 from tocsin_node.core.rules.by_request import recreating, requeueing
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks, runs
 from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.undone_work import undone, undone_runs
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind

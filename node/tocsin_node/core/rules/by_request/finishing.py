@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from tocsin_node.core.command import RepairRuns
 from tocsin_node.core.model import Job, Period, Run, RunState, changed, utc_name
 from tocsin_node.core.result import Applied, Reason, Result
-from tocsin_node.core.rules import undone, undone_runs, undone_skips
 from tocsin_node.core.rules.by_request import cancel_retry, recreating, requeueing, restarts
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pipelines import dependants, reruns
+from tocsin_node.core.rules.undone_work import undone, undone_runs, undone_skips
 from tocsin_node.core.store.after_results import upstream_job
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, single, split_of

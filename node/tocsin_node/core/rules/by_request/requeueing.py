@@ -8,11 +8,11 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import NOTIFY_SCHEMA
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Disposal, Extra, KeyState, Run, RunState, changed
-from tocsin_node.core.rules import undone_runs
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.policies import start_deadlines
+from tocsin_node.core.rules.undone_work import undone_runs
 from tocsin_node.core.store.runs import LEAVE, enter_pending, put_run, release_version
 from tocsin_node.core.store.state import State
 

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import SCHEDULED_CAUSES, Event, Job, RunState, namespace_of
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import needs
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.results import failed_times
 from tocsin_node.core.store.state import State
 

@@ -16,8 +16,8 @@ from tocsin_node.core.command import ReportIncident
 from tocsin_node.core.incidents import IncidentStep, OpenIncident
 from tocsin_node.core.model import Event, EventKind, Job
 from tocsin_node.core.result import Applied, Result
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.events import job_details, notifications
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.state import State
 
 _EVENTS = {IncidentStep.BEGIN: EventKind.BLOCKED, IncidentStep.END: EventKind.UNBLOCKED}

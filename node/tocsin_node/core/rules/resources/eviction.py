@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Extra, KeyState, Run, RunProgress, RunState
-from tocsin_node.core.rules import undone
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.runs import (

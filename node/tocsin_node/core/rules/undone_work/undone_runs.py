@@ -21,11 +21,11 @@ from tocsin_node.core.model import (
     changed,
     is_rerun_name,
 )
-from tocsin_node.core.rules import undone, undone_skips
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.undone_work import undone, undone_skips
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.runs import put_quietly

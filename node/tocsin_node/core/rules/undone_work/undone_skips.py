@@ -14,8 +14,8 @@ from tocsin_node.core.model import (
     Outcome,
     Range,
 )
-from tocsin_node.core.rules import undone
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import (
