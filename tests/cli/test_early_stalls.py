@@ -49,8 +49,12 @@ def test_only_jobs_that_expect_a_run_miss_their_handler(site):
 
 
 def test_a_run_that_holds_up_its_job_is_named_with_the_command_that_ends_it(site):
+    calls = []
+
     def wait(ctx):
-        raise Snooze("9h")
+        calls.append(f"{ctx.nominal_time:%H}")
+        if len(calls) == 1:
+            raise Snooze("9h")
 
     worker = Worker()
     worker.add_handler("wait", wait)
@@ -70,6 +74,8 @@ def test_a_run_that_holds_up_its_job_is_named_with_the_command_that_ends_it(site
         return family.name, family.samples[0].value
 
     assert gauge() == ("tocsin_held_up_jobs", 1)
-    site(finding.fix.removeprefix("tocsin "))
+    site(finding.fix.removeprefix("tocsin ") + " --no-wait")
+    site.advance(at(2, 32))
+    assert calls == ["01", "01", "02"]
     assert site.client.list_stalls() == []
     assert gauge() == ("tocsin_held_up_jobs", 0)

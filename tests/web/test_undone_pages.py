@@ -25,8 +25,10 @@ async def test_an_unrepaired_time_and_dropped_runs_are_listed_until_dismissed(we
             assert part in text
     assert "2 undone" in await page(web, "/jobs")
     report = await tocsin(web, "doctor")
-    assert "1 unrepaired time" in report
-    assert "lost 1 failed triggered run" in report
+    assert "job red/extract has 2 items of undone work" in report
+    listed = await tocsin(web, "job list red/ --undone")
+    assert "2020-01-01 00:00:00Z" in listed
+    assert "1 failed triggered run" in listed
 
     await page(web, "/v1/JobService/DismissFailures", {"name": "red/extract"})
     assert "Nothing needs attention" in await page(web, "/")
