@@ -37,3 +37,24 @@ async def test_a_run_waits_for_a_worker_with_its_feature_and_holds_up_no_other()
         new.hello.features.append("x")
         await new.greet()
         assert await new.take_runs(1) == [special]
+
+
+@pytest.mark.parametrize(
+    ("sdks", "advice"),
+    [
+        (["tocsin-python/0.7.0"], "upgrade one"),
+        (["tocsin-javascript/0.9.0", "tocsin-python/0.7.0"], "upgrade a Python one"),
+        (["tocsin-javascript/0.9.0"], "the JavaScript worker cannot, so use a Python worker"),
+        (["acme-go/1.2", ""], "use a worker that does, such as the Python worker"),
+    ],
+)
+@virtual
+async def test_only_a_python_worker_is_told_to_upgrade(sdks, advice):
+    async with Node() as node:
+        await node.create()
+        run = await node.trigger(payload=b"1")
+        for number, sdk in enumerate(sdks):
+            worker = node.worker(worker_id=f"w{number}")
+            worker.hello.sdk = sdk
+            await worker.greet()
+        assert node.dispatcher.explain(node.run(run)).endswith(f"supports x; {advice}")

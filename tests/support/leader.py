@@ -365,7 +365,7 @@ class WorkerStream:
             queues=queues,
             handlers=handlers,
             slots=slots,
-            sdk="test",
+            sdk="tocsin-python/0.1.0",
             held=held,
             reads_groups=self.reads_groups,
         )

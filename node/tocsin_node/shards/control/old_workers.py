@@ -89,7 +89,8 @@ class OldWorkers(LeaderLoop):
     def _alarms(self) -> list[str]:
         return [
             f"worker {self._workers[queue]} serves only the home shard, but shard {shard} also "
-            f"uses its queue {queue}; upgrade the worker, or move the queue's namespaces home"
+            f"uses its queue {queue}; move the queue's namespaces home, or use a Python worker "
+            "of release 0.3.0 or later"
             for shard, queues in self._shared.items()
             for queue in queues[:ALARMS_MAX]
             if queue in self._workers

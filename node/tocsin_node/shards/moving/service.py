@@ -133,9 +133,9 @@ class MoveService:
             if namespace in namespaces:
                 raise RequestError(
                     "SHARD_REFUSED",
-                    f"namespace {namespace} uses queue {queue}, which an older worker served in "
-                    "the last 30 days, and older workers serve only shard 0; upgrade them, then "
-                    "move with --allow-older-workers",
+                    f"namespace {namespace} uses queue {queue}, which in the last 30 days had a "
+                    "worker that serves only shard 0, as JavaScript workers and those before 0.3.0 "
+                    "do; once the queue has none, move with --allow-older-workers",
                     detail={"namespace": namespace, "queue": queue},
                 )
 
