@@ -38,7 +38,12 @@ def customers(day: date) -> list[str]:
 
 
 @worker.job(
-    cron="0 1 * * *", parts=customers, params={"day": "today"}, misfire="all", overlap="queue_all"
+    cron="0 1 * * *",
+    parts=customers,
+    min_parts=1,  # An empty list means that the query is broken.
+    params={"day": "today"},
+    misfire="all",
+    overlap="queue_all",
 )
 def bill(ctx: Context, day: date) -> None:
     found = sql("SELECT cents, card FROM customer WHERE id = ?", ctx.part)

@@ -96,6 +96,7 @@ SAMPLES = {
         ]
     },
     "parts": {"parts": {"count": 16}, "max_parallel": 4, "tolerate": 2, "stop_on_failure": True},
+    "listed parts": {"parts": {"names": ["_list"]}, "min_parts": 3},
     "named parts": {"parts": {"names": ["eu", "2024"]}},
     "hosts": {"each_host": {"labels": {"role": "web"}}, "host_wait": "81s", "jitter": "82s"},
     "fixed delay": {"fixed_delay": "83s", "overlap_policy": "OVERLAP_POLICY_PER_KEY"},

@@ -78,7 +78,10 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
         "Notify": ("labels", "include_labels"),
     },
     12: {
-        "Job": ("latest_only",),
+        "Job": (
+            "latest_only",
+            "min_parts",
+        ),
         "DismissFailuresRequest": ("run", "part", "note"),
     },
 }

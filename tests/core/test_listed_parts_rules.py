@@ -25,10 +25,10 @@ LISTED = FanOut(1, (LISTING,))
 class Listing(Machine):
     """A started parent, whose listing is leased."""
 
-    def __init__(self):
+    def __init__(self, fan_out=LISTED, schema=schemas.LISTED_PARTS):
         super().__init__()
-        self.done(c.UseSchema(schemas.LISTED_PARTS))
-        self.create(every_s=0, fan_out=LISTED)
+        self.done(c.UseSchema(schema))
+        self.create(every_s=0, fan_out=fan_out)
         self.name = self.trigger().name
         self.advance()
         self.listing = f"{self.name}@_list"
@@ -146,6 +146,23 @@ def test_a_full_limit_on_payloads_costs_one_attempt(m):
     m.token = m.grant(m.listing)
     m.report("a")
     assert m.advance() == ["a"]
+
+
+@pytest.mark.parametrize("names", [(), ("a",), ("a", "a")])
+def test_a_list_below_min_parts_costs_one_attempt_and_starts_nothing(names):
+    m = Listing(FanOut(1, (LISTING,), min_parts=2), schema=12)
+    listing = m.report(*names).value
+    assert (listing.state, listing.reason) == ("RETRY_WAIT", "parts-too-few")
+    assert m.report(*names).repeated
+    assert m.parent.lacks_list
+    m.now_ms += 60_000
+    m.token = m.grant(m.listing)
+    m.report("a", "b")
+    assert m.advance() == ["a", "b"]
+
+
+def test_min_parts_waits_for_schema_12():
+    assert definition_schema(JobSpec(handler="h", fan_out=FanOut(1, (LISTING,), min_parts=1))) == 12
 
 
 @pytest.mark.parametrize("carry", [transfers.move, lambda state: restore(snapshot(state))])

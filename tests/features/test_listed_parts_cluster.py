@@ -131,6 +131,23 @@ async def test_tolerance_never_excuses_the_listing(b):
     assert event.error_message.endswith("declined")
 
 
+@pytest.mark.parametrize("remedy", ["fix the source", "lower min_parts"])
+async def test_a_list_below_min_parts_is_retried_and_then_reported(b, remedy):
+    await b.job("bill", parts=LISTED, schedules=YEARLY, min_parts=4)
+    await b.job("report", after=["bill"])
+    await b.subscribe("DEAD_LETTER")
+    assert await b.advance("10m") == ["_list"] * 3
+    (event,) = await b.events()
+    assert "found 3 parts, but min_parts is 4" in event.error_message
+    if remedy == "fix the source":
+        b.customers.append("d")
+        await b.client.repair_undone("bill")
+    else:
+        await b.job("bill", parts=LISTED, schedules=YEARLY, min_parts=3)
+        await b.client.retry_runs([event.run], current_definition=True)
+    assert await b.advance() == ["_list", *b.customers, "report"]
+
+
 async def test_listings_that_succeed_do_not_hide_parts_that_never_end(b):
     await b.job("bill", parts=LISTED, schedules=[Cron("*/10 * * * *")], overlap_policy="ALLOW")
     b.customers = ["a"]
@@ -142,7 +159,7 @@ async def test_listings_that_succeed_do_not_hide_parts_that_never_end(b):
 
 
 async def test_only_skips_the_listing_and_the_report(b):
-    await b.job("bill", parts=LISTED)
+    await b.job("bill", parts=LISTED, min_parts=3)
     await b.job("report", after=["bill"])
     run = await b.client.trigger("bill", only=["z", "y"])
     assert await b.advance() == ["y", "z"]
@@ -187,6 +204,9 @@ async def test_definitions_and_triggers_that_cannot_list_are_refused(unserved):
     for fields, words in [
         (listed | {"parts": ["a", "_list"]}, "the only name"),
         (listed | {"each_host": True}, "either parts or each_host"),
+        (listed | {"min_parts": 10_001}, "0 to 10000"),
+        (plain | {"min_parts": 1}, "only with listed parts"),
+        (plain | {"parts": 4, "min_parts": 1}, "only with listed parts"),
         (listed | {"overlap_policy": "PER_KEY"}, "per_key"),
         (listed | {"handler": "kubernetes"}, "cannot list"),
         (listed | {"handler": "celery"}, "cannot list"),

@@ -124,6 +124,7 @@ AWKWARD = [
     {"each_host": True},
     {"parts": ["_list"], "tolerate": 3},
     shell("bill", parts_command="./customers | sort") | {"parts": ["_list"], "max_parallel": 2},
+    {"parts": ["_list"], "min_parts": 5},
     shell("bill", parts_command="a\nb\n") | {"parts": ["_list"]},
     {
         "handler": "http",

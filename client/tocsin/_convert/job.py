@@ -57,7 +57,7 @@ _COMMON = (
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
     *("needs", "needs_timeout", "fixed_delay", "latest_only"),
-    *("max_parallel", "tolerate", "host_wait", "stop_on_failure"),
+    *("max_parallel", "tolerate", "host_wait", "stop_on_failure", "min_parts"),
 )
 _common = operator.attrgetter(*_COMMON)
 
@@ -230,6 +230,7 @@ def from_job(message: job_pb2.Job) -> Job:
         parts=tuple(message.parts.names) or message.parts.count,
         each_host=dict(message.each_host.labels) or message.HasField("each_host"),
         max_parallel=message.max_parallel,
+        min_parts=message.min_parts,
         tolerate=message.tolerate,
         stop_on_failure=message.stop_on_failure,
         host_wait=optional_duration(message, "host_wait") or None,

@@ -581,6 +581,13 @@ ATTRIBUTE_FIELDS = (
         attribute="parts",
     ),
     Field(
+        "min_parts",
+        Number(1, 10_000),
+        "Fail a listing that finds fewer than N parts, before any of them starts.",
+        attribute="min_parts",
+        default="an empty list succeeds",
+    ),
+    Field(
         "each_host",
         HOSTS,
         "Run once on every host of the queue, or on those with these labels.",

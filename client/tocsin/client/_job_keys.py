@@ -50,6 +50,7 @@ class JobFields(TypedDict, total=False):
     latest_only: bool | None
     params: Sequence[Param] | Mapping[str, Any]
     parts: int | Sequence[str] | Mapping[str, bool]
+    min_parts: int
     each_host: bool | str | Mapping[str, str]
     max_parallel: int
     tolerate: int

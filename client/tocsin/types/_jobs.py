@@ -330,6 +330,8 @@ class Job:
         params: The values that an operator may set when triggering the job, at most 32.
         parts: Splits each run into children: a number up to 10,000, or up to 1,000 names.
             With `["_list"]`, each run lists its own parts.
+        min_parts: With listed parts, the fewest names that a list must have. A shorter list fails
+            the listing's attempt, and starts no part. 0 accepts an empty list.
         each_host: Runs a child on every host of the queue, or on those that have these labels.
         max_parallel: The most children of the job that run at once. 0 for no limit.
         tolerate: How many children of a run may fail while the run succeeds.
@@ -464,6 +466,7 @@ class Job:
     effective_latest_only: bool | None = field(default=None, compare=False)
     undone_count: int = 0
     quiet_undone_count: int = 0
+    min_parts: int = 0
 
     def __post_init__(self) -> None:
         # Policies may be given as strings. An unknown name raises ValueError.

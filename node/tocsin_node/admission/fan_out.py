@@ -35,6 +35,10 @@ def fan_out(job: job_pb2.Job, field: str, faults: Violations, *, jitter_ms: int)
             faults.expected(f"{field}.{name}", value, f"0 to {CHILDREN_MAX}")
         elif value and not (has_parts or has_hosts):
             faults.add(f"{field}.{name}", "applies only with parts or each_host")
+    if not 0 <= job.min_parts <= CHILDREN_MAX:
+        faults.expected(f"{field}.min_parts", job.min_parts, f"0 to {CHILDREN_MAX}")
+    elif job.min_parts and LISTING not in job.parts.names:
+        faults.add(f"{field}.min_parts", "applies only with listed parts")
     if not (has_parts or has_hosts):
         if job.stop_on_failure:
             faults.add(f"{field}.stop_on_failure", "applies only with parts or each_host")
@@ -47,7 +51,7 @@ def fan_out(job: job_pb2.Job, field: str, faults: Violations, *, jitter_ms: int)
         count, names = _parts(job.parts, f"{field}.parts", faults)
         if job.tolerate >= count > 0 and names != LISTED:
             faults.expected(f"{field}.tolerate", job.tolerate, f"less than the {count} parts")
-        return replace(limits, count=count, names=names)
+        return replace(limits, count=count, names=names, min_parts=job.min_parts)
     wait_ms = HOST_WAIT_MS
     if has_wait:
         where = f"{field}.host_wait"

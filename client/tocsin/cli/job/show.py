@@ -235,6 +235,7 @@ def _fan_out_fields(job: Job) -> list[tuple[str, str]]:
         hosts = ", ".join(map("=".join, sorted(job.each_host.items())))
     fields = {
         "parts": parts,
+        "min parts": str(job.min_parts or ""),
         "each host": hosts and f"{hosts}; waits {shown_duration(job.host_wait)} for an absent one",
         "max parallel": str(job.max_parallel or ""),
         "tolerate": str(job.tolerate or ""),

@@ -87,6 +87,7 @@ def _show_children(rest: dict[str, Any], form: dict[str, str]) -> None:
     if isinstance(rest.get("parts"), dict) or rest.keys() & _LISTING_KEYS.values():
         form["split"] = "listed"
         rest.pop("parts", None)
+        move(rest, form, "min_parts")
         if key := _LISTING_KEYS.get(form["what"]):
             move(rest, form, key)
     elif parts := rest.get("parts"):
@@ -172,6 +173,7 @@ def _take_children(draft: Draft) -> None:
         draft.take("parts", required=True)
     elif draft.text("split") == "listed":
         draft.document["parts"] = {"listed": True}
+        draft.take("min_parts")
         if key := _LISTING_KEYS.get(draft.text("what")):
             draft.take(key, required=key not in draft.text("more"))
     elif draft.text("split") == "each_host":

@@ -20,6 +20,7 @@ from tocsin_node.core.store.state import State
 # Error kinds.
 INVALID = "parts-invalid"
 OVER_QUOTA = "parts-over-quota"
+TOO_FEW = "parts-too-few"
 
 _SUFFIX = CHILD_MARK + LISTING
 
@@ -46,11 +47,31 @@ def failure(state: State, run: Run, parts: str | None) -> Complete | None:
         return None
     if parts is None:
         return invalid(run.name, run.last_token, "the worker sent a result, not a list of parts")
+    if problem := _shortfall(run, parts):
+        return _retryable(run, TOO_FEW, problem)
     refused = capacity.refusal(state, shares.PAYLOADS, run.name, len(parts))
     if refused is None:
         return None
     message = f"the list of parts counts as a payload, and {refused.message}"
-    return Complete(run.name, run.last_token, AttemptOutcome.FAILED, b"", OVER_QUOTA, message)
+    return _retryable(run, OVER_QUOTA, message)
+
+
+def _shortfall(run: Run, parts: str) -> str:
+    """The error for a list with fewer names than `min_parts`; "" if it has enough."""
+    fan_out = run.template.fan_out
+    least = fan_out.min_parts if fan_out else 0
+    count = len(parts.split())
+    if count >= least:
+        return ""
+    found = "1 part" if count == 1 else f"{count or 'no'} parts"
+    return (
+        f"the listing found {found}, but min_parts is {least}; check its log, and if the list is "
+        "right, lower min_parts and retry the run with --current"
+    )
+
+
+def _retryable(run: Run, kind: str, message: str) -> Complete:
+    return Complete(run.name, run.last_token, AttemptOutcome.FAILED, b"", kind, message)
 
 
 def invalid(run: str, token: int, message: str) -> Complete:
@@ -59,7 +80,7 @@ def invalid(run: str, token: int, message: str) -> Complete:
 
 def was_refused(run: Run, attempt: Attempt) -> bool:
     """Whether an attempt may have been reported as a success, and recorded as a failure."""
-    return is_listing(run.name) and attempt.error_kind in (INVALID, OVER_QUOTA)
+    return is_listing(run.name) and attempt.error_kind in (INVALID, OVER_QUOTA, TOO_FEW)
 
 
 def accepted(parent: Run, family: Family, parts: str) -> tuple[Run, Family]:
