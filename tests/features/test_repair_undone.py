@@ -9,7 +9,7 @@ from tests.support.billing import BILL, CUSTOMERS, billing, run_of  # noqa: F401
 from tests.support.recovery_site import at, running
 from tocsin import InvalidArgument, Need, NotFound
 from tocsin.cli.job import _repair_undone
-from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.rules.undone_work import undone_runs
 
 # ruff: noqa: F811
 
@@ -61,6 +61,8 @@ async def test_a_repair_of_a_period_runs_only_the_unfinished_parts_after_evictio
 async def test_a_stuck_attempt_is_stopped_and_retried_with_its_checkpoint(billing, part, fault):
     await billing.start_and_hang(part, report={"after": f"{BILL}:any"})
     billing.heal()
+    if fault == "expiry":
+        billing.stop_s = 60  # Otherwise the expiry could hit the next attempt.
     output = billing.tocsin(f"job repair {BILL} --yes --no-wait")
     assert "stop 1 attempt" in output
     assert "may already have had its effect" in output
@@ -262,17 +264,54 @@ async def test_bad_input_is_refused(billing):
     assert "leave out --from" in billing.tocsin(f"job repair {BILL} --gap --from yesterday", 2)
 
 
-async def test_the_progress_includes_triggered_runs_that_have_no_entry(billing, monkeypatch):
-    monkeypatch.setattr(undone, "RETRIES_MAX", 0)
+@pytest.fixture
+async def retried(billing, monkeypatch):
+    """Three failed triggered runs wait for their retry, and only one of them has an entry."""
+    monkeypatch.setattr(undone_runs, "RETRIES_MAX", 1)
     billing.failing.add((None, None))
-    await billing.start(parts=None, cron="0 1 1 6 *")
-    await billing.client.trigger(BILL)
+    await billing.start(parts=None, cron="0 1 1 6 *", report={"cron": "0 1 1 6 *"})
+    for _ in range(3):
+        await billing.client.trigger(BILL)
     await billing.cluster.advance(5)
-    billing.heal()
     await billing.client.pause_queue("default")
+    await billing.cluster.advance(5)
     await billing.client.repair_undone(BILL)
-    plan = await billing.client.repair_undone(BILL, validate_only=True)
-    assert (plan.in_progress, plan.complete) == (True, False)
+    return billing
+
+
+async def counts(billing):
+    rows = await billing.client.list_undone(BILL)
+    assert (await billing.client.get_job(BILL)).undone_count == sum(row.count for row in rows)
+    return sorted((row.kind, row.count, row.running) for row in rows)
+
+
+async def test_retries_beyond_the_bound_stay_listed_until_they_succeed(retried):
+    assert await counts(retried) == [("failed", 1, True), ("retried", 2, True)]
+    assert "2 triggered runs" in retried.tocsin(f"job list {BILL} --undone")
+    assert not (await retried.client.repair_undone(BILL, validate_only=True)).complete
+    await retried.client.resume_queue("default")
+    await retried.cluster.advance(5)
+    assert await counts(retried) == [("failed", 1, False)] * 3
+    retried.heal()
+    await retried.repair()
+    assert await counts(retried) == []
+    assert retried.charges[None, None] == len(retried.keys[None, None]) == 3
+
+
+@pytest.mark.parametrize("is_dismissed", [False, True])
+async def test_cancelled_retries_are_listed_unless_they_were_dismissed(retried, is_dismissed):
+    if is_dismissed:
+        await retried.cluster.advance(1)
+        retried.tocsin(f"job dismiss {BILL}")
+        assert await counts(retried) == []
+    await retried.client.cancel_runs([run.name for run in await retried.cluster.runs(BILL)])
+    assert await counts(retried) == ([] if is_dismissed else [("cancelled", 1, False)] * 3)
+
+
+async def test_a_retry_is_no_new_failure(retried):
+    now = retried.cluster.now
+    rows = await retried.client.list_undone(BILL)
+    assert next(row for row in rows if row.kind == "failed").since_time < now
 
 
 @pytest.mark.parametrize("part", ["initech", None])

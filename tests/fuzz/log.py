@@ -109,6 +109,9 @@ def _indexes(state):
         "failed runs": {
             job: (ends.by_run, list(ends.times)) for job, ends in state.failed_runs.jobs.items()
         },
+        "retries": {
+            job: (each.by_run, list(each.times)) for job, each in state.failed_runs.retries.items()
+        },
         "keys": {key: (keyed.names(*key), set(keyed.unfinished.get(key, ()))) for key in keys},
         "keyless": {name for own in state.run_indexes.values() for name in own.keyless},
         "reruns": {job: own.pending_reruns for job, own in state.run_indexes.items() if own.runs},

@@ -1,5 +1,6 @@
 """An hourly billing job with a report, on the virtual clock. Its handlers record each call."""
 
+import asyncio
 import re
 import shlex
 from collections import Counter, defaultdict
@@ -32,6 +33,7 @@ class Billing:
         self.charges, self.keys = Counter(), defaultdict(set)
         self.checkpoints, self.reports = [], []
         self.snooze_s = 32 * 60 - 5
+        self.stop_s = 0  # how long a hung handler takes to stop
 
     async def start(self, *, parts="listed", report=None, **options):
         async def customers():
@@ -60,8 +62,16 @@ class Billing:
             if not ctx.checkpoint:  # Virtual time passes slowly while a handler runs.
                 await ctx.save_checkpoint_async(b"half")
                 raise Snooze(self.snooze_s)
-            await self.cluster.sleep(30 * 86_400)
+            await self._hang()
         self.charges[work] += 1
+
+    async def _hang(self):
+        try:
+            await self.cluster.sleep(30 * 86_400)
+        except asyncio.CancelledError:
+            if self.stop_s:
+                await self.cluster.sleep(self.stop_s)
+            raise
 
     async def until(self, hour, minute=5):
         await self.cluster.advance(f"2027-01-01T{hour:02}:{minute:02}:00Z")

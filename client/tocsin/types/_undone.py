@@ -13,14 +13,14 @@ class UndoneWork:
     Attributes:
         job: The job's name.
         kind: `failed`, `cancelled`, `skipped`, `tolerated`, `gap`, `stuck` or `retrying`. `older`
-            counts the entries beyond a job's 1,000, and `dropped` the failed triggered runs that
-            were evicted.
+            counts the entries beyond a job's 1,000, `dropped` the failed triggered runs that
+            were evicted, and `retried` those that are being retried and have no row of their own.
         reason: Why, as text.
         error: The first line of the last error, while the run is kept. Empty for a viewer.
         run: The run's name, even if it was evicted. Empty if there was no run.
         nominal_time: The scheduled time. None for a triggered run.
         from_time, to_time: The first and last time that it stands for.
-        count: The number of times, at least. For `older` and `dropped`, that of entries or runs.
+        count: The number of times, at least. For those three kinds, that of entries or runs.
         parts: Up to 100 unfinished parts or hosts. Empty once their names have been erased.
         part_count: The number of unfinished parts or hosts.
         quiet: It is shown, but neither pages nor fails `doctor`.

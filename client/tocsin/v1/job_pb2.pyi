@@ -1524,7 +1524,8 @@ class UndoneWork(_message.Message):
     kind: _builtins.str
     """`failed`, `cancelled`, `skipped` (or missed or replaced by a policy), `tolerated` (listed parts of a
     successful run), `gap` (the job was deleted), `stuck` or `retrying`. `older` counts the entries
-    beyond a job's 1,000, and `dropped` the failed triggered runs that were evicted.
+    beyond a job's 1,000, `dropped` the failed triggered runs that were evicted, and `retried` those
+    that are being retried and have no row of their own.
     """
     reason: _builtins.str
     """Why, as text."""
@@ -1535,7 +1536,7 @@ class UndoneWork(_message.Message):
     run: _builtins.str
     """The run, even if it was evicted. Empty if there was none."""
     count: _builtins.int
-    """A lower bound of the number of times. For `older` and `dropped`, the number of entries or runs."""
+    """A lower bound of the number of times. For `older`, `dropped` and `retried`, the number of entries or runs."""
     part_count: _builtins.int
     """The number of unfinished parts or hosts. For a stuck run, of those that are stuck."""
     quiet: _builtins.bool

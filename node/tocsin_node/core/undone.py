@@ -31,6 +31,7 @@ class Kind(enum.StrEnum):
     STUCK = "stuck"
     RETRYING = "retrying"
     DROPPED = "dropped"
+    RETRIED = "retried"
 
 
 class Entry(Record, frozen=True):

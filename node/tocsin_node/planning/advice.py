@@ -138,6 +138,8 @@ def for_row(state: State, row: Row) -> str:
         return for_entry(state, job, row.entry)
     if row.kind is Kind.DROPPED:
         return DROPPED
+    if row.kind is Kind.RETRIED:
+        return _advice.repair(job.name)
     if not row.is_earlier:
         return for_listed_run(state, job, state.runs.get(row.run), None)
     if row.period is None:

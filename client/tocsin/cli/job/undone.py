@@ -21,7 +21,7 @@ PARTS_SHOWN = 3
 ROWS_SHOWN = 5  # by `job get`
 NOTES_SHOWN = 5
 
-_COUNTED = {"older": "older item", "dropped": "failed triggered run"}
+_COUNTED = {"older": "older item", "dropped": "failed triggered run", "retried": "triggered run"}
 
 
 def show(settings: Settings, rows: Sequence[UndoneWork]) -> None:

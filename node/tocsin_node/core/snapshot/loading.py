@@ -235,6 +235,8 @@ def _load_runs(state: State, rows: _Runs) -> None:
         elif run.origin.event and run.origin.child is None:
             state.successes.put(run)
             state.undelivered.put(run)
+        if run.stage.hand_retry_count:
+            state.failed_runs.put_retried(run)
         if run.version != job.version:
             use_version(state, run)
         if (child := run.origin.child) is not None:

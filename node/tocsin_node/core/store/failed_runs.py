@@ -1,6 +1,6 @@
-"""Indexes the failed triggered runs that a retry would repeat. It is derived from the runs.
+"""Indexes the failed triggered runs that a retry would repeat, and those that are being retried.
 
-A job can have very many, so they are counted without a scan.
+It is derived from the runs. A job can have very many, so they are counted without a scan.
 """
 
 from __future__ import annotations
@@ -21,11 +21,19 @@ class Ends(NamedTuple):
     listed_runs: set[str]
 
 
+class Retries(NamedTuple):
+    """When the retries of one job's runs began."""
+
+    by_run: dict[str, int]
+    times: SortedInts
+
+
 class FailedRuns:
-    __slots__ = ("jobs",)
+    __slots__ = ("jobs", "retries")
 
     def __init__(self) -> None:
         self.jobs = ByNamespace[Ends]()
+        self.retries = ByNamespace[Retries]()
 
     def put(self, run: Run) -> None:
         """Indexes a failed run that is new or has changed."""
@@ -50,6 +58,27 @@ class FailedRuns:
                 ends.listed.remove(end_ms)
             if not ends.by_run:
                 del self.jobs[run.job]
+
+    def put_retried(self, run: Run) -> None:
+        """Indexes a run in any state that has ever been retried by hand."""
+        self.remove_retried(run)
+        if run.stage.disposal is Disposal.RETRY and not run.stage.end_index:
+            if run.job not in self.retries:
+                self.retries[run.job] = Retries({}, SortedInts())
+            retries = self.retries[run.job]
+            retries.by_run[run.name] = retried_ms(run)
+            retries.times.add(retried_ms(run))
+
+    def remove_retried(self, run: Run) -> None:
+        retries = self.retries.get(run.job)
+        if retries is not None and run.name in retries.by_run:
+            retries.times.remove(retries.by_run.pop(run.name))
+            if not retries.by_run:
+                del self.retries[run.job]
+
+
+def retried_ms(run: Run) -> int:
+    return run.stage.due_since_ms or run.due_time_ms
 
 
 def is_listed(run: Run, dismissed: tuple[int, ...]) -> bool:

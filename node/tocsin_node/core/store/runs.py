@@ -50,6 +50,8 @@ def put_run(state: State, run: Run) -> None:
     before = state.runs.get(name)
     state.usage.change_run(own.namespace, before, run)
     state.runs[name] = state.changed_runs[name] = run
+    if run.stage.hand_retry_count:
+        state.failed_runs.put_retried(run)
     if run.origin.child is not None:
         state.families.put_child(run)
     elif run.origin.key:
@@ -185,6 +187,8 @@ def put_quietly(state: State, run: Run) -> None:
     state.runs[run.name] = run
     if run.stage.state is _FAILED:
         state.failed_runs.put(run)
+    if run.stage.hand_retry_count:
+        state.failed_runs.put_retried(run)
     if run.name in state.changed_runs:
         state.changed_runs[run.name] = run
 
@@ -274,6 +278,8 @@ def remove_run(state: State, name: str) -> Run:
     elif run.origin.event:
         state.successes.remove(run)
         state.undelivered.remove(run)
+    if run.stage.hand_retry_count:
+        state.failed_runs.remove_retried(run)
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
     state.usage.remove_run(own.namespace, run)
@@ -472,6 +478,8 @@ def enter_done(state: State, own: RunIndex, run: Run) -> None:
     elif run.origin.event:
         state.successes.remove(run)
         state.undelivered.remove(run)
+    if run.stage.hand_retry_count:
+        state.failed_runs.remove_retried(run)
     if run.stage.extra:
         _enter_extra(state, run)
 

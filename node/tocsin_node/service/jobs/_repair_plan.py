@@ -9,12 +9,13 @@ from __future__ import annotations
 import enum
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
-from itertools import chain, groupby, islice
+from itertools import groupby
 
 from tocsin_node.core.command import CountedTimes
-from tocsin_node.core.model import Disposal, Job, Period, Run
+from tocsin_node.core.model import Job, Period, Run
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import finishing
+from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.hooks import stops
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pauses import holds
@@ -28,8 +29,6 @@ from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.undone import Row
 from tocsin_node.planning.undone_times import UndoneTimes
 from tocsin_node.service.access.caller import Caller
-
-RETRIES_READ = 1_000
 
 _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
 
@@ -110,23 +109,17 @@ class JobPlanner:
         for whole, stuck in unlisted.items():
             if only is None or whole in only:
                 yield self._of_stuck(stuck)
-        if (run := self._unlisted_retry()) is not None and (only is None or run.name in only):
-            yield self._waiting(Row(run.job, Kind.FAILED, run.create_time_ms, run=run.name), run)
+        for name in sorted(set(only or ()).difference(self._stuck)):
+            yield self._of_counted_retry(name)
 
-    def _unlisted_retry(self) -> Run | None:
-        """Of very many triggered runs that are being retried, only the first have an entry."""
-        own = self._state.run_indexes.get(self._job.name)
-        newest = (
-            chain(islice(own.active, RETRIES_READ), islice(reversed(own.pending), RETRIES_READ))
-            if own
-            else ()
-        )
-        retried = (run for run in map(self._state.runs.__getitem__, newest) if run.hand_retry_count)
-        listed = (run for run in retried if run.stage.disposal is Disposal.LIST)
-        return next(
-            (run for run in listed if not run.cancel_requested and run.name not in self._stuck),
-            None,
-        )
+    def _of_counted_retry(self, name: str) -> Step | None:
+        """The step for a named run that has no row of its own, because the list only counts it."""
+        run = self._state.runs.get(name)
+        if run is None or run.job != self._job.name or checks.ended(run):
+            return None
+        if not failed_runs.is_retried(self._state, run):
+            return None
+        return self._waiting(Row(run.job, Kind.FAILED, run.create_time_ms, run=name), run)
 
     def _of_stuck(self, stuck: list[Stuck]) -> Step:
         """The step for one run. `stuck` has the run itself, or some of its parts."""
@@ -151,6 +144,8 @@ class JobPlanner:
         if row.is_earlier:
             why = f"it is from before the upgrade to 0.9.0; {advice.for_row(self._state, row)}"
             return Step(row, Action.LEAVE, why)
+        if row.kind is Kind.RETRIED:
+            return self._waiting(row, self._first_counted_retry())
         if row.kind in (Kind.OLDER, Kind.DROPPED):
             return Step(row, Action.REFUSE, advice.OLDER if row.entry else advice.DROPPED)
         if self._is_withdrawn():
@@ -158,6 +153,10 @@ class JobPlanner:
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
         return self._of_run(row)
+
+    def _first_counted_retry(self) -> Run | None:
+        retries = self._state.failed_runs.retries.get(self._job.name)
+        return self._state.runs[next(iter(retries.by_run))] if retries else None
 
     def _is_withdrawn(self) -> bool:
         name = self._job.name

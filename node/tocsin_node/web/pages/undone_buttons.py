@@ -16,7 +16,7 @@ REPAIR = "JobService/RepairUndone"
 DISMISS = "JobService/DismissFailures"
 
 _UNFINISHED = (Kind.STUCK, Kind.RETRYING)
-_LEFT_BY_REPAIR = (Kind.GAP, Kind.RETRYING, Kind.DROPPED, Kind.OLDER)
+_LEFT_BY_REPAIR = (Kind.GAP, Kind.RETRYING, Kind.DROPPED, Kind.OLDER, Kind.RETRIED)
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ def requeue(state: State, run: Run, *, current_definition: bool) -> None:
         key_state = _RETRIED_KEY_STATES.get(run.origin.key_state, run.origin.key_state)
         run = replace(run, origin=replace(run.origin, key_state=key_state))
     job, again = state.jobs[run.job], anew(state, run)
-    if run.stage.disposal is Disposal.LIST and run.state is RunState.FAILED:
+    if run.stage.disposal is not Disposal.USUAL:
         again = changed(again, disposal=undone_runs.retrying(state, run))
     if current_definition and run.version != job.version:
         if run.checkpoint and not same_execution(state.spec_of(run), job.spec):

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Job, Run, namespace_of
+from tocsin_node.core.model import Disposal, Job, Run, namespace_of
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store import failed_runs as index
@@ -32,6 +32,18 @@ def listed_count(state: State, job: str) -> int:
 
 def is_listed(state: State, run: Run) -> bool:
     return index.is_listed(run, state.dismissed.get(run.job, ()))
+
+
+def retried_count(state: State, job: str) -> int:
+    """How many listed runs are being retried without an entry on the list of undone work."""
+    retries = state.failed_runs.retries.get(job)
+    return 0 if retries is None else retries.times.count_above(from_ms(state, job) - 1)
+
+
+def is_retried(state: State, run: Run) -> bool:
+    """Whether `retried_count` includes a run, or did until the run ended."""
+    is_marked = run.stage.disposal is Disposal.RETRY
+    return is_marked and index.retried_ms(run) >= from_ms(state, run.job)
 
 
 def dropped_count(state: State, job: str) -> int:

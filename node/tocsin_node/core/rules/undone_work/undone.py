@@ -70,7 +70,8 @@ def entry_at(state: State, job: str, time_ms: int, upstream_job: str = "") -> En
 def count(state: State, job: str) -> int:
     """How many entries, failed triggered runs and dropped runs of a job need attention."""
     stored = sum(entry.weight for entry in entries(state, job) if not entry.quiet)
-    return stored + failed_runs.listed_count(state, job) + failed_runs.dropped_count(state, job)
+    triggered = failed_runs.listed_count(state, job) + failed_runs.retried_count(state, job)
+    return stored + triggered + failed_runs.dropped_count(state, job)
 
 
 def is_latest_only(state: State, job: Job) -> bool:

@@ -40,7 +40,7 @@ from tocsin_node.core.undone import (
     without,
 )
 
-RETRIES_MAX = 100  # a job with this many entries adds none for the triggered runs that it retries
+RETRIES_MAX = 100  # a job with this many entries only counts the triggered runs that it retries
 REASON_CHARS_MAX = 300
 SEARCHED_MAX = 20  # finished runs that are searched for the success of a later time
 STOPPED = "it was stopped while stuck"
@@ -134,8 +134,17 @@ def _trigger_ended(state: State, run: Run) -> None:
     elif is_failed and run.cause is Cause.TRIGGER:
         _settle(state, run)
         put_quietly(state, changed(run, disposal=Disposal.LIST))
-    elif is_failed or run.stage.disposal is Disposal.LIST or _entry_for(state, run):
-        _enter(state, run, Kind.FAILED if is_failed else Kind.CANCELLED)
+    elif is_failed:
+        _enter(state, run, Kind.FAILED)
+    elif _stays_listed(state, run):
+        _enter(state, run, Kind.CANCELLED)
+
+
+def _stays_listed(state: State, run: Run) -> bool:
+    """Whether a cancelled triggered run was stuck, or was on the list during its retry."""
+    if run.stage.disposal is Disposal.LIST or failed_runs.is_retried(state, run):
+        return True
+    return _entry_for(state, run) is not None
 
 
 def _time_ended(state: State, run: Run, *, by_policy: bool) -> None:
@@ -272,15 +281,21 @@ def add_stuck(state: State, run: Run) -> None:
         return
     if _entry_for(state, whole) is None:
         _enter(state, whole, Kind.CANCELLED, STOPPED)
+    if whole.stage.disposal is Disposal.RETRY:
+        put_quietly(state, changed(whole, disposal=Disposal.USUAL))
 
 
 def retrying(state: State, run: Run) -> Disposal:
     """Keeps a failed triggered run on the list during its retry. Returns its new disposal."""
+    if not run.end_index and failed_runs.is_retried(state, run):
+        return Disposal.RETRY
     if not failed_runs.is_listed(state, run):
         return Disposal.USUAL
     if len(undone.all_entries(state, run.job)) >= RETRIES_MAX:
-        return Disposal.LIST  # It returns to the list unless it succeeds.
-    _enter(state, run, Kind.FAILED)
+        return Disposal.RETRY
+    # The time of the failure stays, because a later time would page the team again.
+    entry = replace(_of_run(state, run, Kind.FAILED), time_ms=run.end_time_ms or 0)
+    undone.add(state, run.job, entry)
     return Disposal.USUAL
 
 
