@@ -272,6 +272,7 @@ def _detail_fields(run: Run) -> list[tuple[str, str | list[str]]]:
             ("left running", ", ".join(process.left_running)),
             ("killed", ", ".join(process.killed)),
         ]
+    fields.append(("signalled_by", escape(details.signalled_by)))
     fields.append(("output", _output.lines_of(details.output)))
     fields.append(("traceback", _output.lines_of(details.traceback)))
     return [field for field in fields if field[1]]

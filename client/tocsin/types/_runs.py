@@ -62,12 +62,15 @@ class AttemptDetails:
         output_truncated_bytes: The number of bytes cut from the middle of `output`.
         traceback: The traceback of the exception that the handler raised.
         process: None if the attempt had no process of its own.
+        signalled_by: For a JavaScript handler that succeeded after it was asked to stop, the
+            cause: `drain`, `timeout`, `cancellation` or `lost lease`.
     """
 
     output: str = ""
     output_truncated_bytes: int = 0
     traceback: str = ""
     process: ProcessExit | None = None
+    signalled_by: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

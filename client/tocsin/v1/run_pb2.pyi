@@ -1012,12 +1012,17 @@ class AttemptDetails(_message.Message):
     OUTPUT_TRUNCATED_BYTES_FIELD_NUMBER: _builtins.int
     TRACEBACK_FIELD_NUMBER: _builtins.int
     PROCESS_FIELD_NUMBER: _builtins.int
+    SIGNALLED_BY_FIELD_NUMBER: _builtins.int
     output: _builtins.str
     """Standard output and error of an unsuccessful attempt: about 16 KiB, with any cut marked."""
     output_truncated_bytes: _builtins.int
     """Bytes cut from the middle of `output`."""
     traceback: _builtins.str
     """The traceback of the exception that the handler raised."""
+    signalled_by: _builtins.str
+    """For a JavaScript handler that succeeded after it was asked to stop, the cause: `drain`,
+    `timeout`, `cancellation` or `lost lease`. A command has this in its result.
+    """
     @_builtins.property
     def process(self) -> Global___ProcessExit:
         """Unset if the attempt had no process of its own."""
@@ -1029,10 +1034,11 @@ class AttemptDetails(_message.Message):
         output_truncated_bytes: _builtins.int = ...,
         traceback: _builtins.str = ...,
         process: Global___ProcessExit | None = ...,
+        signalled_by: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["process", b"process"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["output", b"output", "output_truncated_bytes", b"output_truncated_bytes", "process", b"process", "traceback", b"traceback"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["output", b"output", "output_truncated_bytes", b"output_truncated_bytes", "process", b"process", "signalled_by", b"signalled_by", "traceback", b"traceback"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
