@@ -41,6 +41,39 @@ async def test_a_returning_job_gets_its_entries_back_and_its_gap(nights):
     assert await nights.listed() == ["a 01T01: failed"]
 
 
+async def test_failed_triggered_runs_return_as_a_count(nights):
+    await nights.job("a", None)
+    nights.broken.add("a -")
+    for _ in range(2):
+        await nights.client.trigger("pay/a")
+    await nights.to("01T00:40")
+    for _ in range(2):
+        await nights.client.delete_job("pay/a")
+        await nights.cluster.advance("1m")
+        await nights.job("a", None)
+        (row,) = await nights.client.list_undone("pay/a")
+        assert (row.kind, row.count, row.quiet) == ("older", 2, False)
+        assert not row.fix.startswith("tocsin ")
+    await nights.client.dismiss("pay/a")
+    assert await nights.listed() == []
+
+
+async def test_a_need_waits_for_a_time_that_failed_before_the_deletion(nights):
+    nights.broken.add("a 01T01")
+    await nights.job("a", HOURLY)
+    await nights.job("report", "5 6 * * *", needs="pay/a")
+    await nights.to("01T01:30")
+    await nights.client.delete_job("pay/a")
+    await nights.to("01T01:40")
+    await nights.job("a", HOURLY)
+    await nights.to("01T07:30")
+    assert "report 01T06" not in nights.done
+    nights.broken.clear()
+    await nights.client.repair_undone("pay/a")
+    await nights.to("01T07:40")
+    assert nights.done[-2:] == ["a 01T01", "report 01T06"]
+
+
 async def test_the_gap_of_a_latest_only_job_is_not_listed(nights):
     assert "never ran" in await lose_three_hours(nights)
     assert await nights.listed() == []

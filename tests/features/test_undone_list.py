@@ -320,3 +320,18 @@ async def test_a_list_can_have_only_quiet_rows_or_a_few_of_each_job(nights):
     for fields in {"rows_per_job": -1}, {"only_quiet": True, "skip_quiet": True}:
         with pytest.raises(InvalidArgument):
             await listed(**fields)
+
+
+async def test_no_repair_of_a_period_is_advised_for_a_dismissed_cancellation(nights):
+    """After the run's eviction, it would run the finished parts again, under new keys."""
+    nights.hanging.add("a 01T01 globex")
+    await nights.job("a", HOURLY, listed=True, keep_runs=1)
+    await nights.job("report", "5 3 * * *", needs="pay/a")
+    await nights.to("01T01:05")
+    await nights.client.cancel_runs(["pay/a/20270101T010000Z"])
+    await nights.to("01T01:10")
+    await nights.client.dismiss("pay/a")
+    await nights.to("01T04:30")
+    report = nights.tocsin("job get pay/report")
+    assert "was cancelled" in report
+    assert "--from" not in report

@@ -31,9 +31,11 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.results import ResultReader, is_forgotten
 from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.planning import deletions, windows
 from tocsin_node.schedule import exclusion_of
 
@@ -57,6 +59,7 @@ class Why(enum.IntEnum):
 
 
 _OF_STATE = {RunState.FAILED: Why.FAILED, RunState.CANCELLED: Why.CANCELLED}
+_OF_KIND = {Kind.FAILED: Why.FAILED, Kind.CANCELLED: Why.CANCELLED, Kind.SKIPPED: Why.SKIPPED}
 _SKIPPED_FOR = {
     "overlap": "was skipped for overlap",
     "pause": "was skipped during a pause",
@@ -204,6 +207,16 @@ def _deleted_times(state: State, job: Job) -> tuple[Range, ...]:
     return (Range(from_ms, to_ms, 1, Outcome.SKIPPED, "", deletions.DELETED, job.version, job.uid),)
 
 
+def _undone_before_deletion(state: State, job: Job) -> list[Entry]:
+    """What a job that has returned had left undone. Its ledger no longer has those times."""
+    return [
+        entry
+        for entry in undone.entries(state, job.name)
+        if entry.kind in _OF_KIND and undone.is_of_series(entry, "")
+        if entry.period is not None and entry.period.to_ms <= job.anchor_time_ms
+    ]
+
+
 class _Upstream:
     """What is known of one needed job."""
 
@@ -224,6 +237,7 @@ class _Upstream:
         self._special = sorted(own.union(stored.times() if stored else ()))
         self._queued = reruns.queued(state, job)
         self._deleted = _deleted_times(state, job)
+        self._left_undone = _undone_before_deletion(state, job)
 
     def answer(self, question: Question) -> Answer:
         job, after_ms, until_ms = self._job, question.after_ms, question.until_ms
@@ -270,6 +284,7 @@ class _Upstream:
         for time_ms, result in results.items():
             if result is not RunState.SUCCEEDED:
                 yield Gap(_OF_STATE.get(result, Why.UNFINISHED), job.name, time_ms)
+        yield from (gap for gap in self._left_gaps(question) if gap.time_ms not in results)
         for first_ms, last_ms, kept in self._stretches(question, after_ms):
             time_ms = next((t for t in self._times(first_ms, last_ms, kept) if t not in results), 0)
             if time_ms and (why := self._why(time_ms, kept, question.need)) is not None:
@@ -280,6 +295,17 @@ class _Upstream:
             table = windows.timetable(job)
             time_ms = table.next_after(max(after_ms, job.next_time_ms - 1)) or job.next_time_ms
             yield Gap(Why.PAUSED if job.paused else Why.NOT_DUE, job.name, time_ms, "", until_ms)
+
+    def _left_gaps(self, question: Question) -> Iterator[Gap]:
+        """The times of a window that were undone when the job was deleted."""
+        for entry in self._left_undone:
+            why = _OF_KIND[entry.kind]
+            if entry.period is None or (why is Why.SKIPPED and question.need.ignore_skipped):
+                continue
+            first_ms = max(entry.period.from_ms, question.after_ms + 1)
+            last_ms = min(entry.period.to_ms, question.until_ms)
+            if first_ms <= last_ms:
+                yield Gap(why, self._job.name, first_ms, last_ms=last_ms)
 
     def _own_results(
         self, question: Question, after_ms: int, part: RerunJob | None

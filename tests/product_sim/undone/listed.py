@@ -42,7 +42,9 @@ class _Comparison:
         self._now = now
         self._counts = {row.kind: row for row in rows if row.kind in COUNTS}
         self._stuck = [row for row in rows if row.kind == "stuck"]
-        self._stored = [row for row in rows if row.kind not in (*COUNTS, "stuck", "retrying")]
+        self._retried_count = sum(row.count for row in rows if row.kind == "retried")
+        computed = *COUNTS, "stuck", "retrying", "retried"
+        self._stored = [row for row in rows if row.kind not in computed]
 
     def faults(self, is_bounded):
         yield from self._stuck_rows()
@@ -56,8 +58,12 @@ class _Comparison:
         for work in self._job.entered:
             if work in shown:
                 yield from self._compare(work, shown[work])
+            elif work.time is None and work.is_active and self._retried_count:
+                self._retried_count -= 1
             elif not work.is_stuck:
                 yield from self._missing(work)
+        if self._retried_count:
+            yield f"{self._job.spec.name} counts {self._retried_count} retries too many"
         yield from self._count_rows(is_bounded)
 
     def _work_of(self, row):
@@ -140,6 +146,6 @@ class _Comparison:
         for kind, before in self._job.counts.items():
             if kind not in self._counts or self._counts[kind].count < before.count:
                 yield f"the row {described(before)} has shrunk without a dismissal"
-        if "older" in self._counts and not is_bounded:
+        if "older" in self._counts and not (is_bounded or self._job.lost_triggers):
             yield f"the row {described(self._counts['older'])} is within the bound"
         self._job.counts = self._counts

@@ -103,6 +103,7 @@ class JobModel:
         self.newest_success = None  # a scheduled time
         # By kind, the rows that only count the entries beyond a bound. They stay until dismissed.
         self.counts = {}
+        self.lost_triggers = False  # it was deleted with failed triggered runs
 
     @property
     def is_busy(self):
@@ -184,7 +185,11 @@ class Model:
             is_dismissed = work.request == "dismiss" or call.part in work.finished
             if call.result == "cancelled" and work.is_stuck and not is_dismissed:
                 # A repair may start the run again before `settle` sees that it has ended.
-                self._enter(self.jobs[call.job], work, "cancelled while stuck")
+                job = self.jobs[call.job]
+                # A latest-only job does not list a time that a newer run has replaced.
+                may_be_replaced = job.spec.overlap == "cancel_running" and not work.request
+                is_certain = not (may_be_replaced and self.is_latest_only(job))
+                self._enter(job, work, "cancelled while stuck", is_certain=is_certain)
 
     # Requests
 
@@ -257,11 +262,13 @@ class Model:
         if stops and work.is_stuck:
             work.request, work.is_due, work.is_written_off = "dismiss", False, True
 
-    def part_dismissed(self, name, part):
+    def part_dismissed(self, name, part, nameless_runs):
+        """`nameless_runs` are those whose rows have lost the names of their parts."""
         job = self.jobs[name]
         for work in job.work.values():
             is_stopped = work.is_stuck and any(call.part == part for call in work.running)
-            if part in work.unfinished and (work.entry or is_stopped):
+            is_named = work.entry and work.run not in nameless_runs
+            if part in work.unfinished and (is_named or is_stopped):
                 work.finished.add(part)
                 self._change_count += 1
                 work.change_number = self._change_count
@@ -416,9 +423,9 @@ class Model:
 
     def _delete(self, job):
         job.deleted_at = self._now()
-        for work in job.entered:
-            if work.time is None:  # deleting.md: a prune deletes the failed runs.
-                work.entry.is_certain = False
+        # deleting.md: a prune deletes the failed triggered runs. They return as a count.
+        had_dropped = job.counts.pop("dropped", None) is not None
+        job.lost_triggers |= had_dropped or any(work.time is None for work in job.entered)
 
     def _return(self, job, deleted_at):
         now = job.decided_until = self._now()

@@ -41,6 +41,7 @@ BOUNDS = {
     "rules.pipelines.repairs.AT_ONCE": 2,
     "rules.kernel.jobs.DELETED_RUNS_MAX": 2,
     "rules.kernel.deleting.HISTORY_STEP": 2,
+    "rules.undone_work.undone_runs.RETRIES_MAX": 0,
     "store.ledger.RANGES_MAX": 4,
     "store.retention.RESULTS_MAX": 4,
     "store.state.RUNS_DROPPED_MAX": 2,

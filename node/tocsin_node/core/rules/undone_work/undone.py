@@ -174,8 +174,14 @@ def set_parts(state: State, job: str, entry: Entry, names: Sequence[str]) -> Non
 
 
 def job_deleted(state: State, job: str) -> None:
-    if job in state.undone:
-        put(state, job, all_entries(state, job))
+    """Keeps a job's entries for its return. Its failed triggered runs go, and leave a count."""
+    stored = list(all_entries(state, job))
+    if lost_count := failed_runs.listed_count(state, job) + failed_runs.dropped_count(state, job):
+        lost = Entry(Kind.OLDER, span(state.time_ms, state.time_ms, lost_count), state.time_ms)
+        older = [stored.pop(0)] if stored and stored[0].kind is Kind.OLDER else []
+        stored.append(_counted([*older, lost]))
+    if stored:
+        put(state, job, stored)
 
 
 def job_created(state: State, job: Job, gap: Sequence[Entry]) -> None:
@@ -261,6 +267,10 @@ def _bounded(kept: list[Entry]) -> tuple[Entry, ...]:
         return (*older, *kept)
     while len(kept) > ENTRIES_MAX:
         older.append(kept.pop(next((at for at, each in enumerate(kept) if each.quiet), 0)))
+    return (_counted(older), *kept)
+
+
+def _counted(older: list[Entry]) -> Entry:
     periods = [entry.period or single(entry.time_ms) for entry in older]
     period = span(
         min(each.from_ms for each in periods),
@@ -269,4 +279,4 @@ def _bounded(kept: list[Entry]) -> tuple[Entry, ...]:
     )
     is_quiet = all(entry.quiet for entry in older)
     time_ms = max(entry.time_ms for entry in older if is_quiet or not entry.quiet)
-    return (Entry(Kind.OLDER, period, time_ms, quiet=is_quiet), *kept)
+    return Entry(Kind.OLDER, period, time_ms, quiet=is_quiet)

@@ -57,7 +57,7 @@ def run_ended(state: State, run: Run, *, by_policy: bool) -> None:
     """
     if state.schema < schemas.UNDONE_WORK or run.cause is Cause.EVENT:
         return
-    if run.state is RunState.FAILED and run.origin.period is not None:
+    if run.state is not RunState.SUCCEEDED and run.origin.period is not None:
         _note_first_failure(state, run)
     if run.stage.disposal is Disposal.DISMISS or run.stage.is_handled:
         _settle(state, run)
@@ -72,7 +72,10 @@ def run_ended(state: State, run: Run, *, by_policy: bool) -> None:
 
 
 def _note_first_failure(state: State, run: Run) -> None:
-    """Stores how far a job's failed times from before the list reach, before it adds its own."""
+    """Stores how far a job's failed times from before the list reach, before it adds its own.
+
+    A cancellation counts too, so that advice can tell which times have left the list.
+    """
     if run.job in state.unlisted_until:
         return
     period = run.origin.period
