@@ -42,15 +42,16 @@ async def test_a_repair_runs_only_what_failed_and_then_the_report(billing, parts
     assert sorted(billing.reports) == list(hours)
 
 
-async def test_a_repair_of_a_period_runs_only_the_unfinished_parts_after_eviction(billing):
-    billing.failing.add((1, "globex"))
-    await billing.start(keep_runs=1)
+@pytest.mark.parametrize("parts", ["listed", None])
+async def test_a_repair_of_a_period_keeps_the_keys_after_eviction(billing, parts):
+    billing.failing.add((1, parts and "globex"))
+    await billing.start(parts=parts, keep_runs=1)
     await billing.until(1)
     await evict(billing, 1)
     billing.heal()
     output = await billing.repair(f"{BILL} --from 2027-01-01")
     assert "new idempotency keys" not in output
-    billing.assert_charged_once([1, 2, 3])
+    billing.assert_charged_once([1, 2, 3], customers=CUSTOMERS if parts else [None])
     assert sorted(billing.reports) == [1, 2, 3]
 
 

@@ -392,7 +392,7 @@ class Survey:
         if spec.fan_out is None or spec.is_each_host:
             return False
         entry = undone.entry_at(self.state, job.name, each.time_ms, each.upstream)
-        if entry and not is_stale and recreating.can_finish_parts(self.state, job, entry):
+        if entry and not is_stale and recreating.can_finish(self.state, job, entry):
             return False
         if run is None or run.stage.is_handled:
             return each.state in (*_ENDED, "unknown")

@@ -56,10 +56,12 @@ def _needs_names(job: Job, entry: Entry) -> bool:
     return entry.done_count > 0 or (entry.part_count > 0 and not are_names_fixed)
 
 
-def can_finish_parts(state: State, job: Job, entry: Entry) -> bool:
+def can_finish(state: State, job: Job, entry: Entry) -> bool:
     """Whether an unsuccessful run is gone, and its entry can replace it."""
-    if not entry.parts or entry.kind is Kind.TOLERATED:
+    if not entry.run or entry.kind is Kind.TOLERATED:
         return False
+    if entry.settled and not entry.parts:
+        return False  # Its run would repeat a time that another run has done.
     return is_needed(state.runs.get(entry.run)) and refusal(state, job, entry) is None
 
 
