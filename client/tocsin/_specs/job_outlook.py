@@ -66,7 +66,10 @@ class Outlooks:
 
     def objections(self) -> list[str]:
         """What fails a strict deploy: the warnings, and the jobs that could not be checked."""
-        return self.warnings() + grouped((name, [_UNKNOWN]) for name in self._unknown)
+        return self.warnings() + self.unchecked()
+
+    def unchecked(self) -> list[str]:
+        return grouped((name, [_UNKNOWN]) for name in self._unknown)
 
     def next_runs(
         self, client: Client, changed: Iterable[Document], *, dry_run: bool

@@ -6,7 +6,7 @@ A stranded run has a queue or handler that nothing serves. It is either named or
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -37,7 +37,7 @@ def review_edits(
 ) -> Review:
     """Call it after storing jobs, with the answers from validating or storing them."""
     answers = list(answers)
-    review = Review(warnings=grouped((each.job.name, each.job.warnings) for each in answers))
+    review = _of_definitions(answers)
     for answer in filter(is_edit, answers):
         job = answer.job
         if move and not dry_run:
@@ -51,6 +51,15 @@ def review_edits(
             review.stranded.add(job.name)
             review.warnings += warnings
     return review
+
+
+def foresee(client: Client, answers: Sequence[Applied], *, move: bool) -> Review:
+    """What `review_edits` will warn of. Unlike a dry run, it leaves out the runs to be moved."""
+    return _of_definitions(answers) if move else review_edits(client, answers, dry_run=True)
+
+
+def _of_definitions(answers: Iterable[Applied]) -> Review:
+    return Review(warnings=grouped((each.job.name, each.job.warnings) for each in answers))
 
 
 def stranded_warnings(job: Job, *, move: bool = False) -> list[str]:

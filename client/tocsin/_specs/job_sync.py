@@ -22,7 +22,7 @@ from tocsin._specs.job_others import OtherJobs
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin._specs.job_renames import rename_hints
-from tocsin._specs.job_stranded import Review, review_edits
+from tocsin._specs.job_stranded import Review, foresee, review_edits
 from tocsin._specs.job_undo import removal_warnings
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_waiting import WaitingRuns
@@ -95,8 +95,10 @@ def sync(
     move_runs: bool = False,
     keep_paused_times: bool = False,
     strict: bool = False,
+    fail_on_warning: bool = False,
+    code_warnings: Sequence[str] = (),
 ) -> SyncReport:
-    """See `Worker.sync`."""
+    """See `Worker.sync`. `code_warnings` are those that the worker has found itself."""
     plan = _plan(
         client,
         app,
@@ -105,6 +107,10 @@ def sync(
         allow_empty=allow_empty,
         keep_paused_times=keep_paused_times,
     )
+    if fail_on_warning:
+        foreseen = _foreseen(client, plan, move=move_runs, handlers=handlers, queues=queues)
+        if foreseen or code_warnings:
+            raise SyncError([*foreseen, *code_warnings])
     if strict and (objections := plan.outlooks.objections()):
         raise SyncError(objections)
     if dry_run:
@@ -117,6 +123,7 @@ def sync(
     if not dry_run:
         unfit += removal_warnings(client, (plan.owned[name] for name in outcome.paused))
     report = _report(plan, outcome, review, unfit, dry_run=dry_run)
+    report = replace(report, warnings=(*report.warnings, *code_warnings))
     changed = (each for each in plan.documents if each.name in plan.changed)
     return replace(report, next_runs=plan.outlooks.next_runs(client, changed, dry_run=dry_run))
 
@@ -193,6 +200,19 @@ def _validate(
         if not answer.created and document.name not in owned:
             errors.append(_taken(client, document, app))
     return valid, errors
+
+
+def _foreseen(
+    client: Client, plan: _Plan, *, move: bool, handlers: Mapping[str, Any], queues: Collection[str]
+) -> list[str]:
+    """The warnings that carrying out the plan would give, and the jobs that cannot be checked."""
+    outcome = _predict(plan)
+    answers = list(map(_with_code_warnings, plan.declarations, plan.answers))
+    review = foresee(client, answers, move=move)
+    handled = plan.declared if move else review.stranded
+    unfit = _unfit_warnings(client, plan, outcome, handled, handlers=handlers, queues=queues)
+    report = _report(plan, outcome, review, unfit, dry_run=True)
+    return [*report.warnings, *plan.outlooks.unchecked()]
 
 
 def _predict(plan: _Plan) -> _Outcome:

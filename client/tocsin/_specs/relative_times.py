@@ -66,10 +66,12 @@ def parse_time(text: str) -> datetime | RelativeTime:
 
 
 def parse_past_time(text: str, option: str) -> datetime:
-    """Reads an instant, the last such time of day, or a duration followed by "ago"."""
+    """Reads an instant, the last such time of day, or a duration as in `-20m` and `20m ago`."""
+    if back := re.fullmatch(r"(?i)(?:now *)?- *(.*)", text.strip()):
+        return resolve_time(RelativeTime(-parse_duration(back[1])), None, option=option)
     if found := re.fullmatch(r"((?:[0-9]+[smhd])+)( ago)?", text.strip()):
         if not found[2]:
-            raise SpecError(f"{text!r} is not a time: write '{found[1]} ago'")
+            raise SpecError(f"{text!r} is not a time: write '{found[1]} ago' or -{found[1]}")
         return resolve_time(RelativeTime(-parse_duration(found[1])), None, option=option)
     return resolve_time(parse_time(text), None, option=option, backwards=True)
 

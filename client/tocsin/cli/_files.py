@@ -16,6 +16,7 @@ from tocsin.cli import _output
 from tocsin.cli._values import ParamType
 
 HANDOVER_FOLDER = ".handover"  # An import's report and scripts, beside its job files.
+_WARNING_COUNT = "tocsin.warning_count"  # a key of the click context's `meta`
 _BEFORE_ENTRIES = re.compile(r"$|#|\w+\s*=")  # a blank line, a comment or a variable
 _CRONTAB_ENTRY = re.compile(r"(@[a-z]+|[\d*][\d*,/-]*(\s+[\w*,/-]+){4})\s+\S")
 
@@ -69,8 +70,16 @@ def note_crontab(name: str, text: str) -> None:
 
 
 def warn(warnings: Iterable[object]) -> None:
+    """Prints warnings about a command's input, and counts them for `--fail-on-warning`."""
     for warning in warnings:
         _output.note(f"warning: {warning}")
+        if context := click.get_current_context(silent=True):
+            context.meta[_WARNING_COUNT] = warning_count() + 1
+
+
+def warning_count() -> int:
+    """How many warnings `warn` has printed during this command."""
+    return int(click.get_current_context().meta.get(_WARNING_COUNT, 0))
 
 
 class BadInput(click.ClickException):

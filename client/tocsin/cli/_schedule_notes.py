@@ -30,30 +30,40 @@ def note_schedules(client: Client, jobs: Iterable[Job], stopped: Container[str] 
 def print_notes(
     preview: Callable[[Schedule], Preview], jobs: Iterable[Job], stopped: Container[str] = ()
 ) -> None:
-    """Prints each distinct warning once, with the jobs that it applies to.
+    """Prints what the schedules mean, and then their warnings.
 
     Args:
         stopped: The full names of jobs that will not run, although their definitions have times.
     """
     preview = cache(preview)
-    warnings: list[tuple[str, list[str]]] = []
-    count = 0
-    for count, job in enumerate((job for job in jobs if job.schedules), start=1):
-        found = _policy_warnings(job)
+    scheduled = [job for job in jobs if job.schedules]
+    for job in scheduled[:DESCRIBED_MAX]:
         is_stopped = job.paused or full_name(job.name) in stopped
         verb = "is defined to run" if is_stopped else "runs"
         for schedule in job.schedules:
-            if count <= DESCRIBED_MAX:
-                _output.note(f"{job.name} {verb} {preview(schedule).descriptions[0]}")
+            _output.note(f"{job.name} {verb} {preview(schedule).descriptions[0]}")
+    if others := scheduled[DESCRIBED_MAX:]:
+        _output.note(f"{len(others)} more jobs have schedules; see tocsin job preview JOB")
+    for line in _warnings(preview, scheduled):
+        _output.note(f"warning: {line}")
+
+
+def schedule_warnings(client: Client, jobs: Iterable[Job]) -> list[str]:
+    """The warnings that `note_schedules` prints."""
+    preview = cache(lambda schedule: client.preview([schedule], count=1))
+    return _warnings(preview, (job for job in jobs if job.schedules))
+
+
+def _warnings(preview: Callable[[Schedule], Preview], jobs: Iterable[Job]) -> list[str]:
+    """Each distinct warning once, with the jobs that it applies to."""
+    warnings: list[tuple[str, list[str]]] = []
+    for job in jobs:
+        found = _policy_warnings(job)
+        for schedule in job.schedules:
             if isinstance(schedule, Cron):
                 found += preview(schedule).warnings
         warnings.append((job.name, found))
-    if count > DESCRIBED_MAX:
-        _output.note(
-            f"{count - DESCRIBED_MAX} more jobs have schedules; see tocsin job preview JOB"
-        )
-    for line in grouped(warnings):
-        _output.note(f"warning: {line}")
+    return grouped(warnings)
 
 
 def _policy_warnings(job: Job) -> list[str]:

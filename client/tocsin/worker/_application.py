@@ -12,7 +12,7 @@ import re
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
@@ -145,6 +145,7 @@ class Application:
         move_runs: bool = False,
         keep_paused_times: bool = False,
         strict: bool = False,
+        fail_on_warning: bool = False,
     ) -> SyncReport:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
 
@@ -166,6 +167,8 @@ class Application:
                 resume. Otherwise they are skipped, and a warning names the repair that runs them.
             strict: Change nothing and raise `SyncError` if a job will not run, a change has no
                 effect, or a declaration has a warning.
+            fail_on_warning: Like `strict`, but for every warning, including those about waiting
+                runs that the new code cannot take. Later releases can add warnings.
 
         Raises:
             SyncError: The worker has no `app`, an import failed, a job was refused, or the worker
@@ -197,28 +200,21 @@ class Application:
             raise SyncError(errors)
         with contextlib.ExitStack() as stack:
             client = client or self._own_client or stack.enter_context(self._new_client())
-            report = job_sync.sync(
+            return job_sync.sync(
                 client,
                 self.app,
                 declarations,
                 handlers=self._handlers,
                 queues=self.queues,
                 prune=prune and not unloaded,
+                code_warnings=(*self._queue_warnings(), *self._zone_warnings(), *mistakes),
                 strict=strict,
+                fail_on_warning=fail_on_warning,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
                 move_runs=move_runs,
                 keep_paused_times=keep_paused_times,
             )
-        return replace(
-            report,
-            warnings=(
-                *report.warnings,
-                *self._queue_warnings(),
-                *self._zone_warnings(),
-                *mistakes,
-            ),
-        )
 
     async def sync_async(
         self,
@@ -230,6 +226,7 @@ class Application:
         move_runs: bool = False,
         keep_paused_times: bool = False,
         strict: bool = False,
+        fail_on_warning: bool = False,
     ) -> SyncReport:
         """Like `sync`, without blocking the event loop."""
         if isinstance(client, AsyncClient):
@@ -245,6 +242,7 @@ class Application:
             move_runs=move_runs,
             keep_paused_times=keep_paused_times,
             strict=strict,
+            fail_on_warning=fail_on_warning,
         )
 
     def _load_for_sync(self) -> list[str]:

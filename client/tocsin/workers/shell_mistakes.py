@@ -65,6 +65,15 @@ _OTHER_LOCATION = (
     r"|import\.meta\.(?:url|dirname)|(?:dirname|path)\((?:__FILE__|\$0|sys\.argv\[0\]))"
 )
 
+_PSQL = (
+    rf"(?:(?P<pipe>(?<!\|)\|\s{{0,9}})|{_START})(?:\w+=[^\s(`]{{0,200}} ){{0,9}}"
+    r"(?:(?:sudo|env|exec|time|timeout|nice|flock|docker|podman|kubectl|ssh) [^;&|\n]{0,200}?)?"
+    r"(?<![\w.-])(?:/[\w/.-]{0,80}/)?psql(?![\w.=-])"
+    r"(?P<arguments>(?:\$\([^()\n]{0,200}\)|>&|[^;&|)`\n]){0,500})"
+)
+_PSQL_FLAGS = "-[01AEHSWXabelnqstwxz]*"  # the options without a value
+_STOP_VARIABLE = "ON_ERROR_STOP"
+
 
 class Mistake(NamedTuple):
     kind: str
@@ -127,6 +136,30 @@ def compresses_failures(members: dict[str, Any]) -> bool:
         and not re.search("pipefail|PIPESTATUS", text + members.get("shell", ""))
         and re.search(r"[^|]\|\s{0,3}(/usr)?(/bin/)?(gzip|pigz|bzip2|xz|zstd|lz4)\b", _code(text))
     )
+
+
+def hides_sql_errors(members: dict[str, Any]) -> bool:
+    """Whether psql runs several statements without ON_ERROR_STOP, and so ignores their errors."""
+    text = members["command"][: _scripts.EXAMINED_CHARS_MAX]
+    if "psql" not in text or not _scripts.SHELLS.fullmatch(_scripts.runner(members)):
+        return False
+    scripts = text, *_inner_scripts(text)
+    calls = [call for script in scripts for call in re.finditer(_PSQL, _code(script), re.M)]
+    unguarded = [call for call in calls if _STOP_VARIABLE not in call["arguments"]]
+    mention_count = f"{text} {members.get('env')}".count(_STOP_VARIABLE)
+    if mention_count > len(calls) - len(unguarded):
+        return False  # It is also set in quotes, a variable or SQL text, perhaps for every call.
+    return any(map(_is_psql_script, unguarded))
+
+
+def _is_psql_script(call: re.Match[str]) -> bool:
+    """With -c, psql reads no statements from its input, and reports only the last one's error."""
+    arguments = call["arguments"]
+    if re.search(rf" (?:{_PSQL_FLAGS}f|--file\b)", arguments):
+        return True
+    if commands := re.findall(rf" (?:{_PSQL_FLAGS}c|--command\b)", arguments):
+        return len(commands) > 1
+    return bool(call["pipe"]) or "<" in arguments
 
 
 def _inner_scripts(text: str) -> Iterator[str]:

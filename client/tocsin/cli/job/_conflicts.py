@@ -27,8 +27,8 @@ def replaced_by_imports(client: Client, answers: Iterable[Applied]) -> list[str]
             with suppress(NotFound):  # deleted since it was validated
                 if client.get_job(name).labels.get(IMPORT_LABEL) != source:
                     warnings.append(
-                        f"warning: the stored job {name} was not imported from {source}, and this "
-                        "file replaces it; to keep both, import with --prefix"
+                        f"the stored job {name} was not imported from {source}, and this file "
+                        "replaces it; to keep both, import with --prefix"
                     )
     return warnings
 
@@ -49,7 +49,7 @@ def of_cron_jobs(
     for job in pruned:
         stored.pop(job.name, None)
     warnings += kubernetes_origin.conflicts({each.name: each.job for each in documents}, stored)
-    return [f"warning: {warning}" for warning in warnings]
+    return warnings
 
 
 def owned_by_code(client: Client, answers: Iterable[Applied]) -> list[str]:
@@ -60,4 +60,4 @@ def owned_by_code(client: Client, answers: Iterable[Applied]) -> list[str]:
         if answer.changed and (APP_LABEL in answer.job.labels or "." in answer.job.handler):
             with suppress(NotFound):  # deleted since it was validated
                 warnings += edit_warnings(client.get_job(answer.job.name), answer.job)
-    return [f"warning: {warning}" for warning in warnings]
+    return warnings

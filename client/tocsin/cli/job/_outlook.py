@@ -1,4 +1,4 @@
-"""Prints what will happen to the jobs of a deploy, and implements `--strict`."""
+"""Prints what will happen to the jobs of a deploy, and fails a deploy that has warnings."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import click
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
-from tocsin.cli._files import warn
+from tocsin.cli._files import warn, warning_count
 from tocsin.cli._json import instant_json
 
 strict_option = click.option(
@@ -20,6 +20,12 @@ strict_option = click.option(
     help="Store nothing and exit with 1 if a job will not run, a change has no effect, or reading "
     "the definitions gives a warning, as an empty variable outside env does.",
 )
+fail_on_warning_option = click.option(
+    "--fail-on-warning",
+    is_flag=True,
+    help="Like --strict, but for every warning, including those about schedules, scripts and "
+    "waiting runs. Later releases can add warnings.",
+)
 
 
 def enforce(outlooks: Outlooks, printed: Sequence[object]) -> None:
@@ -27,13 +33,26 @@ def enforce(outlooks: Outlooks, printed: Sequence[object]) -> None:
     objections = outlooks.objections()
     warn(objections)
     if count := len(objections) + len(printed):
-        found = "1 warning" if count == 1 else f"{count:,} warnings"
-        _output.note(f"error: nothing was stored, because of --strict and {found}")
+        _note_failure("--strict", count)
         if outlooks.stopped() and objections:
             _output.note(
                 "hint: if that is expected, as in a rollback during a pause, leave out --strict"
             )
         click.get_current_context().exit(1)
+
+
+def enforce_none(outlooks: Outlooks) -> None:
+    """Prints the objections, and ends the command if it has printed any warning at all."""
+    warn(outlooks.objections())
+    if count := warning_count():
+        _note_failure("--fail-on-warning", count)
+        _output.note("hint: if the warnings are expected, deploy once without that option")
+        click.get_current_context().exit(1)
+
+
+def _note_failure(option: str, count: int) -> None:
+    found = "1 warning" if count == 1 else f"{count:,} warnings"
+    _output.note(f"error: nothing was stored, because of {option} and {found}")
 
 
 def note_next_runs(times: Mapping[str, datetime]) -> None:

@@ -20,7 +20,7 @@ from tocsin._specs.job_documents import Document, comes_after
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin._specs.job_undo import is_stopped, removal_warnings
 from tocsin.cli import _complete, _output, _plan
-from tocsin.cli._files import BadInput, list_files
+from tocsin.cli._files import BadInput, list_files, warn
 from tocsin.cli._options import labels_callback
 from tocsin.cli._progress import Progress
 from tocsin.errors import Conflict, FailedPrecondition, NotAllowed, NotFound
@@ -41,7 +41,7 @@ def scope_options(function: Function) -> Function:
         metavar="NAME",
         shell_complete=_complete.namespaces,
         help="Refuse files with jobs of other namespaces, and prune only in this one. A prune "
-        "without variables accepts such files.",
+        "without variables only warns about such files.",
     )
     labels = click.option(
         "--label",
@@ -87,15 +87,23 @@ def checked_files(
     return listing.files
 
 
-def require_namespace(documents: Sequence[Document], namespace: str) -> None:
-    """Raises BadInput if a job is in another namespace."""
-    if others := [each for each in documents if each.name.partition("/")[0] != namespace]:
-        more = f" and {len(others) - 1:,} more are" if others[1:] else " is"
+def check_namespace(
+    documents: Sequence[Document], namespace: str, *, prune: bool, has_variables: bool
+) -> None:
+    """Raises BadInput if a job is in another namespace. A prune without variables only warns."""
+    others = [each for each in documents if each.name.partition("/")[0] != namespace]
+    if not (namespace and others):
+        return
+    first = others[0]
+    more = f" and {len(others) - 1:,} more are" if others[1:] else " is"
+    if has_variables or not prune:
         raise BadInput(
-            f"{others[0].where}{more} outside the namespace {namespace}, so nothing was stored. "
+            f"{first.where}{more} outside the namespace {namespace}, so nothing was stored. "
             '--namespace does not move jobs; name them like "{{var.STAGE}}/report", and pass '
             f"--var STAGE={namespace}"
         )
+    fix = f"to put it there, write job: {namespace}/{first.name.partition('/')[2]}"
+    warn([f"{first.name}{more} outside the namespace {namespace}, which is only pruned; {fix}"])
 
 
 def plan(
@@ -124,13 +132,13 @@ def plan(
                     f"define {other} in the files, or remove the dependency"
                 )
     for job in list(filter(is_paused_by_a_person, obsolete.values())):
-        _output.note(f"warning: {kept_line(obsolete.pop(job.name))}")
+        warn([kept_line(obsolete.pop(job.name))])
     for name in obsolete:
         # Another team's job must not block this team's deployment.
         with contextlib.suppress(NotFound):
             for other in client.dependants_of(name):
                 if other not in stored:
-                    _output.note(f"warning: --prune deletes {name}, but {other} runs after it")
+                    warn([f"--prune deletes {name}, but {other} runs after it"])
     return list(obsolete.values())
 
 

@@ -37,7 +37,7 @@ from tocsin._specs.job_documents import (
     read_what_is_good,
 )
 from tocsin._specs.job_outlook import Outlooks
-from tocsin._specs.job_stranded import is_edit
+from tocsin._specs.job_stranded import foresee, is_edit
 from tocsin._specs.job_upstream import has_bare_names, resolved
 from tocsin._specs.job_variables import Variables
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
@@ -54,7 +54,7 @@ from tocsin.cli._options import (
     pass_settings,
 )
 from tocsin.cli._progress import Progress
-from tocsin.cli._schedule_notes import note_schedules
+from tocsin.cli._schedule_notes import note_schedules, schedule_warnings
 from tocsin.cli._workers import missing_workers
 from tocsin.cli.job import _conflicts, _outlook, _prune
 from tocsin.cli.job.history import as_of_option, jobs_as_of
@@ -134,6 +134,7 @@ def files_option(function: Function) -> Function:
 @_stranded.move_option
 @_stranded.keep_option
 @_outlook.strict_option
+@_outlook.fail_on_warning_option
 @click.option("-y", "--yes", is_flag=True, help="Prune without asking for confirmation.")
 @global_options
 @pass_settings
@@ -154,6 +155,7 @@ def apply(
     all_owners: bool,
     yes: bool,
     strict: bool,
+    fail_on_warning: bool,
     move_runs: bool,
     keep_paused_times: bool,
 ) -> None:
@@ -188,16 +190,19 @@ def apply(
     )
     read = read_jobs(settings, files, var, var_file)
     documents = read.good
-    if namespace and (var or var_file or not prune):
-        _prune.require_namespace(documents, namespace)
+    _prune.check_namespace(documents, namespace, prune=prune, has_variables=bool(var or var_file))
     _note_folders(documents)
     began = datetime.now(UTC)
     with settings.client() as client:
-        plan = _plan_edits(client, documents, keep=keep_paused_times)
-        if strict and _all_ok(plan.results):
+        answers = _validated(client, documents, keep=keep_paused_times)
+        plan = _plan_of(client, documents, answers)
+        if strict and not fail_on_warning and _all_ok(plan.results):
             _outlook.enforce(plan.outlooks, read.warnings)
         if prune and _all_ok(plan.results):
             plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
+        if fail_on_warning and _all_ok(plan.results):
+            warn(_foreseen(client, plan, move=move_runs))
+            _outlook.enforce_none(plan.outlooks)
         warnings = _plan_warnings(client, plan, dry_run=dry_run)
         if dry_run or _all_ok(plan.results):
             outcome = _apply_plan(client, plan, dry_run=dry_run, yes=yes, keep=keep_paused_times)
@@ -214,9 +219,10 @@ def _all_ok(results: Iterable[JobResult]) -> bool:
     return all(result.ok for result in results)
 
 
-def _plan_edits(client: Client, documents: Sequence[Document], *, keep: bool) -> _Plan:
+def _plan_of(
+    client: Client, documents: Sequence[Document], answers: Iterable[Applied | ApiError]
+) -> _Plan:
     plan = _Plan(documents)
-    answers = _validated(client, documents, keep=keep)
     for document, answer in zip(documents, answers, strict=True):
         plan.results.append(result_of(document, answer))
         if not isinstance(answer, Applied):
@@ -235,9 +241,21 @@ def _plan_warnings(client: Client, plan: _Plan, *, dry_run: bool) -> list[str]:
     warnings += _conflicts.owned_by_code(client, plan.edits)
     warnings += _conflicts.of_cron_jobs(client, plan.documents, plan.obsolete)
     if dry_run:  # Otherwise the confirmation shows these.
-        emptied = _prune.scope_warnings(plan.documents, plan.obsolete)
-        warnings += [f"warning: {text}" for text in emptied]
+        warnings += _prune.scope_warnings(plan.documents, plan.obsolete)
     return warnings
+
+
+def _foreseen(client: Client, plan: _Plan, *, move: bool) -> list[str]:
+    """The warnings that storing the jobs would print, apart from those of their outlooks."""
+    pairs = list(zip(plan.documents, plan.results, strict=True))
+    changed = (document.job for document, result in pairs if result.changed)
+    created = [document for document, result in pairs if result.created]
+    return [
+        *schedule_warnings(client, changed),
+        *foresee(client, plan.edits, move=move).warnings,
+        *_plan_warnings(client, plan, dry_run=True),
+        *_late_handovers(created, datetime.now(UTC)),
+    ]
 
 
 def _apply_plan(client: Client, plan: _Plan, *, dry_run: bool, yes: bool, keep: bool) -> _Outcome:
@@ -278,8 +296,9 @@ def _follow_up(
     _outlook.note_next_runs(plan.outlooks.next_runs(client, changed, dry_run=dry_run))
     _outlook.note_caveats(plan.outlooks)
     _stranded.note_stranded(client, edits, move=move, dry_run=dry_run)
-    for warning in warnings + missing_workers(client, jobs):
-        _output.note(warning)
+    warn(warnings)
+    for missing in missing_workers(client, jobs):
+        _output.note(missing)
 
 
 def _show_outcome(
@@ -331,6 +350,7 @@ def _note_outcome(documents: Sequence[Document], outcome: _Outcome, began: datet
 @_prune.scope_options
 @_stranded.keep_option
 @_outlook.strict_option
+@_outlook.fail_on_warning_option
 @global_options
 @pass_settings
 @click.pass_context
@@ -348,6 +368,7 @@ def diff(
     labels: Mapping[str, str],
     all_owners: bool,
     strict: bool,
+    fail_on_warning: bool,
     keep_paused_times: bool,
 ) -> None:
     """Show what `tocsin job apply` would change, including upcoming occurrences.
@@ -372,35 +393,32 @@ def diff(
         has_variables=bool(var or var_file),
     )
     read = read_jobs(settings, files, var, var_file)
-    if namespace and (var or var_file or not prune):
-        _prune.require_namespace(read.good, namespace)
+    _prune.check_namespace(read.good, namespace, prune=prune, has_variables=bool(var or var_file))
     with settings.client() as client:
         answers = list(_validated(client, read.good, keep=keep_paused_times))
         if faults := refusals(read.good, answers):
             raise BadInput(BadDocuments(faults).format_message())
         edits = [each for each in answers if isinstance(each, Applied)]
-        verbs = dict.fromkeys(_prune.returning(client, edits), "resume")
-        outlooks = Outlooks(edits)
-        outlooks.resume(verbs)
+        plan = _plan_of(client, read.good, edits)
+        verbs, outlooks = dict.fromkeys(plan.returning, "resume"), plan.outlooks
         changes = [
             change_of(client, document.job, answer, fires=outlooks.fires(document.name))
             for document, answer in zip(read.good, edits, strict=True)
             if answer.changed or answer.created or answer.job.name in verbs
         ]
         lines = [line for change in changes for line in _lines(change, verbs)]
-        obsolete = []
         if prune:
-            obsolete = _prune.plan(client, read.good, namespace, labels, all_owners=all_owners)
-        lost = _prune.count(client, obsolete)
-        for job in obsolete:
+            plan.obsolete = _prune.plan(client, read.good, namespace, labels, all_owners=all_owners)
+        lost = _prune.count(client, plan.obsolete)
+        for job in plan.obsolete:
             verbs[job.name] = "pause" if job.active_run_count else "delete"
             changes.append(Change(job.name, False, {}, {}, ((), ())))
             lines.append(f"- {job.name}{_prune.caveat(job, lost[job.name])}")
-        conflicts = _conflicts.of_cron_jobs(client, read.good, obsolete)
-        conflicts += [f"warning: {text}" for text in _prune.scope_warnings(read.good, obsolete)]
-        _stranded.note_stranded(client, edits, move=False, dry_run=True)
-        for warning in _conflicts.replaced_by_imports(client, edits) + conflicts:
-            _output.note(warning)
+        if fail_on_warning:
+            warn(_foreseen(client, plan, move=False))
+        else:
+            _stranded.note_stranded(client, edits, move=False, dry_run=True)
+            warn(_plan_warnings(client, plan, dry_run=True))
     if settings.output in ("json", "yaml"):
         _output.show_list(
             settings,
@@ -422,6 +440,8 @@ def diff(
             click.echo(_output.safe(line))
         if not changes:
             _output.note("no changes")
+    if fail_on_warning:
+        _outlook.enforce_none(outlooks)
     created = {change.name for change in changes if change.created}
     note_past((document for document in read.good if document.name in created), datetime.now(UTC))
     if strict:
@@ -585,7 +605,7 @@ def _note_folders(documents: Sequence[Document]) -> None:
 def note_past(new: Iterable[Document], now: datetime) -> None:
     """Reports new jobs that run at once, as after an export, or that missed their handover."""
     new = list(new)
-    _warn_of_late_handover(new, now)
+    warn(_late_handovers(new, now))
     names = [
         document.name
         for document in new
@@ -597,7 +617,7 @@ def note_past(new: Iterable[Document], now: datetime) -> None:
         _output.note(f"new jobs scheduled in the past run immediately: {shown}")
 
 
-def _warn_of_late_handover(new: Sequence[Document], now: datetime) -> None:
+def _late_handovers(new: Sequence[Document], now: datetime) -> Iterator[str]:
     late: dict[datetime, list[str]] = {}
     for document in new:
         starts = [each.start_time for each in document.job.schedules if not isinstance(each, At)]
@@ -609,8 +629,8 @@ def _warn_of_late_handover(new: Sequence[Document], now: datetime) -> None:
         shown = ", ".join(names[:PAST_SHOWN]) + (", ..." if len(names) > PAST_SHOWN else "")
         # Without --again, a backfill omits the times before the job was created.
         backfill = f"--again --from {instant_text(start)} --to {instant_text(now)}"
-        _output.note(
-            f"warning: the handover time {shown_instant(start)} has passed for {shown}. If the old "
+        yield (
+            f"the handover time {shown_instant(start)} has passed for {shown}. If the old "
             "scheduler is still running, stop it now. If nothing has run since then, "
             f"`tocsin job backfill JOB {backfill}` runs the times that were missed."
         )
@@ -686,7 +706,7 @@ def read_files(
 
 def with_full_names(client: Client, read: Documents) -> Documents:
     """Decides what the bare names in `after` mean, which can reveal a cycle."""
-    good = resolved(client, read.good, lambda text: _output.note(f"warning: {text}"))
+    good = resolved(client, read.good, lambda text: warn([text]))
     return replace(read, good=good, faults=[*read.faults, *cycles(good)])
 
 

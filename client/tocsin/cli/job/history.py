@@ -85,8 +85,8 @@ as_of_option = click.option(
     "--as-of",
     type=Parsed("TIME", lambda text: parse_past_time(text, "--as-of")),
     metavar="TIME",
-    help="Export the definitions of this past time from the archive: 2026-11-29T07:00Z, '2h ago', "
-    "or 14:00 in this machine's zone. Fails unless the result is complete.",
+    help="Export the definitions of this past time from the archive: 2026-11-29T07:00Z, -20m, "
+    "'2h ago', or 14:00 in this machine's zone. Fails unless the result is complete.",
 )
 
 

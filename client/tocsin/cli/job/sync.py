@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 @_stranded.move_option
 @_stranded.keep_option
 @_outlook.strict_option
+@_outlook.fail_on_warning_option
 @global_options
 @pass_settings
 def sync(
@@ -45,6 +46,7 @@ def sync(
     move_runs: bool,
     keep_paused_times: bool,
     strict: bool,
+    fail_on_warning: bool,
 ) -> None:
     """Import a worker, and make its application's jobs match its @worker.job functions.
 
@@ -72,6 +74,7 @@ def sync(
                 move_runs=move_runs,
                 keep_paused_times=keep_paused_times,
                 strict=strict,
+                fail_on_warning=fail_on_warning,
             )
         except SyncError as error:
             for refusal in error.refusals:

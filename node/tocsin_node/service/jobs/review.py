@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from itertools import chain, islice
 
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 from tocsin import _scripts
 from tocsin._specs import job_merging as merging
 from tocsin._specs.payload import check_built_in
+from tocsin._specs.times import shown_duration
 from tocsin.v1 import job_pb2
 from tocsin.workers.http_payload import HttpPayload
 from tocsin_node import admission
@@ -23,6 +25,7 @@ from tocsin_node.core.model import (
     CONCURRENT,
     DAY_MS,
     DEFAULT_NAMESPACE,
+    SECOND_MS,
     JobSpec,
     KeyState,
     Need,
@@ -36,6 +39,7 @@ from tocsin_node.core.rules.by_request import updating
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import gaps
+from tocsin_node.planning.longest_wait import Waits
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
 from tocsin_node.planning.returning import Returns
@@ -98,6 +102,7 @@ class Review:
         before = None if stored is None else stored.template
         found = [*self._of_merging(name, written, spec), *self._of_after(written, spec, before)]
         found += self._of_start(name, spec, before)
+        found += self._of_success_window(name, spec)
         found += (*_of_payload(written, spec), *self._of_bare_names(name, written))
         schema = self.state.schema if self.knows_stored else max(_scripts.SCHEMAS.values())
         earlier = stored.spec if stored else None
@@ -144,6 +149,26 @@ class Review:
                     f"its first time, {at}, has already passed and gets no run; to give it one, "
                     f"run: tocsin job backfill {name} --from {at} --to {at} --again"
                 )
+
+    def _of_success_window(self, name: str, spec: JobSpec) -> Iterator[str]:
+        """A window that equals the wait is too short as well, because runs vary in length."""
+        window_ms = spec.must_succeed_within_ms
+        if not window_ms or spec.after or not (spec.schedules or spec.fixed_delay_ms):
+            return
+        named = filter(None, map(self.state.calendars.get, spec.exclusions))
+        calendars = [each.spec for each in named]
+        try:
+            waits = Waits(self._timeline(name, spec), calendars, self.now_ms)
+            wait_ms = waits.longest_ms(at_least_ms=window_ms)
+        except BadSchedule:
+            return
+        if wait_ms >= window_ms:
+            wait = shown_duration(timedelta(seconds=wait_ms // SECOND_MS))
+            yield (
+                f"it waits up to {wait} for its next run, so must_succeed_within raises an alert "
+                "although no run fails; make it longer than that wait and a run, or use "
+                "finish_within"
+            )
 
     def _of_bare_names(self, name: str, written: job_pb2.Job) -> Iterator[str]:
         """A bare name in `after` means a job in `default`, unlike one in `needs`."""

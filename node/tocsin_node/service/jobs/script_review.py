@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from typing import Any
 
 from tocsin import _scripts
-from tocsin.workers.shell_mistakes import compresses_failures, mistakes
+from tocsin.workers.shell_mistakes import compresses_failures, hides_sql_errors, mistakes
 from tocsin_node.core.model import JobSpec, ScheduleKind
 
 _CALLS_DATE = re.compile(r"(?:^|[(`;&|])[ \t]{0,8}(?:/usr)?(?:/bin/)?date\b(?! +(-u|--utc))", re.M)
@@ -64,6 +65,7 @@ def warnings(spec: JobSpec, before: JobSpec | None, *, schema: int) -> Iterator[
             "its command pipes into a compressor, and so succeeds even if the program before it "
             "fails; use bash with pipefail, as in shell: /bin/bash -eo pipefail"
         )
+    yield from _of_psql(members)
     zones = {each.time_zone for each in spec.schedules if each.kind is ScheduleKind.CRON} - {"UTC"}
     names_zone = re.search(rb'\bTZ["=]', spec.payload) if is_new and zones else True
     if not names_zone and _CALLS_DATE.search(members["command"], 0, _scripts.EXAMINED_CHARS_MAX):
@@ -71,3 +73,16 @@ def warnings(spec: JobSpec, before: JobSpec | None, *, schema: int) -> Iterator[
             f"its schedule is in {min(zones)}, but date uses the zone of the worker's host; if "
             f"that differs, set the variable TZ={min(zones)} for the job"
         )
+
+
+def _of_psql(members: dict[str, Any]) -> Iterator[str]:
+    scripts = {"command": members}
+    if isinstance(listing := members.get("parts_command"), str):
+        shebang = _scripts.shebang_for(listing)
+        scripts["parts_command"] = members | {"command": listing, "shebang": shebang}
+    for key, script in scripts.items():
+        if hides_sql_errors(script):
+            yield (
+                f"its {key} gives psql a script, and psql exits with 0 even if a statement fails; "
+                "add -v ON_ERROR_STOP=1"
+            )
