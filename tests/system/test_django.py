@@ -234,7 +234,7 @@ def test_the_example_runs_and_is_redeployed(deployed):
     project.manage("makemigrations", "--check", "--dry-run")
     project.manage("tocsin_sync", "--dry-run")
     assert names(client) == {"foreign"}
-    project.manage("tocsin_sync")
+    project.manage("tocsin_sync", "--fail-on-warning")
     first = {"foreign", "count_orders", "count_unconfirmed", "confirm_order"}
     assert names(client) == first
     with project.worker():
@@ -255,6 +255,8 @@ def test_the_example_runs_and_is_redeployed(deployed):
     added = '@worker.job(every="1s")\ndef heartbeat() -> None: ...\n\n\n'
     new = (old[:start] + added + old[end:]).replace("def count_orders", "def total_orders")
     project.jobs.write_text(new)
+    assert "cannot take" in project.manage("tocsin_sync", "--fail-on-warning", code=1)
+    assert names(client) == first
     report = project.manage("tocsin_sync")
     for run in waiting:
         assert run.job in report

@@ -203,6 +203,7 @@ async def test_a_bad_deploy_is_found_and_undone(web, monkeypatch):
         assert b"<ins>+ command: bad &lt;b&gt;</ins>" in (await web.http(path)).content
     assert b"by deploy" in (await web.http("/jobs/blue/pruned")).content
     await tocsin(web, f"job export blue/added --as-of {time}", code=3)
+    assert "there was no job" in await tocsin(web, "job export blue/added --as-of -20m", code=3)
 
     warning, old = (await tocsin(web, f"job export blue/ --as-of {time}", user=user)).split("\n", 1)
     assert warning.endswith("blue/added")
