@@ -125,7 +125,7 @@ async def test_a_handler_is_not_called_if_its_job_disagrees_about_parts():
     worker.add_handler("without", calls.append)
     worker.add_handler("with", calls.append, parts=lambda: ["a"])
     done = await run_once(worker, handler="without", parts={"listed": True})
-    assert (done.error.kind, len(done.listing.attempts)) == ("listing-missing", 2)
+    assert (done.listing.state, done.listing.attempt_count) == ("PENDING", 0)
     done = await run_once(worker, handler="with")
     assert done.parent.attempts[-1].error.kind == "parts-missing"
     assert calls == []

@@ -4,10 +4,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tocsin import After, Cron, Job, Notify, Permanent, Snooze, Worker
+from tocsin import After, Cron, Job, Notify, Permanent, Snooze, Worker, _parts
 from tocsin.errors import InvalidArgument
 from tocsin.testing import Cluster
-from tocsin.worker import _identity
 
 pytestmark = pytest.mark.slow
 
@@ -182,13 +181,13 @@ async def test_skipping_held_work_includes_parts_that_are_being_listed(b):
 async def test_an_older_worker_gets_no_child_and_the_job_says_why(unserved, monkeypatch):
     b = unserved
     with monkeypatch.context() as older:
-        older.setattr(_identity, "FEATURES", ("params", "fan-out"))
+        older.setattr(_parts, "FEATURE", "unknown")
         await b.serve()
     await b.job("bill", parts=LISTED, overlap_policy="ALLOW")
     run = await b.client.trigger("bill")
     await b.client.trigger("bill", only=["z"])
     assert await b.advance() == []
-    why = "supports listed-parts; upgrade one"
+    why = "can list its parts; they may have older code"
     assert why in (await b.client.get_run(f"{run.name}@_list")).state_reason
     assert why in (await b.client.get_run(run.name)).state_reason
     assert why in str(await b.client.get_job("bill"))

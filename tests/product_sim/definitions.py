@@ -136,6 +136,8 @@ def _consistent(job):
         job = replace(job, start_deadline=None)
     if job.each_host:
         job = replace(job, max_concurrent_runs=0)
+    if not job.is_listed:
+        job = replace(job, min_parts=0)
     return job
 
 
@@ -192,7 +194,9 @@ def parts(sim, job):
 def listed_parts(sim, job):
     """Takes the place of `parts` in some swarm seeds."""
     fixed = parts(sim, job)
-    return fixed if sim.rng.random() < 0.15 else fixed | {"parts": (LISTING,)}
+    if sim.rng.random() < 0.15:
+        return fixed
+    return fixed | {"parts": (LISTING,), "min_parts": sim.rng.choice((0, 0, 0, 1, 2))}
 
 
 def each_host(sim, job):

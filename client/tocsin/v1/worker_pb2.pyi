@@ -363,6 +363,7 @@ class Hello(_message.Message):
     READS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
     FORGOTTEN_TOKEN_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
+    LISTING_HANDLERS_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     READS_SHARDS_FIELD_NUMBER: _builtins.int
     READS_PACE_FIELD_NUMBER: _builtins.int
@@ -435,6 +436,12 @@ class Hello(_message.Message):
         """
 
     @_builtins.property
+    def listing_handlers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With the feature `listed-parts`, those of `handlers` that can list parts. The others get no child
+        of a run with listed parts. Default: all of them, so leave out the feature if none can.
+        """
+
+    @_builtins.property
     def fleet_return(self) -> _duration_pb2.Duration:
         """The `Pace.fleet_return` of the previous session, if it had one. At most 160 seconds are used."""
 
@@ -455,6 +462,7 @@ class Hello(_message.Message):
         reads_confirmations: _builtins.bool = ...,
         forgotten_token: _builtins.int = ...,
         features: _abc.Iterable[_builtins.str] | None = ...,
+        listing_handlers: _abc.Iterable[_builtins.str] | None = ...,
         host: _builtins.str = ...,
         reads_shards: _builtins.bool = ...,
         reads_pace: _builtins.bool = ...,
@@ -465,7 +473,7 @@ class Hello(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "prefetches", b"prefetches", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_ready_in", b"reads_ready_in", "reads_shards", b"reads_shards", "reads_standbys", b"reads_standbys", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "listing_handlers", b"listing_handlers", "prefetches", b"prefetches", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_ready_in", b"reads_ready_in", "reads_shards", b"reads_shards", "reads_standbys", b"reads_standbys", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

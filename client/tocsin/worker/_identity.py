@@ -10,10 +10,10 @@ from tocsin.v1 import worker_pb2
 from tocsin.worker._lease import Key, LeaseTable
 from tocsin.worker._reports import wire_lease
 
-# The optional features that this worker supports.
+# The optional features that this worker supports, whatever its handlers are.
 FEATURES = (
     *("params", "fan-out", "http-services", "http-services-2", "http-services-3"),
-    *("scripts", "scripts-2", "shell-snooze", _parts.FEATURE),
+    *("scripts", "scripts-2", "shell-snooze"),
 )
 
 
@@ -30,6 +30,7 @@ class Identity:
     sdk: str
     host: str = ""
     prefetches: bool = False
+    listing_handlers: Sequence[str] = ()  # those that have a `parts` function
     proxy_connections: int | None = None  # not sent; see `Worker`
 
     def hello(
@@ -54,7 +55,8 @@ class Identity:
             reads_standbys=True,
             reads_ready_in=True,
             prefetches=self.prefetches,
-            features=FEATURES,
+            features=(*FEATURES, _parts.FEATURE) if self.listing_handlers else FEATURES,
+            listing_handlers=self.listing_handlers,
             forgotten_token=forgotten_token,
         )
 

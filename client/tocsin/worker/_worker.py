@@ -694,6 +694,7 @@ class Worker(Application):
             instance_id=new_request_id(),
             queues=self.queues,
             handlers=sorted(self._handlers),
+            listing_handlers=[name for name, each in self._handlers.items() if each.parts],
             slots=self.slots,
             labels=self.labels,
             host=self.host or "",

@@ -84,7 +84,7 @@ class Failures(Check):
             assert failed, f"{run} failed, but none of its children did"
         elif kind == "parts-over-quota":
             assert self.sim.limits_payloads, f"no quota applies to {run}"
-        elif kind == "parts-invalid":
+        elif kind in ("parts-invalid", "parts-too-few"):
             assert run.is_listing, f"{run} has no list"
         elif kind == "host-absent":
             is_served = run.shown.part_name in site.hosts_of(run.definition.queue)

@@ -1,4 +1,4 @@
-"""Swarm seeds whose jobs list their parts, with late lists, full quotas and older workers."""
+"""Swarm seeds whose jobs list their parts, with late lists, full quotas and older code."""
 
 import asyncio
 import random
@@ -9,6 +9,7 @@ from tests.product_sim.actions import runs
 from tests.product_sim.checks.check import Check
 from tests.product_sim.swarm import actions, handlers
 from tests.product_sim.swarm.lists import Lists
+from tests.scheduler_sim.workers import HANDLERS
 from tocsin import Permanent
 from tocsin.worker._identity import Identity
 
@@ -26,6 +27,10 @@ def in_some_seeds(kind, seed):
     return type(kind.__name__, (Listing, kind), {"usual_checks": checks})
 
 
+def in_definitions():
+    return mock.patch.dict(definitions.FEATURES_BY_NAME, parts=definitions.listed_parts)
+
+
 class Listing:
     """A mixin for `Swarm`."""
 
@@ -41,6 +46,9 @@ class Listing:
         self.limits_payloads = actions.fill_payload_quota in self.actions
         self.rolled_back_until = 0.0
         self.is_older = {}  # by worker id
+        # A rollback brings back these handlers without their listings, or else an older release.
+        self._outdated = rng.choice(((), HANDLERS[:1], HANDLERS[1:], HANDLERS))
+        self.old_code = set()  # of worker id and handler
         self.late_until = 0.0
         self._lists_late = rng.random() < 0.25
         if self._lists_late:  # Another worker then lists again before the first one reports.
@@ -61,17 +69,23 @@ class Listing:
 
         def hello(identity, *args, **kwargs):
             frame = usual_hello(identity, *args, **kwargs)
-            is_rolled_back = self.world.now < self.rolled_back_until
+            is_rolled_back = self.world.now < self.rolled_back_until and not self._outdated
             if self.is_older.setdefault(identity.worker_id, is_rolled_back):
                 frame.features.remove("listed-parts")
+                frame.ClearField("listing_handlers")
             return frame
 
         with (
-            mock.patch.dict(definitions.FEATURES_BY_NAME, parts=definitions.listed_parts),
+            in_definitions(),
             mock.patch.object(Identity, "hello", hello),
-            self.lists.in_workers(lambda _: self.faulty),
+            self.lists.in_workers(lambda _: self.faulty, self._draws_old_code),
         ):
             return super().play(script)
+
+    def _draws_old_code(self, worker_id, handler):
+        if handler in self._outdated and self.world.now < self.rolled_back_until:
+            self.old_code.add((worker_id, handler))
+        return (worker_id, handler) in self.old_code
 
 
 async def fail_one_part(sim, worker, context):
@@ -92,11 +106,12 @@ async def await_late_report(sim, worker, context):
 
 
 def roll_back_worker(sim):
-    """For some seconds, new workers have a release from before listed parts."""
+    """For some seconds, new workers have a release or handlers from before listed parts."""
 
     def upgrade():
         for worker in list(sim.workers):
-            if sim.is_older.get(worker.id):
+            has_old_code = any((worker.id, name) in sim.old_code for name in HANDLERS)
+            if has_old_code or sim.is_older.get(worker.id):
                 worker.kill(silent=False)
 
     if sim.workers:
@@ -118,9 +133,13 @@ class ListedParts(Check):
         self.created(run)
         if run.definition.is_listed and (lease := run.shown.lease):
             assert not self.sim.is_older[lease.worker_id], f"an older worker got {run}"
+            taker = lease.worker_id, run.shown.template.handler
+            assert taker not in self.sim.old_code, f"a handler without a listing got {run}"
 
     def called(self, run, call):
         if call.definition.is_listed:
+            caller = call.context.worker_id, call.context.handler
+            assert caller not in self.sim.old_code, f"old code did the whole job for {run}"
             self.sim.lists.called(call.context)
 
     def tick(self):

@@ -38,8 +38,8 @@ class Lists:
 
     # From workers
 
-    def in_workers(self, may_be_invalid):
-        """Gives each worker a listing function, which first behaves as its handler does."""
+    def in_workers(self, may_be_invalid, has_old_code=lambda worker, handler: False):
+        """Gives each handler a listing function, which first behaves as the handler does."""
         add_handler = Worker.add_handler
 
         def add(worker, name, handler, **options):
@@ -50,20 +50,25 @@ class Lists:
 
             async def list_parts(ctx, payload):
                 await handler(ctx, payload)
-                names = self._draw(may_be_invalid(ctx))
+                names = self._draw(may_be_invalid(ctx), self._min_parts(ctx.run))
                 self._returned[ctx.run, ctx.fencing_token] = names
                 return names
 
-            if name in HANDLERS:
+            if name in HANDLERS and not has_old_code(worker.worker_id, name):
                 add_handler(worker, name, handle, parts=list_parts, **options)
             else:
                 add_handler(worker, name, handler, **options)
 
         return mock.patch.object(Worker, "add_handler", add)
 
-    def _draw(self, may_be_invalid):
+    def _min_parts(self, listing):
+        parent = self.parents.get(listing.partition("@")[0])
+        return parent.shown.template.fan_out.min_parts if parent else 0
+
+    def _draw(self, may_be_invalid, min_parts):
         rng = self._rng
-        names = rng.sample(LISTED_NAMES, rng.choice((0, 1, 1, 2, 2, 3, 5)))
+        count = rng.choice((0, 1, 1, 2, 2, 3, 5))
+        names = rng.sample(LISTED_NAMES, count if may_be_invalid else max(count, min_parts))
         if rng.random() < 0.2:
             names += names[:2]
         if may_be_invalid and rng.random() < 0.1:
@@ -109,12 +114,16 @@ class Lists:
         attempt = shown.name, shown.last_token
         if shown.reason.startswith("parts-invalid"):
             assert BAD_NAME in self._returned[attempt], f"{shown.name} had a valid list"
+        least = shown.template.fan_out.min_parts
+        if shown.reason.startswith("parts-too-few"):
+            assert len(set(self._returned[attempt])) < least, f"{shown.name} had enough names"
         if shown.state != "SUCCEEDED":
             return
         assert attempt in self._returned, f"{shown.name} succeeded, but its live attempt did not"
         if part == LISTING:
             names = self._returned[attempt]
             assert BAD_NAME not in names, f"{shown.name} succeeded with {names}"
+            assert len(set(names)) >= least, f"{shown.name} needs {least} names, but has {names}"
             if parent.shown.cancel_requested or parent.shown.origin.key_state.name == "REPLACED":
                 return
             parent.names = list(dict.fromkeys(names))

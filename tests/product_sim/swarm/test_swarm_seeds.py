@@ -1,5 +1,6 @@
 """A few fixed swarm seeds, and what seeds can draw. `make chaos SIM=swarm` searches new ones."""
 
+from contextlib import nullcontext
 from dataclasses import fields
 from itertools import chain
 
@@ -7,7 +8,7 @@ import pytest
 
 from tests.product_sim import definitions
 from tests.product_sim.actions import ACTIONS
-from tests.product_sim.swarm import finishing
+from tests.product_sim.swarm import finishing, listed_parts
 from tests.product_sim.swarm.handlers import HANDLERS
 from tests.product_sim.swarm.seeds import ACTION_GROUPS, Swarm, play
 from tocsin.types import Job
@@ -47,8 +48,10 @@ def test_every_job_field_is_edited_or_has_a_reason():
     edited = set()
     for seed in range(300):
         sim = finishing.in_some_seeds(Swarm, seed)(seed, (), False)
-        old = definitions.new(sim, sim.jobs[-1])
-        for new in definitions.edited(sim, old), definitions.new(sim, old.name):
+        with listed_parts.in_definitions() if listed_parts.is_drawn(seed) else nullcontext():
+            old = definitions.new(sim, sim.jobs[-1])
+            others = definitions.edited(sim, old), definitions.new(sim, old.name)
+        for new in others:
             names = (each.name for each in fields(Job))
             edited.update(name for name in names if getattr(old, name) != getattr(new, name))
     stored = (*TRAITS, *FanOut.__struct_fields__)

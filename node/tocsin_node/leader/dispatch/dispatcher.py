@@ -204,6 +204,17 @@ class Dispatcher(LeaderLoop):
             is_early=is_early,
         )
 
+    def why_parts_are_unserved(self, parent: Run) -> str:
+        """Explains why no worker takes a run's listed parts; "" if one may, or if none waits."""
+        family, own = parent.stage.family, self._replica.state.run_indexes[parent.job].children
+        if family is None or own is None or family.unfinished <= own.leased:
+            return ""
+        if not self.started or self.sessions.returns.awaits_fleet():
+            return ""
+        queue, handler = parent.template.queue, parent.template.handler
+        offering = self.sessions.serving(queue, handler)
+        return explain.unserved(queue, handler, features.of_listed(handler), offering)
+
     # -- the loop ----------------------------------------------------------------------------------
 
     def start(self, term: int) -> None:

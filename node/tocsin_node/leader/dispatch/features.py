@@ -11,6 +11,7 @@ shortcut does not check the worker's features.
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterable
 
 import msgspec
 
@@ -24,6 +25,9 @@ LISTED_PARTS = "listed-parts"
 # The feature "host:NAME" means that a worker runs on the host NAME. Only the leader adds this
 # feature to a session. It is ignored if a worker lists it in its Hello frame.
 HOST_PREFIX = "host:"
+# The feature "lists:NAME" means that a worker's handler NAME can list parts. Any other handler may
+# be older code, which would do the whole job for each part. The leader adds this feature too.
+_LISTS_PREFIX = "lists:"
 HOST_QUEUES_MAX = 16  # most queues that a worker with a host name may serve
 BY_HANDLER = {
     _http_features.HANDLER: (_http_features.EXAMINED_KEYS, _http_features.features),
@@ -37,10 +41,27 @@ def host_feature(host: str) -> str:
     return HOST_PREFIX + host
 
 
+def listing_feature(handler: str) -> str:
+    return _LISTS_PREFIX + handler
+
+
+def of_worker(named: Iterable[str], listing_handlers: Iterable[str]) -> frozenset[str]:
+    """The features of a worker that has not joined a roster, given those in its Hello frame."""
+    own = frozenset(name for name in named if not name.startswith((HOST_PREFIX, _LISTS_PREFIX)))
+    if LISTED_PARTS not in own:
+        return own
+    return own.union(map(listing_feature, listing_handlers))
+
+
+def of_listed(handler: str) -> Features:
+    """The worker features that a listing and its parts require."""
+    return LISTED_PARTS, listing_feature(handler)
+
+
 def of_child(run: Run) -> Features:
     """The worker features that a child run requires. A required host comes last."""
     if run.template.is_listed:
-        return (LISTED_PARTS,)
+        return of_listed(run.template.handler)
     child = run.origin.child
     return (FAN_OUT, HOST_PREFIX + child.host) if child and child.host else (FAN_OUT,)
 

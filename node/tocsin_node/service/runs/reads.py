@@ -190,8 +190,11 @@ class RunReads(ServiceBase):
         self.refuse_undone(0)
         return context.caller.narrow(parent), wanted, page
 
-    def _why_unlisted(self, parent: Run, sees: Sees | None) -> str:
-        """Explains why a started parent's listing waits; "" if it does not."""
+    def _why_children_wait(self, parent: Run, sees: Sees | None) -> str:
+        """Explains why a started parent's listing waits, or no worker takes its listed parts."""
+        if not parent.lacks_list:
+            why = self._dispatcher.why_parts_are_unserved(parent)
+            return f"its parts wait: {why}" if why else ""
         listing = self._replica.state.runs.get(parent.name + CHILD_MARK + LISTING)
         why = "" if listing is None else self._dispatcher.explain(listing, sees)
         return f"its listing waits: {why}" if why else ""
@@ -202,8 +205,8 @@ class RunReads(ServiceBase):
         progress = 0.0
         if run.state is RunState.LEASED:
             progress = self._dispatcher.progress.get(run.name, 0.0)
-            if run.is_parent and run.lacks_list and not run.cancel_requested:
-                waits_for = self._why_unlisted(run, sees)
+            if run.is_parent and run.template.is_listed and not run.cancel_requested:
+                waits_for = self._why_children_wait(run, sees)
         proto = _convert.run(self._replica.state, run, waits_for=waits_for, progress=progress)
         if run.state is RunState.PENDING and run.origin.is_deferred:
             proto.deferred = run.ready_time_ms > self._replica.clock.now_ms()

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import Violations
 from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED
-from tocsin_node.leader.dispatch.features import HOST_PREFIX, HOST_QUEUES_MAX
+from tocsin_node.leader.dispatch.features import HOST_QUEUES_MAX, of_worker
 from tocsin_node.leader.dispatch.sessions import Session, WorkerStream
 from tocsin_node.service.access import leases as ownership
 from tocsin_node.service.access.caller import Caller, Role
@@ -58,6 +58,9 @@ def session_of(
     else:
         for name in hello.features:
             check_name(faults, "hello.features", name)
+    listing = hello.listing_handlers
+    if len(listing) > len(handlers) or not set(listing).issubset(handlers):
+        faults.add("hello.listing_handlers", "must name only handlers in hello.handlers, once each")
     if hello.host and not CHILD_NAME.fullmatch(hello.host):
         faults.expected("hello.host", hello.host, CHILD_NAME_ALLOWED)
     if hello.host and len(queues) > HOST_QUEUES_MAX:
@@ -79,7 +82,7 @@ def session_of(
         sdk=hello.sdk,
         labels=dict(hello.labels),
         stream=stream,
-        features=frozenset(name for name in hello.features if not name.startswith(HOST_PREFIX)),
+        features=of_worker(hello.features, hello.listing_handlers or handlers),
         host=hello.host,
         reads_shards=hello.reads_shards,
         reads_pace=hello.reads_pace,
