@@ -194,7 +194,9 @@ class History:
 
     def _recreated(self, shown):
         """repair.md: an evicted run can return under its old name, which counts as its retry."""
-        if shown.origin.child or not self.asked(shown.name, "repair_undone", "dismiss"):
+        # The repair of a period creates its runs after its reply.
+        is_asked = self.repairs or self.asked(shown.name, "repair_undone", "dismiss")
+        if shown.origin.child or not is_asked:
             return None
         earlier = reversed(self._lives[shown.job].runs)
         if run := next((each for each in earlier if each.name == shown.name), None):
