@@ -15,6 +15,7 @@ MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos containers hosts k
 CLIENT_SUITE := $(addprefix tests/,apps cli client crontab features imports inputs testing tracing worker workers)
 # It follows five minutes of a real schedule, so `make chaos` runs it.
 LONG_HANDOVER := tests/kubernetes/test_handover.py::test_100_cron_jobs_are_handed_over_and_back
+JAVASCRIPT_API := examples/javascript/tocsin-worker/src/api.json
 NEWEST_PYTHON := 3.15.0
 # The counts of `make cost` include the standard library, so they depend on the exact version.
 COST_PYTHON := 3.11.17
@@ -117,10 +118,11 @@ check-javascript: .tools/interop/.installed .tools/biome/.installed ## format, l
 	.tools/typescript/node_modules/.bin/tsc --project examples/javascript/tocsin-worker
 
 # Fails if the committed stubs differ from those generated from proto/.
-check-stubs: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
+check-stubs: .venv/.installed .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
 	rm -rf build/stubs
 	scripts/generate_stubs.sh build/stubs
 	@diff -r -x __pycache__ -x __init__.py build/stubs/tocsin/v1 client/tocsin/v1 \
+	  && $(BIN)/python scripts/generate_javascript_api.py | diff - $(JAVASCRIPT_API) \
 	  || { echo 'the stubs are out of date: run make proto' >&2; exit 1; }
 
 # The client, the CLI and workers, with every dependency at its lower bound, against a real node.
@@ -142,8 +144,9 @@ check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.inst
 	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-pydantic/lib/*/site-packages)" \
 	  $(BIN)/python -m pytest -q --tier=quick tests/apps/test_arguments.py tests/apps/test_generated_arguments.py
 
-proto: .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## regenerate the gRPC stubs
+proto: .venv/.installed .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## regenerate the gRPC stubs, also those of the JavaScript worker
 	scripts/generate_stubs.sh client
+	$(BIN)/python scripts/generate_javascript_api.py > $(JAVASCRIPT_API)
 
 # It borrows the packages of .venv, which saves installing and compiling them again.
 cost: .venv/.installed .tools/python-$(COST_PYTHON)/.installed ## check the calls and bytecodes per run against their budgets; ARGS=--update stores them; needs micromamba

@@ -8,7 +8,6 @@ version=$(sed -n 's/^  "version": "\(.*\)",$/\1/p' "$source/package.json")
 staging=$(mktemp -d)
 trap 'rm -rf "$staging"' EXIT
 
-mkdir -p "$1" "$staging/package/proto"
+mkdir -p "$1" "$staging/package"
 cp -R "$source/package.json" "$source/src" LICENSE "$staging/package"
-cp -R proto/google proto/tocsin "$staging/package/proto"
 tar -czf "$1/tocsin-worker-$version.tgz" -C "$staging" package

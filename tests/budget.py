@@ -45,8 +45,8 @@ OUTSIDE_SYSTEMS = (
     "imports/test_celery.py",
     "interop/test_javascript.py::test_a_javascript_client_follows_the_leader_and_misses_no_run",
     "interop/test_javascript.py::test_a_javascript_worker_runs_jobs_through_a_failover_and_drains",
-    "interop/test_javascript.py::test_a_javascript_worker_starts_only_confirmed_leases_and_stops_expired_ones",
     "interop/test_javascript.py::test_the_manual_shows_the_code_that_is_tested",
+    "interop/test_worker_failures.py::test_in_a_drain_only_a_handler_that_saw_the_signal_and_gave_up_fails",
     "kubernetes/test_chart.py::test_each_pod_gets_only_its_own_keys",
     "kubernetes/test_chart.py::test_the_chart_agrees_with_the_plain_manifests",
     "kubernetes/test_chart.py::test_the_chart_installs_upgrades_and_rolls_back",
@@ -58,6 +58,7 @@ OUTSIDE_SYSTEMS = (
     "system/test_paging_rules.py",
     "system/test_postgres.py",
     "system/test_systemd_import.py",
+    "worker/test_protocol.py",
     "workers/test_http_servers.py",
 )
 ESSENTIAL = (*FAULTS_ON_REAL_PROCESSES, *UPGRADE, *OUTSIDE_SYSTEMS)

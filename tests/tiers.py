@@ -198,6 +198,7 @@ BROAD_FILES = (
     "web/test_undone_list.py",
     "worker/test_guest.py",
     "worker/test_handlers.py",
+    "worker/test_protocol.py",
     "worker/test_untold.py",
     "workers/test_http_oauth2.py",
     "workers/test_http_outcome.py",

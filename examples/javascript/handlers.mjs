@@ -7,3 +7,12 @@ export const greet = async ({ name, wait_ms: waitMs = 0 }, { signal }) => {
   await sleep(waitMs, null, { signal });
   return { greeting: `Hello, ${name}` };
 };
+
+// A return is a success, so a loop must throw to stop early.
+export const greetAll = async ({ names, wait_ms: waitMs = 0 }, { signal, log }) => {
+  for (const name of names) {
+    signal.throwIfAborted();
+    log(`Hello, ${name}`);
+    await sleep(waitMs);
+  }
+};

@@ -71,6 +71,8 @@ def test_the_dependencies_take_under_20_mb():
 def test_the_page_shows_the_code_of_the_example():
     (text,) = texts("js")
     assert text in (EXAMPLE / "service.mjs").read_text()
+    (text,) = texts("js", "javascript")
+    assert text in (EXAMPLE / "handlers.mjs").read_text()
 
 
 @pytest.mark.parametrize(
@@ -84,7 +86,6 @@ def test_the_page_shows_the_code_of_the_example():
         ("--max-stuck=0", "expected 1 to 10000"),
         ("--drain-timeout=20", "expected 0s to 30d"),
         ("--drain-timeout=31d", "expected 0s to 30d"),
-        ("--protos=.", "lacks tocsin/v1/worker.proto"),
     ],
 )
 def test_the_worker_refuses_a_bad_option(tmp_path, option, message):

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import base64
-import os
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import grpc
 import pytest
-from google.protobuf import json_format
 
 from tests.docs.pages import block
 from tests.support.cluster import running
@@ -27,7 +23,6 @@ from tests.support.javascript import (
 from tests.support.released import V0_7, V0_8, extract
 from tocsin import Job, RetryPolicy
 from tocsin._transport.cluster_file import endpoints
-from tocsin.v1 import worker_pb2, worker_pb2_grpc
 
 HERE = Path(__file__).parent
 
@@ -122,72 +117,6 @@ async def _run_jobs_through_a_failover(tmp_path, example):
             await client.drain_worker(worker.worker_id, deadline=timedelta(seconds=0.5))
             assert (await long.wait()).attempts[-1].error.kind == "draining"
             assert await process.wait() == 0
-
-
-class _ScriptedLeader(worker_pb2_grpc.WorkerServiceServicer):
-    """Lets a test read and write the frames of a session."""
-
-    def __init__(self):
-        self.incoming, self.outgoing = asyncio.Queue(), asyncio.Queue()
-
-    async def Session(self, requests, context):  # noqa: N802 - the name of the RPC
-        async def read():
-            async for frame in requests:
-                self.incoming.put_nowait(frame)
-
-        reader = asyncio.create_task(read())
-        try:
-            while frame := await self.outgoing.get():
-                yield frame
-        finally:
-            reader.cancel()
-
-    def send(self, **frame):
-        self.outgoing.put_nowait(json_format.ParseDict(frame, worker_pb2.SessionResponse()))
-
-    async def receive(self, kind):
-        """The next frame of this kind. Skips heartbeats that name no lease."""
-        while True:
-            frame = await self.incoming.get()
-            if frame.HasField(kind) and (kind != "heartbeat" or frame.heartbeat.items):
-                return getattr(frame, kind)
-
-
-async def test_a_javascript_worker_starts_only_confirmed_leases_and_stops_expired_ones():
-    leader, server = _ScriptedLeader(), grpc.aio.server()
-    worker_pb2_grpc.add_WorkerServiceServicer_to_server(leader, server)
-    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
-    await server.start()
-    a, b = ({"run": run, "attempt": 1, "fencing_token": 7} for run in "ab")
-    item = {
-        "handler": "greet",
-        "payload": base64.b64encode(Job.json(name="Ada", wait_ms=600_000)).decode(),
-        "lease_duration": "2s",
-        "attempt_timeout": "600s",
-    }
-    try:
-        async with (
-            asyncio.timeout(PATIENCE_S),
-            example_worker([address], {"PATH": os.environ["PATH"]}) as (_, lines),
-        ):
-            assert (await leader.receive("hello")).features == ["params"]
-            leader.send(welcome={"heartbeat_interval": "1s", "incarnation": "first"})
-            leader.send(assignments={"seq": 1, "items": [item | {"lease": x} for x in (a, b)]})
-            leader.send(heartbeat_ack={"seq": (await leader.receive("heartbeat")).seq, "lost": [a]})
-            assert await anext(line["started"] async for line in lines if "started" in line) == "b"
-            (report,) = (await leader.receive("completions")).items
-            assert (report.lease.run, report.released) == ("a", True)
-
-            (report,) = (
-                await leader.receive("completions")
-            ).items  # no later heartbeat is answered
-            assert (report.lease.run, report.error.kind) == ("b", "lease-lost")
-
-            leader.outgoing.put_nowait(None)
-            hello = await leader.receive("hello")
-            assert ([lease.run for lease in hello.held], hello.incarnation) == (["a", "b"], "first")
-    finally:
-        await server.stop(None)
 
 
 async def _runs(lines: AsyncIterator[dict[str, str]], count: int) -> list[str]:

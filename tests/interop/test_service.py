@@ -23,8 +23,10 @@ SERVICE = r"""
 const { once } = require('node:events');
 const { startWorker } = require('tocsin-worker');
 const print = (event) => console.log(JSON.stringify(event));
-const hooks = () => [process.stdout.write, process.stderr.write, console.log, process.exitCode,
-  ...['SIGTERM', 'SIGINT', 'unhandledRejection'].map((name) => process.listenerCount(name))];
+const hooks = () => [process.stdout.write, process.stderr.write, console.log,
+  process.exitCode, process.exit,
+  ...['SIGTERM', 'SIGINT', 'unhandledRejection', 'uncaughtException', 'uncaughtExceptionMonitor']
+    .map((name) => process.listenerCount(name))];
 const before = hooks();
 const isUntouched = () => hooks().every((each, at) => each === before[at]);
 const handlers = {

@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import json
 import os
+import re
 import signal
 from datetime import timedelta
 
@@ -19,6 +21,11 @@ pytestmark = needs_node
 
 HANDLERS = r"""
 function connect() { return Object.assign(new Error('refused'), { password: 'hunter2' }); }
+const fs = require('node:fs');
+const { setTimeout: sleep } = require('node:timers/promises');
+const { exit } = process;
+const forever = new Promise(() => {});
+const aborted = (signal) => new Promise((done) => signal.addEventListener('abort', done));
 const cycle = new Error('again');
 cycle.cause = cycle;
 module.exports = {
@@ -28,7 +35,6 @@ module.exports = {
   bare() { throw Object.create(null); },
   nothing() { throw null; },
   surrogate() { throw { name: 7, message: '\ud83d' }; },
-  bigint: () => ({ count: 1n }),
   circular: () => cycle,
   callable: () => connect,
   huge: () => 'x'.repeat(5e6),
@@ -38,13 +44,42 @@ module.exports = {
   bystander: () => new Promise((done) => process.once('SIGUSR2', done)),
   hang: () => new Promise(() => {}),
   obey: (_, { signal }) => new Promise((_, fail) => { signal.onabort = fail; }),
+  async forgetful() { (async () => { throw connect(); })(); },
+  callback(_, { signal, log }) {
+    log('before');
+    setTimeout(() => { throw connect(); });
+    return sleep(1e6, null, { signal });
+  },
+  pipe(_, { log }) { log('before'); fs.createReadStream('missing.csv'); return forever; },
+  exits(_, { log }) { log('before'); try { exit(0); log('after'); } catch {} },
+  exits_later(_, { signal, log }) {
+    log('before');
+    sleep(1).then(() => process.exit(3));
+    return aborted(signal);
+  },
+  reporter(input, context) {
+    process.on('uncaughtException', () => {
+      if (process.listenerCount('uncaughtException') === 1) process.exit(1);
+    });
+    return module.exports.callback(input, context);
+  },
+  catching() {
+    setTimeout(() => { throw connect(); });
+    return new Promise((done) => process.once('uncaughtException', done));
+  },
+  async polls(_, { signal }) { while (!signal.aborted) await sleep(10); return 'half'; },
+  async finishes(_, { signal, finished }) { while (!signal.aborted) await sleep(10); finished(); },
+  async unaware(_, { signal }) { if (!signal.aborted) await aborted(signal); },
+  async catches(_, { signal }) { await aborted(signal); try { signal.throwIfAborted(); } catch {} },
+  ids(input, { log }) { log('%j', input); return [typeof input.id, input]; },
 };
 """
 
 
 class Site:
-    def __init__(self, client, process, lines):
-        self.client, self.process, self.lines, self.events = client, process, lines, []
+    def __init__(self, cluster, process, lines):
+        self.cluster, self.client = cluster, cluster.client
+        self.process, self.lines, self.events = process, lines, []
 
     async def start(self, handler, attempts=1, **job):
         retry = RetryPolicy(max_attempts=attempts, initial_backoff=timedelta(milliseconds=1))
@@ -59,6 +94,12 @@ class Site:
         await self.event("started", run.name)
         return run
 
+    async def attempt(self, run):
+        """The only attempt of a run, once that has ended."""
+        await run.wait()
+        (attempt,) = (await self.client.get_run(run.name)).attempts
+        return attempt
+
     async def event(self, kind, value):
         while not (found := [each for each in self.events if each.get(kind) == value]):
             self.events.append(await anext(self.lines))
@@ -66,13 +107,13 @@ class Site:
 
 
 @contextlib.asynccontextmanager
-async def serving(folder, *options):
+async def serving(folder, *options, web=False):
     (handlers := folder / "handlers.cjs").write_text(HANDLERS)
-    async with asyncio.timeout(PATIENCE_S), web_cluster(folder, web=False) as cluster:
+    async with asyncio.timeout(PATIENCE_S), web_cluster(folder, web=web) as cluster:
         addresses = dict(endpoints(str(cluster.config.path)).api).values()
         env = {"PATH": os.environ["PATH"]}
         async with example_worker(addresses, env, "--handlers", handlers, *options) as worker:
-            yield Site(cluster.client, *worker)
+            yield Site(cluster, *worker)
 
 
 async def test_an_error_keeps_its_stack_and_causes_but_no_other_property(tmp_path):
@@ -95,7 +136,10 @@ async def test_any_thrown_value_fails_its_attempt_and_is_retried(tmp_path):
             assert [each.outcome for each in run.attempts] == ["FAILED"] * 2, handler
 
 
-@pytest.mark.parametrize(("handler", "error"), [("unawaited", "Error: refused"), ("late", "None")])
+@pytest.mark.parametrize(
+    ("handler", "error"),
+    [("unawaited", "Error: refused"), ("forgetful", "Error: refused"), ("late", "None")],
+)
 async def test_an_unhandled_rejection_lets_other_attempts_finish(tmp_path, handler, error):
     async with serving(tmp_path) as site:
         other = await site.start("bystander")
@@ -108,10 +152,120 @@ async def test_an_unhandled_rejection_lets_other_attempts_finish(tmp_path, handl
         assert await site.process.wait() == 1
 
 
-async def test_an_application_can_handle_rejections_itself(tmp_path):
+async def test_an_error_after_a_success_is_named_with_its_run(tmp_path):
+    async with serving(tmp_path) as site:
+        run = await (await site.start("late")).wait(check=True)
+        warning = f"run {run.name} has succeeded, but work that it did not await then failed"
+        await site.event("warning", f"{warning}: refused")
+
+
+@pytest.mark.parametrize(
+    ("handler", "error", "exit_code"),
+    [
+        ("callback", "Error: refused", 1),
+        ("exits", "ProcessExit: the handler called process.exit(0)", 1),
+        ("exits_later", "ProcessExit: the handler called process.exit(3)", 3),
+        ("reporter", "Error: refused", 1),
+    ],
+)
+async def test_what_would_end_the_process_fails_one_attempt(tmp_path, handler, error, exit_code):
+    async with serving(tmp_path, "--drain-timeout=0s", web=True) as site:
+        other = await site.start("bystander")
+        obeying = await site.start("obey")
+        run = await site.start(handler)
+        attempt = await site.attempt(run)
+        assert attempt.outcome == "FAILED"
+        assert error in attempt.details.traceback
+        log = (await site.cluster.read(run.name, follow=True)).decode()
+        assert log == f"before\n{attempt.details.traceback}\n"
+        assert [each.draining for each in await site.client.list_workers()] == [True]
+
+        site.process.send_signal(signal.SIGUSR2)
+        await other.wait(check=True)
+        await site.client.cancel_runs([obeying.name])
+        assert (await site.attempt(obeying)).outcome == "CANCELLED"
+        assert await site.process.wait() == exit_code
+
+
+async def test_a_failed_handler_that_never_returns_is_reported_as_the_process_ends(tmp_path):
+    async with serving(tmp_path, web=True) as site:
+        other = await site.start("bystander")
+        run = await site.start("pipe")
+
+        async def is_logged():
+            return b"ENOENT" in await site.cluster.read(run.name)
+
+        await until(is_logged, every_s=0.2)
+        await asyncio.sleep(5)  # its time to clean up
+        assert (await site.client.get_run(run.name)).state == "LEASED"  # It may still be working.
+        site.process.send_signal(signal.SIGUSR2)
+        await other.wait(check=True)
+        attempt = await site.attempt(run)
+        assert (attempt.outcome, "ENOENT" in attempt.details.traceback) == ("FAILED", True)
+        log = (await site.cluster.read(run.name, follow=True)).decode()
+        assert log == f"before\n{attempt.details.traceback}\n"
+        assert await site.process.wait() == 1
+
+
+async def test_a_closed_output_drains_the_worker(tmp_path):
+    async with serving(tmp_path) as site:
+        other = await site.start("bystander")
+        site.process._transport.get_pipe_transport(1).close()
+        await site.client.apply_job(handler="bare", max_attempts=1)
+        await site.client.trigger("bare")
+
+        async def is_draining():
+            return any(each.draining for each in await site.client.list_workers())
+
+        await until(is_draining, every_s=0.05)
+        site.process.send_signal(signal.SIGUSR2)
+        await other.wait(check=True)
+        assert await site.process.wait() == 1
+
+
+@pytest.mark.parametrize("handler", ["listening", "catching"])
+async def test_an_application_can_handle_stray_errors_itself(tmp_path, handler):
     async with serving(tmp_path) as site:
         for _ in range(2):
-            await (await site.start("listening")).wait(check=True)
+            await (await site.start(handler)).wait(check=True)
+
+
+async def test_in_a_drain_only_a_handler_that_saw_the_signal_and_gave_up_fails(tmp_path):
+    async with serving(tmp_path, "--drain-timeout=100ms", web=True) as site:
+        gave_up, *others = [
+            await site.start(each) for each in ("polls", "finishes", "unaware", "catches")
+        ]
+        site.process.terminate()
+        assert await site.process.wait() == 0
+        error = (await site.attempt(gave_up)).error
+        assert (error.kind, "finished()" in error.message) == ("draining", True)
+        for run in others:
+            attempt = await site.attempt(run)
+            assert (attempt.outcome, attempt.details.signalled_by) == ("SUCCEEDED", "drain")
+        _, shown, _ = await site.cluster.shell(f"tocsin run get {run.name}")
+        assert re.search(rb"(?m)^signalled_by:? +drain$", shown)
+        page = f"{site.cluster.config.node('n1').web_url}/runs/{run.name}"
+        _, shown, _ = await site.cluster.shell(f"curl -fsS {page}")
+        assert b"asked to stop (drain)" in shown
+
+
+async def test_a_return_after_another_stop_succeeds_and_is_marked(tmp_path):
+    async with serving(tmp_path) as site:
+        cancelled = await site.start("polls")
+        await site.client.cancel_runs([cancelled.name])
+        timed_out = await site.start("polls", attempt_timeout=timedelta(seconds=1))
+        for run, stop in (cancelled, "cancellation"), (timed_out, "timeout"):
+            attempt = await site.attempt(run)
+            assert (attempt.outcome, attempt.details.signalled_by) == ("SUCCEEDED", stop)
+        assert (await site.attempt(await site.start("ids"))).details is None
+
+
+async def test_a_large_id_keeps_its_digits_in_the_result_and_the_log(tmp_path):
+    async with serving(tmp_path, web=True) as site:
+        arguments = {"id": 1234567890123456789}
+        run = await (await site.start("ids", args=arguments)).wait(check=True)
+        assert run.result_json == ["bigint", arguments]
+        assert json.loads(await site.cluster.read(run.name, follow=True)) == arguments
 
 
 async def test_a_refused_worker_prints_the_reason_without_a_stack(capfd):
@@ -129,7 +283,7 @@ async def test_a_refused_worker_prints_the_reason_without_a_stack(capfd):
 
 
 async def test_work_whose_result_cannot_be_stored_is_not_repeated(tmp_path):
-    kinds = dict.fromkeys(("bigint", "circular", "callable"), "result-invalid")
+    kinds = dict.fromkeys(("circular", "callable"), "result-invalid")
     async with serving(tmp_path) as site:
         for handler, kind in (kinds | {"huge": "result-too-large"}).items():
             run = await (await site.start(handler, attempts=2)).wait()

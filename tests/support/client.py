@@ -36,21 +36,27 @@ class Stream:
         self.frames: list[worker_pb2.SessionRequest] = []
         self.acknowledges = True
         self.ended = asyncio.Event()
+        self.refusal: Callable[[Any], Awaitable[None]] | None = None
         self._changed = asyncio.Event()
         self._out: asyncio.Queue[worker_pb2.SessionResponse | None] = asyncio.Queue()
 
     def send(self, **message: Any) -> None:
-        self._out.put_nowait(worker_pb2.SessionResponse(**message))
+        self.send_frame(worker_pb2.SessionResponse(**message))
+
+    def send_frame(self, frame: worker_pb2.SessionResponse) -> None:
+        self._out.put_nowait(frame)
 
     def end(self) -> None:
         self._out.put_nowait(None)
 
+    def refuse(self, *arguments: Any, **options: Any) -> None:
+        """Ends the stream with an error. It takes the arguments of `refuse`."""
+        self.refusal = lambda context: refuse(context, *arguments, **options)
+        self.end()
+
     def welcome(self, node_id: str = "n1", **fields: Any) -> None:
-        self.send(
-            welcome=worker_pb2.Welcome(
-                node_id=node_id, term=1, heartbeat_interval=Duration(seconds=1), **fields
-            )
-        )
+        fields.setdefault("heartbeat_interval", Duration(seconds=1))
+        self.send(welcome=worker_pb2.Welcome(node_id=node_id, term=1, **fields))
 
     def assign(self, *items: worker_pb2.Assignments.Item, seq: int = 1) -> None:
         self.send(assignments=worker_pb2.Assignments(seq=seq, items=items))
@@ -173,6 +179,8 @@ class _Workers(worker_pb2_grpc.WorkerServiceServicer):
         self.node.streams.put_nowait(stream)
         async for frame in stream.serve(request_iterator):
             yield frame
+        if stream.refusal:
+            await stream.refusal(context)
 
     async def ListWorkers(self, request: Any, context: Any) -> Any:  # type: ignore[override]  # noqa: N802
         return await _answered(self.node, request, context)
@@ -280,12 +288,14 @@ async def refuse(
     retry_after: float | None = None,
     field: str | None = None,
     hint: str = "",
+    leader: Node | None = None,
     **metadata: str,
 ) -> None:
     """Ends a call as a node does: status, ErrorInfo, and what else belongs to it."""
     details = [error_details_pb2.ErrorInfo(reason=reason, domain="tocsin.v1", metadata=metadata)]
     if retry_after is not None:
-        wait = Duration(nanos=int(retry_after * 1e9))
+        wait = Duration()
+        wait.FromNanoseconds(int(retry_after * 1e9))
         details.append(error_details_pb2.RetryInfo(retry_delay=wait))
     if field is not None:
         violation = error_details_pb2.BadRequest.FieldViolation(field=field, description=hint)
@@ -296,7 +306,10 @@ async def refuse(
         holder.Pack(detail)
         packed.append(holder)
     status = status_pb2.Status(code=code.value[0], message=message, details=packed)
-    await context.abort_with_status(rpc_status.to_status(status))
+    trailing = list(rpc_status.to_status(status).trailing_metadata)
+    if leader is not None:
+        trailing += [("tocsin-leader-id", leader.id), ("tocsin-leader-address", leader.address)]
+    await context.abort(code, message, tuple(trailing))
 
 
 def item(

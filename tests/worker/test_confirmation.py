@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
-from google.protobuf.duration_pb2 import Duration
-
 from tocsin import Context, Worker
 from tocsin.v1 import worker_pb2
 
@@ -38,15 +35,6 @@ async def naming(stream):
     return (await stream.until(lambda: [b for b in stream.of_kind("heartbeat") if b.items]))[0]
 
 
-async def test_an_acknowledged_heartbeat_starts_the_handler(kit) -> None:
-    _, stream, started, _ = await assigned(kit)
-    beat = await naming(stream)
-    await stream.until(lambda: stream.of_kind("heartbeat")[-1].seq > beat.seq)
-    assert not started
-    stream.send(heartbeat_ack=worker_pb2.HeartbeatAck(seq=beat.seq))
-    await kit.until(lambda: started)
-
-
 async def test_a_confirmation_starts_the_handler_with_its_whole_lease(kit) -> None:
     _, stream, started, ahead = await assigned(kit, sends_confirmations=True)
     stream.send(confirmed=worker_pb2.Confirmed(fencing_tokens=[8]))
@@ -73,18 +61,6 @@ async def test_an_assignment_that_is_never_confirmed_is_released_unstarted(kit) 
     _, stream, started, _ = await assigned(kit, lease_seconds=1)
     assert (await stream.report(RUN, 9)).released
     assert not started
-
-
-@pytest.mark.parametrize("kept", [True, False])
-async def test_the_next_leader_decides_about_an_unconfirmed_assignment(kit, kept) -> None:
-    node, first, started, _ = await assigned(kit)
-    first.end()
-    second = await node.accept()
-    (lease,) = (await second.frame("hello")).held
-    held = worker_pb2.KeptLease(lease=lease, lease_duration=Duration(seconds=30))
-    second.welcome(kept=[held] if kept else [])
-    await second.credit(1 if kept else 2, 0)
-    await kit.until(lambda: len(started) == kept)
 
 
 async def test_a_worker_reports_the_newest_token_that_it_started_and_forgot(kit) -> None:

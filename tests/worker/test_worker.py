@@ -20,7 +20,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import grpc
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
@@ -93,73 +92,6 @@ async def test_sync_handlers_run_on_threads_and_reports_are_batched(kit: Any) ->
     await stream.credit(8, 1)
 
 
-async def test_reports_are_kept_until_acknowledged_and_sent_again_after_a_reconnect(
-    kit: Any,
-) -> None:
-    node = await kit.node()
-    worker = Worker([node.address], slots=1)
-    calls: list[int] = []
-
-    @worker.handler
-    def work(ctx: Context) -> str:
-        calls.append(ctx.fencing_token)
-        return "done"
-
-    kit.serve(worker)
-    first = await node.accept()
-    first.welcome()
-    first.assign(kit.item(RUN, 5))
-    await first.report(RUN, 5)
-    first.end()
-    second = await node.accept()
-    hello = await second.frame("hello")
-    assert [lease.fencing_token for lease in hello.held] == [5]
-    kept = worker_pb2.KeptLease(lease=hello.held[0], lease_duration=Duration(seconds=30))
-    second.welcome(kept=[kept])
-    report = await second.report(RUN, 5)
-    assert json.loads(report.result) == "done"
-    second.acknowledge(report.lease, worker_pb2.COMPLETION_OUTCOME_ALREADY_APPLIED)
-    second.end()
-    third = await node.accept()
-    assert not (await third.frame("hello")).held
-    third.welcome()
-    await third.credit(1, 0)
-    assert third.reports() == {}
-    assert calls == [5]
-
-
-async def test_a_redirect_is_followed_to_a_leader_that_the_endpoints_do_not_name(kit: Any) -> None:
-    follower, leader = await kit.node("n1"), await kit.node("n2")
-    worker = Worker([follower.address])
-    worker.add_handler("work", lambda ctx: None)
-    kit.serve(worker)
-    stream = await follower.accept()
-    stream.send(redirect=worker_pb2.Redirect(leader_id="n2", leader_address=leader.address, term=3))
-    stream = await leader.accept()
-    stream.welcome("n2")
-    await stream.credit(8, 0)
-
-
-async def test_without_a_leader_the_nodes_are_tried_in_turn_until_there_is_one(kit: Any) -> None:
-    nodes = [await kit.node("n1"), await kit.node("n2")]
-    worker = Worker([node.address for node in nodes])
-    worker.add_handler("work", lambda ctx: None)
-    kit.serve(worker)
-
-    async def redirect(node: Any) -> None:
-        stream = await node.accept()
-        stream.send(redirect=worker_pb2.Redirect(retry_after=Duration(nanos=10_000_000)))
-
-    await asyncio.gather(*(redirect(node) for node in nodes))
-    streams = [asyncio.create_task(node.accept()) for node in nodes]
-    done, others = await asyncio.wait(streams, return_when=asyncio.FIRST_COMPLETED)
-    for other in others:
-        other.cancel()
-    stream = done.pop().result()
-    stream.welcome()
-    await stream.credit(8, 0)
-
-
 async def test_leaders_that_follow_each_other_closely_are_found_without_growing_waits(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -183,21 +115,6 @@ async def test_leaders_that_follow_each_other_closely_are_found_without_growing_
     await node.accept()
     assert len(waits) == 8
     assert max(waits) <= BACKOFF_MIN, waits
-
-
-async def test_a_silent_node_is_left_for_another(kit: Any) -> None:
-    nodes = [await kit.node("n1"), await kit.node("n2")]
-    worker = Worker([node.address for node in nodes])
-    worker.add_handler("work", lambda ctx: None)
-    kit.serve(worker)
-    streams = [asyncio.create_task(node.accept()) for node in nodes]
-    done, (other,) = await asyncio.wait(streams, return_when=asyncio.FIRST_COMPLETED)
-    stream = done.pop().result()
-    stream.acknowledges = False
-    stream.welcome()
-    stream = await other
-    stream.welcome("n2")
-    await stream.credit(8, 0)
 
 
 async def test_a_worker_asks_for_no_more_than_it_could_name_to_the_next_leader(
@@ -413,34 +330,6 @@ async def test_a_lease_that_the_leader_ended_stops_the_handler_and_is_not_report
     assert stream.reports() == {}
 
 
-async def test_a_newer_token_for_the_same_run_ends_the_older_attempt(kit: Any) -> None:
-    node = await kit.node()
-    worker = Worker([node.address], slots=2)
-    started: list[int] = []
-    stopped: list[int] = []
-
-    @worker.handler
-    async def work(ctx: Context) -> str:
-        if ctx.fencing_token == 10:
-            return "new"
-        try:
-            started.append(ctx.fencing_token)
-            await asyncio.Event().wait()
-        finally:
-            stopped.append(ctx.fencing_token)
-        return "old"
-
-    kit.serve(worker)
-    stream = await node.accept()
-    stream.welcome()
-    stream.assign(kit.item(RUN, 9))
-    await stream.credit(1, 1)
-    await kit.until(lambda: started)
-    stream.assign(kit.item(RUN, 10), seq=2)
-    assert json.loads((await stream.report(RUN, 10)).result) == "new"
-    await kit.until(lambda: stopped == [9])
-
-
 @pytest.mark.parametrize("how", ["frame", "ack"])
 async def test_a_cancel_reaches_sync_and_async_handlers(kit: Any, how: str) -> None:
     node = await kit.node()
@@ -473,22 +362,6 @@ async def test_a_cancel_reaches_sync_and_async_handlers(kit: Any, how: str) -> N
             stream.send(cancel=cancel)
     assert (await stream.report("a/b/1", 1)).cancelled
     assert (await stream.report("a/b/2", 2)).cancelled
-
-
-async def test_the_attempt_timeout_is_reported_as_a_retryable_error(kit: Any) -> None:
-    node = await kit.node()
-    worker = Worker([node.address])
-
-    @worker.handler
-    async def work(ctx: Context) -> None:
-        await asyncio.Event().wait()
-
-    kit.serve(worker)
-    stream = await node.accept()
-    stream.welcome()
-    stream.assign(kit.item(RUN, 9, timeout_seconds=0.2))
-    report = await stream.report(RUN, 9)
-    assert (report.error.kind, report.retryable) == ("timed-out", True)
 
 
 async def test_a_missing_handler_is_reported_retryable_and_logged_as_an_error(
@@ -604,20 +477,6 @@ async def test_an_assignment_without_a_free_slot_is_given_back_not_started_late(
     assert started == [1]
 
 
-async def test_an_idle_worker_is_heard_all_the_same(kit: Any) -> None:
-    node = await kit.node()
-    worker = Worker([node.address])
-    worker.add_handler("work", _wait_for_ever)
-    kit.serve(worker)
-    stream = await node.accept()
-    stream.welcome()
-    beats = await stream.until(
-        lambda: len(stream.of_kind("heartbeat")) >= 3 and stream.of_kind("heartbeat")
-    )
-    assert [beat.seq for beat in beats] == [1, 2, 3]
-    assert not any(beat.items for beat in beats)
-
-
 async def test_heartbeats_go_on_while_the_callers_loop_is_blocked(kit: Any) -> None:
     """The node here runs on the test's loop, so the worker serves on another one."""
     node = await kit.node()
@@ -704,75 +563,12 @@ async def test_aborting_stops_what_runs_and_says_so(kit: Any) -> None:
     await served.finished()
 
 
-async def test_a_drain_with_a_deadline_stops_what_still_runs_then(kit: Any) -> None:
-    node = await kit.node()
-    worker = Worker([node.address])
-    worker.add_handler("work", _wait_for_ever)
-    served = kit.serve(worker)
-    stream = await node.accept()
-    stream.welcome()
-    stream.assign(kit.item(RUN, 9))
-    await kit.until(lambda: _has_called_handler(worker))
-    await stream.credit(7, 1)
-    for heard, seconds in enumerate((3_600, 7_200, 0)):  # the earliest holds; each is answered
-        stream.send(drain=worker_pb2.Drain(reason="update", deadline=Duration(seconds=seconds)))
-        await stream.until(lambda heard=heard: len(stream.of_kind("drain")) > heard)
-    answers = stream.of_kind("drain")
-    assert [0 < each.deadline.ToSeconds() <= 3_600 for each in answers] == [True, True, False]
-    assert answers[-1].HasField("deadline")
-    report = await stream.report(RUN, 9)
-    assert (report.error.kind, report.retryable) == ("draining", True)
-    stream.acknowledge(report.lease)
-    await served.finished()
-
-
 def _has_called_handler(worker: Worker) -> bool:
     return any(lease.begun for lease in worker._session.home.table.held())
 
 
 async def _wait_for_ever(ctx: Context) -> None:
     await asyncio.Event().wait()
-
-
-async def test_a_worker_without_any_node_drains_at_once(kit: Any) -> None:
-    node = await kit.node()
-    await node.stop()
-    worker = Worker([node.address])
-    worker.add_handler("work", _wait_for_ever)
-    served = kit.serve(worker)
-    await kit.until(lambda: worker._session is not None)
-    worker.drain()
-    await served.finished()
-
-
-async def test_a_refused_worker_raises_instead_of_dialling_for_ever(kit: Any) -> None:
-    server = grpc.aio.server()
-
-    async def session(requests: Any, context: Any) -> None:
-        await kit.refuse(
-            context,
-            grpc.StatusCode.UNIMPLEMENTED,
-            "PROTOCOL_TOO_OLD",
-            "this worker is too old",
-            minimum="2",
-        )
-
-    handler = grpc.stream_stream_rpc_method_handler(
-        session,
-        request_deserializer=worker_pb2.SessionRequest.FromString,
-        response_serializer=worker_pb2.SessionResponse.SerializeToString,
-    )
-    service = grpc.method_handlers_generic_handler("tocsin.v1.WorkerService", {"Session": handler})
-    server.add_generic_rpc_handlers((service,))
-    port = server.add_insecure_port("127.0.0.1:0")
-    await server.start()
-    try:
-        worker = Worker([f"127.0.0.1:{port}"])
-        worker.add_handler("work", _wait_for_ever)
-        with pytest.raises(tocsin.ApiError, match="too old"):
-            await kit.serve(worker).finished()
-    finally:
-        await server.stop(None)
 
 
 WORKER_PROGRAM = """

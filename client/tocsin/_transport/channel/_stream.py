@@ -135,6 +135,9 @@ class Stream(Generic[_Req, _Resp]):
     def _broken(self, error: grpc.aio.AioRpcError | Superseded) -> StreamBroken:
         """Decodes a stream error. gRPC's INTERNAL and UNKNOWN mean a broken connection here."""
         failure = self._pool._decode(self.node, error)
+        if isinstance(error, grpc.aio.AioRpcError) and failure.reason == "OVERLOADED":
+            # A busy leader names itself, so that the next try goes to it.
+            self._pool._learn_from(self.link, error.trailing_metadata())
         if not failure.reason and failure.code in ("INTERNAL", "UNKNOWN"):
             failure = self.failure("UNAVAILABLE", f"the stream failed: {failure.message}")
         return StreamBroken(failure)

@@ -2,8 +2,9 @@
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
-const { format } = require('node:util');
+const { setImmediate: nextTurn } = require('node:timers/promises');
 const { now, toMillis } = require('./clock.js');
+const { formatLine, parse } = require('./json.js');
 const { describe, failure, success } = require('./outcomes.js');
 
 /** @import { Context, Handler } from './types.js' */
@@ -11,6 +12,11 @@ const { describe, failure, success } = require('./outcomes.js');
 /** @import { Outcome } from './outcomes.js' */
 /** @import { RunLog } from './run-log.js' */
 /** @typedef {import('#proto/Assignments')._tocsin_v1_Assignments_Item__Output} Assignment */
+
+/** @type {Record<string, string>} The value of `signalled_by`, by the kind of a stop's error. */
+const STOP_NAMES = { draining: 'drain', 'timed-out': 'timeout', 'lease-lost': 'lost lease' };
+const UNFINISHED =
+  'the handler returned after it read signal.aborted in a drain; if it had done all its work, it must call finished()';
 
 /**
  * The attempt whose handler started the calling code.
@@ -31,8 +37,13 @@ class Attempt {
   report = null;
   /** @type {RunLog | null} */
   log = null;
-  /** @type {{ reason: unknown } | null} The first rejection that its handler left unhandled. */
-  unhandled = null;
+  /** @type {ReturnType<typeof describe> | null} The first error that would have ended the process. */
+  fault = null;
+  faultAt = Infinity;
+  /** Ends `execute` without waiting for the handler. Only for a process that is about to exit. */
+  giveUp = () => {};
+  #hasSeenAbort = false;
+  #isFinished = false;
   #stoppedAt = 0;
   #control = new AbortController();
 
@@ -58,18 +69,24 @@ class Attempt {
   async execute(handler, log) {
     this.log = log;
     this.timeoutAt = now() + toMillis(this.assignment.attempt_timeout);
-    /** @type {Context['log']} */
-    const logLine = (...values) => log.write(Buffer.from(`${format(...values)}\n`));
-    const context = /** @type {Context} */ ({ ...this.assignment, signal: this.#control.signal, log: logLine });
-    try {
-      const result = await currentAttempt.run(this, async () => handler(this.#input(), context));
-      if (this.unhandled) throw this.unhandled.reason;
-      return success(result);
-    } catch (error) {
-      const { kind, message, traceback } = describe(error);
-      logLine(traceback);
-      return { ...(this.stopped ?? failure(kind, message)), details: { traceback } };
-    }
+    /** @type {Outcome} */
+    const outcome = await new Promise((resolve) => {
+      this.giveUp = () => resolve({});
+      this.#call(handler).then(resolve);
+    });
+    await nextTurn(); // Node.js reports a rejection that the handler left behind only now.
+    return this.fault ? this.#failure(this.fault) : outcome;
+  }
+
+  /**
+   * Records an error that would have ended the process. The attempt then fails however it ends.
+   * @param {ReturnType<typeof describe>} error
+   */
+  setFault(error) {
+    if (this.fault) return;
+    this.fault = error;
+    this.faultAt = now();
+    this.#logLine(error.traceback);
   }
 
   /** @param {Outcome} outcome What to report if the handler now throws. */
@@ -87,14 +104,72 @@ class Attempt {
     return {
       lease: this.lease,
       message: `${this.#control.signal.reason.message}, but the handler had not stopped ${seconds} s later`,
+      stack: this.fault?.traceback,
       interrupted: kind === 'draining' || kind === 'lease-lost',
     };
   }
 
+  /** @type {(handler: Handler) => Promise<Outcome>} */
+  async #call(handler) {
+    try {
+      return this.#returned(await currentAttempt.run(this, async () => handler(this.#input(), this.#context())));
+    } catch (thrown) {
+      const error = describe(thrown);
+      if (!this.fault) this.#logLine(error.traceback);
+      return this.#failure(error);
+    }
+  }
+
+  /** @type {(result: unknown) => Outcome} */
+  #returned(result) {
+    if (!this.stopped || this.fault) return success(result);
+    const cause = STOP_NAMES[this.stopped.error?.kind ?? ''] ?? 'cancellation';
+    if (cause === 'drain' && this.#hasSeenAbort && !this.#isFinished) return failure('draining', UNFINISHED);
+    return { ...success(result), details: { signalled_by: cause } };
+  }
+
+  /** @type {(error: ReturnType<typeof describe>) => Outcome} */
+  #failure({ kind, message, traceback }) {
+    return { ...(this.stopped ?? failure(kind, message)), details: { traceback } };
+  }
+
+  #context() {
+    return /** @type {Context} */ ({
+      ...this.assignment,
+      signal: this.#watchedSignal(),
+      log: (...values) => this.#logLine(formatLine(values)),
+      finished: () => {
+        this.#isFinished = true;
+      },
+    });
+  }
+
+  /** A real AbortSignal, as `fetch` requires, which notes when it is seen to be aborted. */
+  #watchedSignal() {
+    const { signal } = this.#control;
+    const aborted = () => {
+      this.#hasSeenAbort ||= this.stopped !== null;
+      return this.stopped !== null;
+    };
+    // That of Node.js 18 reads `aborted`, and later ones do not.
+    const throwIfAborted = () => {
+      if (this.stopped) throw signal.reason;
+    };
+    return Object.defineProperties(signal, {
+      aborted: { get: aborted, configurable: true },
+      throwIfAborted: { value: throwIfAborted, configurable: true, writable: true },
+    });
+  }
+
+  /** @param {string} line */
+  #logLine(line) {
+    this.log?.write(Buffer.from(`${line}\n`));
+  }
+
   #input() {
     const { payload, params } = this.assignment;
-    const args = payload.length ? JSON.parse(payload.toString()) : {};
-    return params ? { ...args, ...JSON.parse(params) } : args;
+    const args = payload.length ? parse(payload.toString()) : {};
+    return params ? { ...args, ...parse(params) } : args;
   }
 }
 

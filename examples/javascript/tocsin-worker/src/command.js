@@ -1,4 +1,4 @@
-// The tocsin-worker command. It owns its process: the signals, unhandled rejections and exit code.
+// The tocsin-worker command. It owns its process: the signals, uncaught errors and exit code.
 'use strict';
 
 const { pathToFileURL } = require('node:url');
@@ -6,6 +6,7 @@ const { parseArgs } = require('node:util');
 const { version } = require('../package.json');
 const { currentAttempt } = require('./attempt.js');
 const { now } = require('./clock.js');
+const { catchStrayErrors, interceptExit } = require('./faults.js');
 const { configure, parseDrainTimeout, slotCount, splitAddresses } = require('./options.js');
 const { describe } = require('./outcomes.js');
 const { Worker } = require('./worker.js');
@@ -19,27 +20,27 @@ const USAGE = `Usage: tocsin-worker [OPTIONS]
   --max-stuck N              Drain and exit with 1 when this many slots are stuck. Default: all.
   --drain-timeout DURATION   Stop handlers this long after SIGTERM, 0s to 30d. Default: $TOCSIN_DRAIN_TIMEOUT, or no limit.
   --no-capture-output        Leave what handlers print out of the run logs.
-  --protos FOLDER            Default: the package's own.
   --version, --help`;
 
 const SAME_SIGNAL_MS = 100; // a wrapper such as npm can deliver one signal twice
 
 /** @param {string[]} args */
 async function main(args) {
+  /** @type {import('./faults.js').OnFault} */
+  const onFault = (kind, reason) => worker.onFault(kind, reason);
+  interceptExit(onFault);
   const config = await parse(args).catch((error) => {
     console.error(`error: ${error.message}\n\n${USAGE}`);
     return process.exit(2);
   });
   const worker = new Worker(config);
   drainOnSignals(worker, config.drainTimeoutMs);
-  // Node.js would exit at once, so one forgotten `await` would end every attempt without a report.
-  process.on('unhandledRejection', (reason) => {
-    const applicationListens = process.listenerCount('unhandledRejection') > 1;
-    if (!applicationListens) worker.onUnhandledRejection(reason);
-  });
+  catchStrayErrors(onFault);
+  // As an uncaught error, this would be printed, and so would cause the next one.
+  process.stdout.on('error', (error) => worker.fail(`cannot write to standard output: ${error.message}`));
   await worker.run().catch((error) => {
     console.error(`error: ${error.message}`);
-    process.exitCode = 1;
+    process.exitCode ||= 1;
   });
   process.exit(); // Stuck handlers and their open connections must not keep the process.
 }
@@ -57,7 +58,7 @@ async function parse(args) {
       'max-stuck': { type: 'string', default: '10000' },
       'drain-timeout': { type: 'string', default: process.env.TOCSIN_DRAIN_TIMEOUT ?? '' },
       'no-capture-output': { type: 'boolean' },
-      protos: { type: 'string' },
+      protos: { type: 'string' }, // ignored; releases up to 0.8.0 needed it
       version: { type: 'boolean' },
       help: { type: 'boolean' },
     },
@@ -78,7 +79,7 @@ async function parse(args) {
     onEvent: print,
     handlers: await loadHandlers(values.handlers),
   };
-  return configure(options, values.protos);
+  return configure(options);
 }
 
 /** @param {string} file */

@@ -1,26 +1,13 @@
 // A gRPC connection to one node, and the calls that a worker makes on it.
 'use strict';
 
-const fs = require('node:fs');
-const path = require('node:path');
 const grpc = require('@grpc/grpc-js');
-const loader = require('@grpc/proto-loader');
+const { LogService, WorkerService } = require('./api.js');
 
 /** @import { Chunk } from './run-log.js' */
 /** @import { Config } from './options.js' */
-/** @import { ProtoGrpcType } from '#proto/../../worker' */
 
 const CALL_TIMEOUT_MS = 5000;
-
-/** @param {string} folder */
-function loadApi(folder) {
-  const file = 'tocsin/v1/worker.proto';
-  if (!fs.existsSync(path.join(folder, file))) throw new Error(`${folder} lacks ${file}`);
-  const options = { keepCase: true, longs: String, enums: String, defaults: true, oneofs: true, includeDirs: [folder] };
-  /** @type {unknown} */
-  const loaded = grpc.loadPackageDefinition(loader.loadSync(file, options));
-  return /** @type {ProtoGrpcType} */ (loaded).tocsin.v1;
-}
 
 class Connection {
   #credentials;
@@ -31,7 +18,7 @@ class Connection {
    * @param {string} address
    * @param {Config} config
    */
-  constructor(address, { api, credentials }) {
+  constructor(address, { credentials }) {
     const file = credentials?.read();
     const security = file ? grpc.credentials.createSsl(Buffer.from(file.ca)) : grpc.credentials.createInsecure();
     /** @type {grpc.ChannelOptions} */
@@ -44,8 +31,8 @@ class Connection {
       options['grpc.default_authority'] = file.serverName;
     }
     this.#credentials = credentials;
-    this.#workers = new api.WorkerService(address, security, options);
-    this.#logs = new api.LogService(address, security, { channelOverride: this.#workers.getChannel() });
+    this.#workers = new WorkerService(address, security, options);
+    this.#logs = new LogService(address, security, { channelOverride: this.#workers.getChannel() });
   }
 
   openSession() {
@@ -89,4 +76,4 @@ class Connection {
 
 const timeLimit = () => ({ deadline: Date.now() + CALL_TIMEOUT_MS });
 
-module.exports = { Connection, loadApi };
+module.exports = { Connection };

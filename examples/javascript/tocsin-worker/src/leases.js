@@ -38,6 +38,10 @@ class Leases {
     return [...this.#held.values()];
   }
 
+  heldCount() {
+    return this.#held.size;
+  }
+
   /** @param {Lease | null} lease */
   find(lease) {
     return this.#held.get(keyOf(lease));
@@ -62,6 +66,12 @@ class Leases {
 
   isDrained() {
     return this.#isDraining && [...this.held(), ...this.#running].every((each) => each.isStuck && !each.report);
+  }
+
+  /** Returns the running attempts with a fault, if a drain waits for nothing else. */
+  lastFaulty() {
+    const awaited = [...new Set([...this.held(), ...this.#running])].filter((each) => !each.isStuck || each.report);
+    return awaited.every((each) => each.fault && !each.report) ? awaited : [];
   }
 
   /** @param {Assignment} assignment */

@@ -1,8 +1,6 @@
 // Validates a worker's options, and fills in their defaults.
 'use strict';
 
-const path = require('node:path');
-const { loadApi } = require('./connection.js');
 const { CredentialFile } = require('./credentials.js');
 const { describe } = require('./outcomes.js');
 
@@ -15,7 +13,7 @@ const NAMES_MAX = 1000;
 const UNITS_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
 /** @param {WorkerOptions} options */
-function configure(options, protos = path.join(__dirname, '../proto')) {
+function configure(options) {
   const {
     handlers,
     endpoints = splitAddresses(process.env.TOCSIN_ENDPOINTS ?? ''),
@@ -46,7 +44,6 @@ function configure(options, protos = path.join(__dirname, '../proto')) {
     drainTimeoutMs: drainTimeout(drainTimeoutMs),
     captureOutput,
     emit,
-    api: loadApi(protos),
   };
 }
 

@@ -2,6 +2,7 @@
 'use strict';
 
 const { inspect } = require('node:util');
+const { stringify } = require('./json.js');
 
 /** @typedef {import('#proto/Completions')._tocsin_v1_Completions_Item} Outcome */
 
@@ -14,7 +15,7 @@ const CAUSES_MAX = 8;
  */
 function success(value) {
   try {
-    const json = JSON.stringify(value ?? null);
+    const json = stringify(value ?? null);
     if (json === undefined) throw new TypeError(`got a value of type ${typeof value}`);
     const result = Buffer.from(json);
     if (result.length <= RESULT_BYTES_MAX) return { result };

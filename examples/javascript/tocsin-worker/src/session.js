@@ -3,13 +3,14 @@
 
 const { now, toDuration } = require('./clock.js');
 
+/** @import { StatusObject } from '@grpc/grpc-js' */
 /** @import { Attempt } from './attempt.js' */
 /** @import { Connection } from './connection.js' */
 /** @import { Hello } from '#proto/Hello' */
 /** @import { Redirect__Output as Redirect } from '#proto/Redirect' */
 /** @import { SessionRequest } from '#proto/SessionRequest' */
 /** @import { SessionResponse__Output as Frame } from '#proto/SessionResponse' */
-/** @typedef {{ redirect?: Redirect, error?: Error & { code?: number } }} Ending */
+/** @typedef {{ redirect?: Redirect, error?: Error & Partial<StatusObject> }} Ending */
 
 const SILENCE_MS = 3000;
 const STOPPING_MAX = 32; // handlers that one heartbeat can describe

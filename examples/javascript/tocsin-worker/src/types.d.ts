@@ -37,13 +37,27 @@ export interface RunningWorker {
 /** Its first key is its kind, such as `leader`, `started`, `succeeded`, `failed`, `warning` or `error`. */
 export type WorkerEvent = Record<string, string | number | null | undefined>;
 
-/** `input` holds the run's arguments and parameters. The result is stored as JSON. */
+/**
+ * `input` holds the run's arguments and parameters. An integer that a `number` would change is a `bigint`.
+ * The result is stored as JSON, and may contain a `bigint`.
+ */
 export type Handler<Input = Record<string, unknown>> = (input: Input, context: Context) => unknown;
 
-/** The main fields of `Assignments.Item` in worker.proto, a signal and a log. 64-bit integers are strings. */
+/** The main fields of `Assignments.Item` in worker.proto, and the attempt's controls. 64-bit integers are strings. */
 export interface Context {
-  /** Aborted by a cancellation, a timeout, a lost lease or a drain's deadline. */
+  /**
+   * Aborted by a cancellation, a timeout, a lost lease or a drain's deadline. Stop by throwing, because a
+   * return is a success. Only in a drain does a handler fail if it reads `aborted` as true and returns.
+   *
+   * @example
+   * for (const item of items) {
+   *   signal.throwIfAborted();
+   *   await send(item);
+   * }
+   */
   signal: AbortSignal;
+  /** Says that all the work is done, so that a return succeeds even after `signal.aborted` was read in a drain. */
+  finished: () => void;
   /** Adds a line to the run's log, formatted as by `console.log`. */
   log: (...values: unknown[]) => void;
   /** `attempt` counts from 1. A later attempt has a higher token; compare tokens with `BigInt`. */

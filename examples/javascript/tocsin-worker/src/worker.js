@@ -1,5 +1,5 @@
 // Keeps a session with the leader, and applies its frames to the leases until the worker is drained.
-// It follows docs/reference/worker-protocol.md. Only command.js handles signals or exits the process.
+// It follows docs/reference/worker-protocol.md. Only the command handles signals or exits the process.
 'use strict';
 
 const { randomUUID } = require('node:crypto');
@@ -28,6 +28,9 @@ const { Uploader } = require('./uploader.js');
 const TICK_MS = 50;
 const END_AFTER_DEADLINE_MS = 5000; // for handlers, reports and logs, after a drain's deadline
 const FLUSH_MS = 10_000; // for logs, after a drain's last report
+const CLEAN_UP_MS = 5000; // for a handler, after its fault
+const FLUSH_BESIDE_HANDLER_MS = 1000; // for logs, while a reported handler may still run
+const HELD_MAX = 10_000; // leases that a Hello or heartbeat can name
 
 class Worker {
   #config;
@@ -47,7 +50,8 @@ class Worker {
   #drainReason = '';
   #drainDeadline = Infinity;
   #endDeadline = Infinity;
-  #isEnding = false;
+  #flushMs = FLUSH_MS;
+  #ending = new AbortController();
   /** @type {Error | null} Why the worker drains itself. */
   #failure = null;
 
@@ -56,6 +60,10 @@ class Worker {
     this.#config = config;
     this.#dialer = new Dialer(config);
     this.#uploader = new Uploader(config);
+  }
+
+  get #isEnding() {
+    return this.#ending.signal.aborted;
   }
 
   /** Serves until the worker is drained. Rejects if it is refused or has failed. */
@@ -69,7 +77,7 @@ class Worker {
       this.#config.emit({ error: describe(error).message });
       throw error;
     } finally {
-      this.#isEnding = true;
+      this.#ending.abort();
       clearInterval(ticker);
       this.#leases.abandon();
       this.#uploader.close();
@@ -91,22 +99,32 @@ class Worker {
   }
 
   /**
-   * Fails the attempt that left a rejection unhandled, and lets the others finish.
-   * @param {unknown} reason
+   * Fails the attempt whose code would have ended the process, and lets the others finish.
+   * @type {import('./faults.js').OnFault}
    */
-  onUnhandledRejection(reason) {
+  onFault(kind, reason) {
     const attempt = currentAttempt.getStore();
     const error = describe(reason);
-    this.#config.emit({ unhandled: attempt?.lease.run ?? null, ...error });
-    if (attempt) attempt.unhandled ??= { reason };
-    this.#leases.stop(attempt, failure(error.kind, error.message));
-    this.#fail('unhandled promise rejection', this.#config.drainTimeoutMs);
+    const run = attempt?.lease.run ?? null;
+    this.#config.emit({ unhandled: run, ...error });
+    if (attempt && this.#leases.isRunning(attempt)) {
+      attempt.setFault(error);
+      this.#leases.stop(attempt, failure(error.kind, error.message));
+    } else if (attempt?.report?.result) {
+      const warning = `run ${run} has succeeded, but work that it did not await then failed: ${error.message}`;
+      this.#config.emit({ warning });
+    }
+    this.fail(kind);
   }
 
-  /** @param {string} reason */
-  #fail(reason, withinMs = Infinity) {
-    this.#failure ??= new Error(reason);
-    this.drain(reason, withinMs);
+  /**
+   * Drains without a deadline, which would cost healthy runs their attempts. `run` then rejects.
+   * @param {string} reason
+   */
+  fail(reason) {
+    if (this.#failure) return;
+    this.#failure = new Error(reason);
+    this.drain(reason);
   }
 
   async #connect() {
@@ -118,7 +136,7 @@ class Worker {
     const pauseMs = this.#dialer.ended(ending);
     // While a lease lasts, a credential file that arrives late can still save its attempt.
     if (ending.error && this.#dialer.isRefused && !this.#leases.hasLiveLease()) throw ending.error;
-    await sleep(pauseMs);
+    await sleep(pauseMs, null, { signal: this.#ending.signal }).catch(() => {});
   }
 
   #hello() {
@@ -189,10 +207,13 @@ class Worker {
 
   /** @param {CompletionAcks} frame */
   #onCompletionAcks(frame) {
+    const wasLimited = this.#leases.heldCount() + this.#config.slots > HELD_MAX;
     for (const { lease, outcome } of frame.items) {
       this.#leases.forget(lease);
-      if (!outcome.endsWith('APPLIED')) this.#config.emit({ discarded: lease?.run, outcome });
+      // An outcome that this release does not know is a number.
+      if (!String(outcome).endsWith('APPLIED')) this.#config.emit({ discarded: lease?.run, outcome });
     }
+    if (wasLimited) this.#sendCredit();
   }
 
   /** @param {Drain} frame */
@@ -214,7 +235,9 @@ class Worker {
       const { kind, message } = outcome.error;
       emit({ failed: run, attempt: number, kind, message, traceback: outcome.details?.traceback });
     } else {
-      emit({ [outcome.cancelled ? 'cancelled' : 'succeeded']: run, attempt: number });
+      const stop = outcome.details?.signalled_by;
+      const mark = stop ? { signalled_by: stop } : {};
+      emit({ [outcome.cancelled ? 'cancelled' : 'succeeded']: run, attempt: number, ...mark });
     }
     return outcome;
   }
@@ -238,11 +261,12 @@ class Worker {
     emit({ stuck: attempt.lease.run, message: attempt.stopping().message });
     attempt.log?.end({ failed: true });
     const count = this.#leases.stuckCount();
-    if (!this.#drainReason && count >= maxStuck) this.#fail(`${count} of ${slots} slots are stuck`);
+    if (!this.#drainReason && count >= maxStuck) this.fail(`${count} of ${slots} slots are stuck`);
   }
 
   #sendCredit() {
-    const free = Math.max(0, this.#config.slots - this.#leases.takenSlots());
+    const freeSlots = this.#config.slots - this.#leases.takenSlots();
+    const free = Math.max(0, Math.min(freeSlots, HELD_MAX - this.#leases.heldCount()));
     this.#session?.sendCredit(this.#drainReason ? 0 : free);
   }
 
@@ -260,14 +284,28 @@ class Worker {
       if (now() - session.heartbeatAt >= Math.min(session.heartbeatIntervalMs, ...thirds)) this.#sendHeartbeat();
     }
     this.#uploader.tick(session?.connection);
+    if (this.#failure) this.#giveUpOnFaulty();
     this.#endIfDrained();
+  }
+
+  /**
+   * After an uncaught error, a handler may never return, but it may also still be working. Its retry
+   * must not start beside it, so it is reported only when the process is about to exit.
+   */
+  #giveUpOnFaulty() {
+    const faulty = this.#leases.lastFaulty();
+    if (faulty.some((each) => now() < each.faultAt + CLEAN_UP_MS)) return;
+    for (const attempt of faulty) {
+      this.#flushMs = FLUSH_BESIDE_HANDLER_MS;
+      attempt.giveUp();
+    }
   }
 
   #endIfDrained() {
     const isDrained = this.#leases.isDrained();
-    if (isDrained) this.#endDeadline = Math.min(this.#endDeadline, now() + FLUSH_MS);
+    if (isDrained) this.#endDeadline = Math.min(this.#endDeadline, now() + this.#flushMs);
     const isOverdue = now() >= this.#endDeadline;
-    this.#isEnding ||= isOverdue || (isDrained && this.#uploader.isIdle());
+    if (isOverdue || (isDrained && this.#uploader.isIdle())) this.#ending.abort();
     if (!this.#isEnding) return;
     if (this.#session && !isOverdue) this.#session.end();
     else this.#dialed?.cancel();
