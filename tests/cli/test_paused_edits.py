@@ -55,6 +55,7 @@ async def test_a_resume_names_the_times_of_all_edits_to_the_job_and_its_calendar
     assert await days_run(team) == [4]
     team.tocsin(f"{command} --yes")
     assert await days_run(team) == [1, 3, 4]
+    assert await team.client.list_undone("default") == []
     team.tocsin("job pause a")
     assert "repair" not in team.tocsin("job update a --priority 9").stderr
     assert "repair" not in team.tocsin("job resume a").stderr
@@ -102,3 +103,11 @@ async def test_a_sync_names_the_repair_or_keeps_the_times(team, keep):
     if not keep:
         team.tocsin(f"{repair_in(report)} --yes")
     assert await days_run(team) == [1, 2]
+
+
+async def test_an_edit_that_skips_only_excluded_times_leaves_nothing_undone(team):
+    dates = [CalendarDates("2027-01-01"), CalendarDates("2027-01-02")]
+    await team.client.apply_calendar(Calendar(name="off", dates=dates))
+    await paused_for_two_days(team, DAILY + "exclude: 'off'\n")
+    team.tocsin("job update a --payload {}")
+    assert await team.client.list_undone("default") == []

@@ -133,7 +133,9 @@ def without(entry: Entry, done: Period) -> Entry | None:
         return None
     if done.is_merged or not _contains(own, done):
         done = single(done.nominal_time_ms)
-    if not entry.has(done.nominal_time_ms) or len(entry.settled) >= TIMES_MAX:
+    # An exact entry needs no such bound, because it ends when all its times are settled.
+    is_full = not entry.is_exact and len(entry.settled) >= TIMES_MAX
+    if is_full or not entry.has(done.nominal_time_ms):
         return entry
     others = [each for each in entry.settled if not overlaps(each, done)]
     settled = tuple(sorted([*others, done], key=lambda each: each.from_ms))

@@ -123,6 +123,13 @@ def for_times(state: State, job: str, first_ms: int, last_ms: int) -> str:
     return own if is_one_run else _advice.repair(job)
 
 
+def for_skipped_times(state: State, job: str, first_ms: int, last_ms: int) -> str:
+    """Runs times that never had a run."""
+    if undone.entry_at(state, job, first_ms) is not None:
+        return _advice.repair(job)
+    return _advice.repair_period(job, time_text(first_ms), time_text(last_ms))
+
+
 def _has_left_list(state: State, job: str, time_ms: int) -> bool:
     """Whether an unlisted time had a run since the upgrade, which was dismissed or outdone."""
     if job not in state.unlisted_until or time_ms <= state.unlisted_until[job]:

@@ -130,6 +130,9 @@ def _needs_a_person(sim, job, work):
         return True  # The upstream time is judged by itself.
     if work.entry.why == "gap" and f"{work.job}{RENAMED}" in sim.model.jobs:
         return True
+    upstream = sim.model.jobs.get(job.spec.after)
+    if work.entry.why == "gap" and upstream and not upstream.at(work.time).is_done:
+        return True  # The upstream time is judged by itself.
     if work.time is None and sim.is_evicted(work.run):
         return True  # Its input is gone.
     return may_lack_names(work, sim.now())

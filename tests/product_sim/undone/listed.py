@@ -30,6 +30,10 @@ def described(row):
     return f"[{', '.join(filter(None, words))}; count {row.count}]"
 
 
+def _is_left(work):
+    return bool(work.calls) and not (work.is_done or work.is_written_off)
+
+
 def may_lack_names(work, now):
     """Whether an entry is so old that the names of its parts may have been erased."""
     return any(now - call.start > NAMES_KEPT for call in work.calls.values())
@@ -40,7 +44,8 @@ class _Comparison:
         self._model = model
         self._job = job
         self._now = now
-        self._counts = {row.kind: row for row in rows if row.kind in COUNTS}
+        counts = (row for row in rows if row.kind in COUNTS and not row.before_upgrade)
+        self._counts = {row.kind: row for row in counts}
         self._stuck = [row for row in rows if row.kind == "stuck"]
         self._retried_count = sum(row.count for row in rows if row.kind == "retried")
         computed = *COUNTS, "stuck", "retrying", "retried"
@@ -51,7 +56,9 @@ class _Comparison:
         shown = {}
         for row in self._stored:
             entered = [work for work in self._work_of(row) if work.entry]
-            if len(entered) < row.count:
+            # An edit that ends `latest_only` shows the failures from before the upgrade again.
+            earlier = [work for work in self._work_of(row) if _is_left(work) and row.before_upgrade]
+            if len({*entered, *earlier}) < row.count:
                 yield f"the row {described(row)} has work that is not undone"
             for work in entered:
                 shown.setdefault(work, []).append(row)
@@ -84,7 +91,7 @@ class _Comparison:
                 yield f"the row {described(row)} blames {min(blamed)}, which has finished"
         for work in self._job.work.values():
             hung_for = max((self._age(call) for call in work.running), default=timedelta(0))
-            if hung_for > LONGEST_ALLOWANCE and not work.is_stuck:
+            if hung_for > LONGEST_ALLOWANCE + 3 * self._job.slowest and not work.is_stuck:
                 yield f"{work} has hung for {hung_for}, and is not listed as stuck"
 
     def _may_be_stuck(self, work):
@@ -93,7 +100,10 @@ class _Comparison:
         if self._model.lacks_input(self._job, work):
             return False  # A follower that only waits adds nothing.
         calls = [call for each in self._job.work.values() for call in each.running]
-        return not work.is_done and any(self._now - c.start >= SHORTEST_ALLOWANCE for c in calls)
+        starts = [call.start for call in calls]
+        if calls and work.is_due and work.due_since:
+            starts.append(work.due_since)  # It has waited behind earlier attempts too.
+        return not work.is_done and any(self._now - each >= SHORTEST_ALLOWANCE for each in starts)
 
     def _age(self, call):
         return self._now - max(call.start, self._model.clocks_since)

@@ -73,6 +73,7 @@ class Work:
     request: str = ""  # "cancel", "cancel part" or "dismiss", until the run has ended
     change_number: int = 0  # orders the results that `settle` has yet to see
     due_since: datetime | None = None
+    first_start: datetime | None = None
 
     def __str__(self):
         return f"{self.job} at {self.time:%F %R}" if self.time else self.run
@@ -103,6 +104,7 @@ class JobModel:
         self.newest_success = None  # a scheduled time
         # By kind, the rows that only count the entries beyond a bound. They stay until dismissed.
         self.counts = {}
+        self.slowest = timedelta(0)  # of its successes, from the first call to the last
         self.lost_triggers = False  # it was deleted with failed triggered runs
 
     @property
@@ -165,6 +167,9 @@ class Model:
     def started(self, call):
         spec = self.jobs[call.job].spec
         for work in self.covered_by(call):
+            if call.part == LISTING and work.run != call.run:  # A new run has its own list.
+                work.parts, work.finished = set(), set()
+            work.first_start = work.first_start or call.start
             work.run, work.is_due, work.is_written_off = call.run, False, False
             work.calls[call.part] = call
             work.due_since = work.due_since or call.start
@@ -186,19 +191,20 @@ class Model:
             if call.result == "cancelled" and work.is_stuck and not is_dismissed:
                 # A repair may start the run again before `settle` sees that it has ended.
                 job = self.jobs[call.job]
-                # A latest-only job does not list a time that a newer run has replaced.
+                # A replaced run is listed only if it is for a time that matters.
                 may_be_replaced = job.spec.overlap == "cancel_running" and not work.request
-                is_certain = not (may_be_replaced and self.is_latest_only(job))
+                is_certain = not may_be_replaced or bool(work.time and not self.is_latest_only(job))
                 self._enter(job, work, "cancelled while stuck", is_certain=is_certain)
 
     # Requests
 
     def deployed(self, team, specs):
         now, names = self._now(), {spec.name for spec in specs}
+        was_latest_only = {job: self.is_latest_only(job) for job in self.present(team)}
         for job in self.present(team):
             if job.spec.name not in names:
                 self._delete(job)
-        returned = []
+        returned, skipped = [], []
         for spec in specs:
             job = self.jobs.setdefault(spec.name, JobModel(spec, now))
             is_edited, job.spec = job.spec != spec, spec
@@ -206,8 +212,13 @@ class Model:
                 returned.append((job, job.deleted_at))
                 job.deleted_at = None
             elif is_edited and job.is_paused:
-                for work in self._come_due(job):
-                    self._skip(job, work)
+                skipped += [(job, work) for work in self._come_due(job)]
+        for job, work in skipped:
+            if was_latest_only[job] == self.is_latest_only(job):
+                self._skip(job, work)
+            else:  # The manual does not say which of the two definitions decides.
+                work.is_due = False
+                work.entry = Entry("skipped", now, quiet=None, is_certain=False)
         for job, deleted_at in returned:
             self._return(job, deleted_at)
 
@@ -267,7 +278,7 @@ class Model:
         job = self.jobs[name]
         for work in job.work.values():
             is_stopped = work.is_stuck and any(call.part == part for call in work.running)
-            is_named = work.entry and work.run not in nameless_runs
+            is_named = work.entry and not (work.entry.before_upgrade or work.run in nameless_runs)
             if part in work.unfinished and (is_named or is_stopped):
                 work.finished.add(part)
                 self._change_count += 1
@@ -367,6 +378,8 @@ class Model:
 
     def _succeed(self, job, work):
         was_done, work.is_done, work.entry = work.is_done, True, None
+        for call in work.calls.values():
+            job.slowest = max(job.slowest, call.start - work.first_start)
         if work.time:
             job.newest_success = max(work.time, job.newest_success or work.time)
         for other in job.entered:

@@ -308,6 +308,8 @@ class Simulation(simulation.Simulation):
     def _upgrade(self):
         for job in self.model.present():
             self.earlier_work.update(job.entered)
+            ended = (work for work in job.work.values() if work.calls and not work.is_active)
+            self.earlier_work.update(work for work in ended if not work.is_done)
         self.complete(self._admin.finalize_upgrade())
         self.model.is_upgraded = True
         self.review()

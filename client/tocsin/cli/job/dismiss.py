@@ -120,7 +120,7 @@ def _note_stuck(client: Client, job: str) -> None:
 
 
 def undone_fields(job: Job) -> Iterator[tuple[str, str]]:
-    if job.unrepaired_count and not job.latest_only:  # A later success has made up for those.
+    if _unrepaired_count(job):
         yield "to repair", f"{_times(job)}: {_repair_command(job)}"
     if first := job.first_failed_run_time:
         runs = _failed_runs.counted(job.failed_run_count)
@@ -145,7 +145,13 @@ def note_unrepaired(jobs: Sequence[Job]) -> None:
 
 def _is_hidden(job: Job) -> bool:
     """Whether a job has unrepaired times that its last result does not show."""
-    return not job.latest_only and job.unrepaired_count > (job.last_run_state == "FAILED")
+    return _unrepaired_count(job) > (job.last_run_state == "FAILED")
+
+
+def _unrepaired_count(job: Job) -> int:
+    """The count of a leader before 0.9.0. A later one includes times that have left its list."""
+    has_list = job.effective_latest_only is not None
+    return 0 if has_list else job.unrepaired_count
 
 
 def _times(job: Job) -> str:

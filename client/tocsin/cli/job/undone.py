@@ -82,10 +82,10 @@ def fields(client: Client, job: Job, *, stale: bool) -> Iterator[tuple[str, str]
 
 def shown_result(job: Job) -> str:
     """A job's newest result, with the undone work that it does not show."""
-    if not job.undone_count:
+    if not (job.undone_count or _has_quiet_times(job)):
         return dismiss.shown_result(job)
     result: str = job.last_run_state or "-"
-    return f"{result}, {job.undone_count} undone" if _is_hidden(job) else result
+    return f"{result}, {_count(job)} undone" if _is_hidden(job) else result
 
 
 def note_hidden(jobs: Sequence[Job]) -> None:
@@ -96,7 +96,16 @@ def note_hidden(jobs: Sequence[Job]) -> None:
 
 
 def _is_hidden(job: Job) -> bool:
-    return job.undone_count > (job.last_run_state == "FAILED")
+    return _count(job) > (job.last_run_state == "FAILED")
+
+
+def _count(job: Job) -> int:
+    return job.undone_count or (job.quiet_undone_count if _has_quiet_times(job) else 0)
+
+
+def _has_quiet_times(job: Job) -> bool:
+    """Whether a pipeline's failed times may be listed as quiet, as they are after an upgrade."""
+    return bool(job.unrepaired_count and job.quiet_undone_count)
 
 
 def _work(row: UndoneWork) -> str:

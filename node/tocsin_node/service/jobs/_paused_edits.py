@@ -6,11 +6,13 @@ decides them under the new definition.
 
 from __future__ import annotations
 
+from tocsin import _advice
 from tocsin_node.admission import refuse_field
 from tocsin_node.core.model import Job, JobSpec
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.undone_work.undone import is_latest_only
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import planner
+from tocsin_node.planning import advice, planner
 from tocsin_node.planning.needs import time_text
 
 
@@ -31,25 +33,27 @@ def require_same_schedules(job: Job, spec: JobSpec) -> None:
         raise refuse_field("keep_paused_times", "a new schedule", allowed)
 
 
-def edit_warning(job: Job, spec: JobSpec, first_ms: int) -> str:
-    """The repair has no end, because more times can come due between a dry run and the edit."""
+def edit_warning(state: State, job: Job, spec: JobSpec, first_ms: int) -> str:
     first = time_text(first_ms)
     text = f"it is paused, so this edit skips its times since {first}"
     if _has_same_schedules(job, spec):
         text += " (an edit with --keep-paused-times does not)"
-    if spec.schedules:
-        text += f"; to run them afterwards: tocsin job repair {job.name} --from {first}"
-    return text
+    if not spec.schedules:
+        return text
+    if advice.has_list(state) and not is_latest_only(state, job):
+        return f"{text}; to run them afterwards: {_advice.repair(job.name)}"
+    # The period has no end, because more times can come due between a dry run and the edit.
+    return f"{text}; to run them afterwards: tocsin job repair {job.name} --from {first}"
 
 
 def resume_warnings(state: State, job: Job) -> list[str]:
     skipped_ms = holds.pause_of(state, job.name).skipped_ms
     if skipped_ms is None or not job.template.schedules:
         return []
-    first, last = map(time_text, skipped_ms)
+    fix = advice.for_skipped_times(state, job.name, *skipped_ms)
     return [
         "an edit during the pause skipped some of its times; to run those that are still missing: "
-        f"tocsin job repair {job.name} --from {first} --to {last}"
+        + fix
     ]
 
 

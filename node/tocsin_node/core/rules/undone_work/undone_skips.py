@@ -51,9 +51,20 @@ def times_dropped(state: State, job: Job, decision: Decision, reason: str) -> No
 
 def job_edited(state: State, job: Job, decisions: Iterable[Decision]) -> None:
     """Lists the times of a pause that an edit has skipped, as nobody chose to drop them."""
-    for decision in decisions if job.paused else ():
-        if decision.behind_outcome is Outcome.SKIPPED and not decision.behind_reason:
-            times_dropped(state, job, decision, _EDIT)
+    if not job.paused or job.next_time_ms is None or not _lists_skips(state, job, _EDIT):
+        return
+    for decision in decisions:
+        if decision.behind_outcome is not Outcome.SKIPPED or decision.behind_reason:
+            continue
+        # The decision includes the times that a calendar excludes. The job's next time is not one.
+        first_ms, last_ms = max(decision.behind_from_ms, job.next_time_ms), decision.behind_to_ms
+        if first_ms > last_ms:
+            continue
+        if job.template.exclusions:
+            times = Behind(first_ms, last_ms, 1)
+            add_times(state, job, times, _EDIT, is_exact=first_ms == last_ms)
+        else:
+            add_times(state, job, Behind(first_ms, last_ms, decision.behind_count), _EDIT)
 
 
 def time_skipped(state: State, job: Job, time_ms: int, reason: str) -> None:
@@ -66,7 +77,7 @@ def _lists_skips(state: State, job: Job, reason: str) -> bool:
     return is_listed and not undone.is_latest_only(state, job)
 
 
-def add_times(state: State, job: Job, times: Behind, reason: str) -> None:
+def add_times(state: State, job: Job, times: Behind, reason: str, *, is_exact: bool = True) -> None:
     new = Entry(
         Kind.SKIPPED,
         span(times.from_ms, times.to_ms, times.count),
@@ -74,7 +85,7 @@ def add_times(state: State, job: Job, times: Behind, reason: str) -> None:
         reason=_SKIPS[reason],
         uid=job.uid,
         quiet=undone.is_skip_quiet(state, job),
-        is_exact=times.count < TIMES_MAX,
+        is_exact=is_exact and times.count < TIMES_MAX,
     )
     stored = undone.all_entries(state, job.name)
     if stored and (both := _joined(state, job, stored[-1], new)) is not None:
