@@ -5,15 +5,16 @@ import uuid
 import pytest
 
 from tests.support import transfers
-from tests.support.machine import Machine
+from tests.support.machine import NAME, Machine
 from tocsin import _parts
 from tocsin.v1 import worker_pb2
-from tocsin_node.core import batch, schemas
+from tocsin_node.core import batch, schemas, shares
 from tocsin_node.core import command as c
 from tocsin_node.core.command.jobs import definition_schema
 from tocsin_node.core.model import CHILDREN_MAX, LISTING, ByteLimits, FanOut, JobSpec
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.fan_out import listings
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.runs import retire_run
 from tocsin_node.leader.dispatch import features
@@ -25,10 +26,10 @@ LISTED = FanOut(1, (LISTING,))
 class Listing(Machine):
     """A started parent, whose listing is leased."""
 
-    def __init__(self, fan_out=LISTED, schema=schemas.LISTED_PARTS):
+    def __init__(self, fan_out=LISTED, schema=schemas.LISTED_PARTS, **job):
         super().__init__()
         self.done(c.UseSchema(schema))
-        self.create(every_s=0, fan_out=fan_out)
+        self.create(every_s=0, fan_out=fan_out, **job)
         self.name = self.trigger().name
         self.advance()
         self.listing = f"{self.name}@_list"
@@ -198,3 +199,43 @@ def test_the_age_limit_erases_the_list(failed):
 def test_evicting_a_parent_frees_its_list(failed):
     retire_run(failed.state, failed.name)
     assert failed.state.usage.payloads.total == 0
+
+
+def fail_a_list(m, name):
+    """Triggers a run whose only part fails."""
+    m.name = m.trigger().name
+    m.advance()
+    m.listing = f"{m.name}@_list"
+    m.token = m.grant(m.listing)
+    m.report(name)
+    assert m.advance() == [name]
+    m.end(name, fails=True)
+    return m.name
+
+
+def payloads_held(state):
+    return capacity.share(state, shares.PAYLOADS, NAME.partition("/")[0]).held
+
+
+@pytest.mark.parametrize("carry", [transfers.move, lambda state: restore(snapshot(state))])
+def test_a_list_counts_as_a_payload_only_while_its_run_is_unfinished(failed, carry):
+    assert payloads_held(failed.state) == len("ann bob")
+    failed.done(c.UseSchema(schemas.UNCOUNTED_LISTS))
+    assert payloads_held(failed.state) == 0
+    failed.state = carry(failed.state)
+    assert payloads_held(failed.state) == 0
+    failed.retry()
+    assert payloads_held(failed.state) == len("ann bob")
+    failed.done(c.CancelRuns(failed.request(), (failed.name,), ""))
+    assert (failed.parent.state, payloads_held(failed.state)) == ("CANCELLED", 0)
+
+
+@pytest.mark.parametrize("keep_runs", [0, 50])
+def test_the_lists_of_finished_runs_refuse_no_new_list_and_stay_bounded(keep_runs):
+    m = Listing(keep_runs=keep_runs)
+    m.done(c.UseSchema(schemas.UNCOUNTED_LISTS))
+    m.report()
+    m.done(c.SetByteLimits(ByteLimits(payloads=1_000)))
+    newest = [fail_a_list(m, f"{number:0100}") for number in range(30)][-1]
+    assert sum(len(run.origin.parts) for run in m.state.runs.values()) <= 2 * 250
+    assert m.state.runs[newest].origin.parts

@@ -106,6 +106,7 @@ def _indexes(state):
     return derived(state) | {
         "leases": (state.leases, state.strays, held_in(state)),
         "extras": (extras.aged, extras.undone, extras.bytes.total),
+        "finished lists": state.usage.finished_lists.total,
         "failed runs": {
             job: (ends.by_run, list(ends.times)) for job, ends in state.failed_runs.jobs.items()
         },

@@ -5,7 +5,7 @@ import asyncio
 from tests.support.leader import Node, keep, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
-from tocsin_node.core.model import Overlap
+from tocsin_node.core.model import Overlap, ScopeKind
 
 
 @virtual
@@ -52,3 +52,27 @@ async def test_slots_are_called_busy_only_if_runs_take_them():
         assert node.dispatcher.explain(node.run(last)) == (
             "all 2 slots of the workers that offer handler 'h' are busy"
         )
+
+
+@virtual
+async def test_runs_that_are_always_released_leave_a_rate_limit_to_later_runs():
+    async with Node() as node:
+        await node.propose(c.UseSchema(11))
+        await node.create(overlap=Overlap.ALLOW)
+        rate = {"rate_runs": 1, "rate_interval_ms": 1_000, "burst": 1}
+        await node.propose(c.SetGate(node.request(), ScopeKind.QUEUE, "default", 0, 0, **rate))
+        worker = node.worker(slots=8)
+        await worker.greet()
+        for _ in range(40):
+            await node.trigger()
+
+        async def hand_back_one():
+            (item,) = await worker.take()
+            await worker.report(worker_pb2.Completions.Item(lease=item.lease, released=True))
+            worker.credit(8)
+            return item.lease.run
+
+        for _ in range(400):
+            await hand_back_one()
+        later = await node.trigger()
+        assert later in [await hand_back_one() for _ in range(41)]

@@ -33,7 +33,7 @@ MUTATIONS = (
     Mutation(
         "a woken run keeps its place",
         Placement.place,
-        "if run.stage.snoozes else",
+        "if gives_way else",
         "if False else",
         noticed_by=_by("Bystander"),
     ),

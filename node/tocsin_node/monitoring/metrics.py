@@ -27,6 +27,7 @@ from prometheus_client.utils import floatToGoString
 from tocsin_node.archive.records import Status
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.model import AttemptOutcome, Cause, Origin, Run, RunProgress, RunState
+from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.sharding import ShardState
 from tocsin_node.core.store.state import State
 from tocsin_node.monitoring.leader_series import LeaderSeries
@@ -346,7 +347,7 @@ class Metrics:
         self._dead_letters.set(state.failed_count)
         for kind, used, most in (
             ("outputs", state.usage.output_bytes, state.byte_limits.outputs),
-            ("payloads", state.usage.payload_bytes, state.byte_limits.payloads),
+            ("payloads", capacity.payload_bytes(state), state.byte_limits.payloads),
             ("checkpoints", state.usage.checkpoint_bytes, state.byte_limits.checkpoints),
         ):
             self._stored.labels(kind).set(used)

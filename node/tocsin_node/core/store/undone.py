@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tocsin_node.core.store.by_namespace import ByNamespace
-from tocsin_node.core.store.extras import Tally
 from tocsin_node.core.store.pruned_heap import PrunedHeap
+from tocsin_node.core.store.tally import Tally
 from tocsin_node.core.undone import Undone
 
 

@@ -11,6 +11,7 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.core.store.buckets import Buckets
 from tocsin_node.core.store.counters import LeaseCounter
 from tocsin_node.core.store.shelves import Shelf, Shelves
+from tocsin_node.core.store.tally import Tally
 
 _finished_count, _output_bytes = attrgetter("finished_count"), attrgetter("output_bytes")
 
@@ -25,6 +26,7 @@ class Usage:
         "checkpoints",
         "deliveries",
         "finished",
+        "finished_lists",
         "most_pending",
         "output_bytes",
         "outputs",
@@ -33,6 +35,7 @@ class Usage:
 
     def __init__(self) -> None:
         self.payloads = Holdings()  # payload bytes of jobs, past versions and triggered runs
+        self.finished_lists = Tally()  # the part of `payloads` that is finished runs' lists
         self.checkpoints = Holdings()  # bytes
         self.calendars = Holdings()
         self.deliveries = Holdings()  # waiting runs that deliver events
@@ -92,6 +95,10 @@ class Usage:
             checkpoint -= len(before.stage.checkpoint)
         if payload:
             self.payloads.add(counter.scope[1], payload)
+        if after.origin.parts:
+            self.finished_lists.add(after.job, _finished_list_bytes(after))
+        if before is not None and before.origin.parts:
+            self.finished_lists.add(before.job, -_finished_list_bytes(before))
         if checkpoint:
             self.checkpoints.add(counter.scope[1], checkpoint)
         if before is not None and before.stage.attempts:
@@ -108,6 +115,8 @@ class Usage:
         origin = run.origin
         if origin.payload or origin.params or origin.only or origin.parts:
             self.payloads.add(counter.scope[1], -origin.input_bytes)
+        if origin.parts:
+            self.finished_lists.add(run.job, -_finished_list_bytes(run))
         if stage.checkpoint:
             self.checkpoints.add(counter.scope[1], -len(stage.checkpoint))
 
@@ -166,6 +175,13 @@ class Usage:
         while self.shelve_outputs(next_index):
             pass
         self.outputs.next_index = next_index
+
+
+def _finished_list_bytes(run: Run) -> int:
+    """The size of a finished run's list of parts. That of an extra run is counted in extras.py."""
+    if run.stage.end_time_ms is None or run.stage.extra or run.origin.child:
+        return 0
+    return len(run.origin.parts)
 
 
 def output_size(run: Run) -> int:

@@ -99,7 +99,7 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     When the run changes, it gets a new ticket. The old one stays in the heaps and is skipped.
     """
 
-    due_time_ms: int  # for a run that has snoozed, the end of its last wait
+    due_time_ms: int  # for a run that has snoozed or is often released, the end of its last wait
     number: int  # a unique tie-breaker, so comparing two tickets never reaches the later fields
     run: str
     job: str

@@ -21,12 +21,14 @@ from tocsin_node.core.store import access as access_store
 from tocsin_node.core.store import sign_ins as sign_in_store
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
+from tocsin_node.core.store.tally import Tally
 
 CALENDARS_MAX = 10_000
 BACKFILLS_MAX = 100  # active backfills, over all namespaces
 UNLIMITED = 1 << 62
 _ALLOW = Overlap.ALLOW  # reading a global is faster than reading an enum member
 _NOTHING = shares.Holdings()
+_NO_LISTS = Tally()
 SUSPENDED = "scheduling is suspended for every namespace, because too many runs are pending"
 
 
@@ -76,6 +78,33 @@ def _uncounted(state: State) -> shares.Holdings:
     return state.usage.deliveries if state.schema >= schemas.UNCOUNTED_DELIVERIES else _NOTHING
 
 
+class _Payloads(Mapping[str, int]):
+    """The payload bytes that count toward the limit and quotas, by namespace."""
+
+    def __init__(self, state: State) -> None:
+        self._stored = state.usage.payloads
+        self._uncounted = _uncounted_lists(state)
+
+    def __getitem__(self, namespace: str) -> int:
+        return self._stored[namespace] - self._uncounted.held_by(namespace)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._stored)
+
+    def __len__(self) -> int:
+        return len(self._stored)
+
+
+def payload_bytes(state: State) -> int:
+    """The payload bytes that count toward the limit."""
+    return state.usage.payloads.total - _uncounted_lists(state).total
+
+
+def _uncounted_lists(state: State) -> Tally:
+    """The lists of finished runs refuse no new work. They have their own limit, which evicts."""
+    return state.usage.finished_lists if state.schema >= schemas.UNCOUNTED_LISTS else _NO_LISTS
+
+
 class _Meter(NamedTuple):
     limit: Callable[[State], int]
     total: Callable[[State], int]
@@ -101,8 +130,8 @@ _METERS = {
     ),
     shares.PAYLOADS: _Meter(
         lambda state: state.byte_limits.payloads,
-        lambda state: state.usage.payloads.total,
-        lambda state: state.usage.payloads,
+        payload_bytes,
+        _Payloads,
     ),
     shares.CHECKPOINTS: _Meter(
         lambda state: state.byte_limits.checkpoints,

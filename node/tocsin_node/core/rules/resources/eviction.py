@@ -44,6 +44,7 @@ SPARED_MAX = 1_000
 # same entry are always shelved together.
 SHELVED_MAX = 4_000
 # Extra runs may hold a quarter as many bytes as the limit on payloads, or this many without one.
+# So may the lists of parts of the other finished runs.
 EXTRA_BYTES_MAX = 256 << 20
 
 _EVICTED_FIRST = frozenset({RunState.SUCCEEDED, RunState.CANCELLED})
@@ -63,6 +64,8 @@ def evict_runs(state: State) -> None:
         _evict_orphans(state)
     if state.extras.bytes.total:
         _evict_extra_bytes(state)
+    if state.usage.finished_lists.total and state.schema >= schemas.UNCOUNTED_LISTS:
+        _evict_lists(state)
     if state.undone.named or state.undone.deleted:
         undone.expire(state, _extra_bytes_max(state))
     if len(finished) > most and state.run_drops_left > 0:
@@ -83,6 +86,15 @@ def _evict_extra_bytes(state: State) -> None:
         job = extras.bytes.largest_job()
         aged = oldest_aged(state, state.run_indexes[job])
         retire_run(state, aged or next(iter(extras.undone[job])))
+
+
+def _evict_lists(state: State) -> None:
+    """Evicts the oldest runs of the job with the most bytes in finished lists, until those fit."""
+    lists, most = state.usage.finished_lists, _extra_bytes_max(state)
+    while lists.total > most and state.run_drops_left > 0:
+        own = state.run_indexes[lists.largest_job()]
+        firsts = [next(iter(names)) for names in (own.done, own.failed) if names]
+        leave_history(state, min(firsts, key=lambda each: state.runs[each].end_index))
 
 
 def _evict_orphans(state: State) -> None:
