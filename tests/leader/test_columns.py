@@ -54,7 +54,7 @@ def test_results_of_any_size_are_grouped_in_order_and_fit_an_operation():
     frame.successes.runs.extend(f"a/b/{n}" for n in range(len(sizes)))
     frame.successes.fencing_tokens.extend(range(len(sizes)))
     frame.successes.results.extend(map(bytes, sizes))
-    commands = commands_of(frame, result_bytes_max=16_384)
+    commands = list(commands_of(frame, result_bytes_max=16_384))
     assert len(commands) == 9
     assert max(map(len, pack(commands))) <= BYTES_MAX
     logged = [each for payload in pack(commands) for each in single_commands(payload)]

@@ -8,7 +8,7 @@ from tests.support.team import team  # noqa: F401
 from tests.support.web_steps import tocsin
 from tests.web.test_history import web  # noqa: F401
 from tocsin import Job, Notify
-from tocsin._specs.line_diff import LINES_MAX, changed_lines
+from tocsin._specs.line_diff import changed_lines
 from tocsin_node.service.history import definitions
 
 # ruff: noqa: F811
@@ -70,7 +70,7 @@ async def test_a_new_team_sees_only_the_definitions_that_it_inherited(web):
         ("a\nb", "a\nb\n", [" a", " b", "+"]),
         ("@a\n--b\n", "@a\n++b\n", [" @a", "---b", "+++b"]),
         ("a\n1\n2\n3\n4\n5\nb", "1\n2\n3\n4\n5", ["-a", " 1", " 2", " ...", " 4", " 5", "-b"]),
-        pytest.param("a\n" * (LINES_MAX + 1), "a\n", ["-a"] * (LINES_MAX + 1) + ["+a"], id="long"),
+        pytest.param("a\n" * 2_001, "a\n", [" a"] + ["-a"] * 2_000, id="long"),
     ],
 )
 def test_scripts_are_compared_line_by_line(before, after, expected):

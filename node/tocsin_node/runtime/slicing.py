@@ -114,3 +114,17 @@ class SharedSlice:
     def _resume(self) -> None:
         self._end_ms = self._elapsed_ms() + SHARED_SLICE_MS
         asyncio.get_running_loop().call_soon(self._end_turn)
+
+
+class TurnOf(TimeSlice):
+    """The slice of an admitted task whose step is long. A pause waits to be admitted again.
+
+    Plain slices would let many such tasks fill one turn of the event loop together.
+    """
+
+    def __init__(self, shared: SharedSlice, clock: ElapsedClock) -> None:
+        super().__init__(clock)
+        self._shared = shared
+
+    async def _yield(self) -> None:
+        await self._shared.admit()

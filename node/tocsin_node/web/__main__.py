@@ -22,6 +22,7 @@ from tocsin_node.config import ConfigError, UnknownNode, load
 from tocsin_node.runlogs.membership import Membership
 from tocsin_node.runtime.log_format import log_to_stderr
 from tocsin_node.runtime.tasks import keep_running
+from tocsin_node.runtime.threads import shorten_switch_interval
 from tocsin_node.security.certs import CertificateError
 from tocsin_node.security.settling import read_settled
 from tocsin_node.web.serving import StartError, run
@@ -79,4 +80,5 @@ def _report_ready(app: Starlette) -> None:
 if __name__ == "__main__":
     gc.freeze()
     gc.enable()
+    shorten_switch_interval()
     sys.exit(main(*sys.argv[1:]))

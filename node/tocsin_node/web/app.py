@@ -16,6 +16,7 @@ from tocsin.errors import ApiError
 from tocsin_node.runlogs.membership import NodeLink
 from tocsin_node.web import api, logs, pages, sessions, sign_in
 from tocsin_node.web.backend import Backend
+from tocsin_node.web.computing import Computing
 from tocsin_node.web.errors import error_response
 from tocsin_node.web.guards import HEALTH_PATH, Guards
 from tocsin_node.web.pages.frame import Quorum, error_page
@@ -44,6 +45,7 @@ def create_app(settings: Settings) -> Starlette:
     app.state.providers = sign_in.connections(settings)
     app.state.node_link = NodeLink()
     app.state.log_followers = logs.Followers()
+    app.state.computing = Computing()
     app.state.quorum = Quorum()
     return app
 
@@ -61,5 +63,5 @@ async def _health(request: Request) -> Response:
 async def _failed(request: Request, error: Exception) -> Response:
     assert isinstance(error, ApiError | HTTPException)
     if request.headers.get("accept", "").startswith("text/html"):
-        return error_page(View(request), error)
+        return await error_page(View(request), error)
     return error_response(error)

@@ -85,7 +85,7 @@ async def _begin(request: Request) -> Response:
             lambda provider: provider.authorization_url(flow, _redirect_uri(request))
         )
     except ApiError as error:
-        return _failure(request, error)
+        return await _failure(request, error)
     response = RedirectResponse(url, 303)
     value = base64.urlsafe_b64encode(msgspec.json.encode(pending)).decode().rstrip("=")
     sessions.set_cookie(request, response, value, FLOW_S, suffix=_SUFFIX)
@@ -99,7 +99,9 @@ async def _finish(request: Request) -> Response:
         if not pending.flow.has_state(callback):
             raise oidc.refused("the response belongs to another sign-in; start again")
     except ApiError as error:
-        return _failure(request, error)  # The cookie stays for the sign-in that it belongs to.
+        return await _failure(
+            request, error
+        )  # The cookie stays for the sign-in that it belongs to.
     try:
         tokens = await _connection(request, pending).call(
             lambda provider: provider.redeem(pending.flow, _redirect_uri(request), callback)
@@ -114,7 +116,7 @@ async def _finish(request: Request) -> Response:
         response: Response = RedirectResponse(pending.next_path, 303)
         sessions.set_cookie(request, response, session, sessions.SESSION_S)
     except ApiError as error:
-        response = _failure(request, error)
+        response = await _failure(request, error)
     sessions.set_cookie(request, response, "", 0, suffix=_SUFFIX)
     return response
 
@@ -141,10 +143,10 @@ def _redirect_uri(request: Request) -> str:
     return guards.origin(request) + CALLBACK_PATH
 
 
-def _failure(request: Request, error: ApiError) -> Response:
+async def _failure(request: Request, error: ApiError) -> Response:
     if error.reason == "NO_ROLE":
-        return View(request).render("no_role", 403, about=error.metadata)
-    return View(request).render("login", status_of(error), problem=error.message)
+        return await View(request).render("no_role", 403, about=error.metadata)
+    return await View(request).render("login", status_of(error), problem=error.message)
 
 
 ROUTES = [Route("/login/start", _begin), Route(CALLBACK_PATH, _finish)]

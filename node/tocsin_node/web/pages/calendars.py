@@ -14,11 +14,11 @@ async def calendars(view: View) -> Response:
     request = calendar_pb2.ListCalendarsRequest(
         parent=view.query("namespace"), page_token=view.query("page")
     )
-    return view.render("calendars", found=await view.scan(request))
+    return await view.render("calendars", found=await view.scan(request))
 
 
 async def calendar(view: View) -> Response:
     found = await view.get(calendar_pb2.GetCalendarRequest(name=view.name))
     request = calendar_pb2.PreviewCalendarRequest(name=view.name, count=PERIODS_SHOWN)
     preview = None if view.stale else await view.call(request)
-    return view.render("calendar", calendar=found.calendar, preview=preview)
+    return await view.render("calendar", calendar=found.calendar, preview=preview)

@@ -38,7 +38,7 @@ async def queues(view: View) -> Response:
         jobs = (await view.scan(overview_pb2.GetOverviewRequest())).queue_jobs
     text = view.query("q").lower()
     names = sorted(name for name in {*listed, *serving, *jobs, *stalls} if text in name)
-    return view.render(
+    return await view.render(
         "queues",
         queues=[listed.get(name) or queue_pb2.Queue(name=name) for name in names],
         fleet=fleet,
@@ -64,7 +64,9 @@ async def members(view: View) -> Response:
         shards = (await view.call(shard_pb2.ListShardsRequest())).shards
         if not shards[0].error:  # home records the moves
             moves = (await view.call(shard_pb2.ListMovesRequest())).moves[:MOVES_SHOWN]
-    return view.render("cluster", statuses=statuses, shards=shards, moves=moves, unavailable=False)
+    return await view.render(
+        "cluster", statuses=statuses, shards=shards, moves=moves, unavailable=False
+    )
 
 
 async def access_log(view: View) -> Response:
@@ -76,7 +78,7 @@ async def access_log(view: View) -> Response:
     )
     events = (await view.scan(request)).events
     following = events[PAGE_SIZE - 1].sequence if len(events) > PAGE_SIZE else 0
-    return view.render("access", events=events[:PAGE_SIZE], following=following)
+    return await view.render("access", events=events[:PAGE_SIZE], following=following)
 
 
 async def list_workers(

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import difflib
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -17,6 +15,7 @@ from tocsin._convert.reader import read
 from tocsin._specs.job_documents import Document, full_name
 from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
+from tocsin._specs.line_diff import changed_lines
 from tocsin._specs.losses import without_count
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import (
@@ -54,14 +53,16 @@ async def new(view: View) -> Response:
     document = {"job": f"{namespace}/", "cron": "0 9 * * *", "tz": str(view.zone)}
     form = job_form.form_of(document | {"queue": queues.default})
     form["what"] = "command"
-    return _page(view, "editor", form)
+    return await _page(view, "editor", form)
 
 
 async def new_subscription(view: View) -> Response:
     view.require("editor")
     namespace = form_choices.first_namespace(view)
     queues = await form_choices.queues_of(view, namespace, is_subscription=True)
-    return _page(view, "subscription_editor", subscription_form.new_form(namespace, queues.default))
+    return await _page(
+        view, "subscription_editor", subscription_form.new_form(namespace, queues.default)
+    )
 
 
 async def edit(view: View) -> Response:
@@ -73,7 +74,7 @@ async def edit(view: View) -> Response:
     else:
         template, form = "subscription_editor", subscription_form.form_of(document, job)
     warnings, lost = edit_warnings(job, job), str(await _losses(view, job))
-    return _page(
+    return await _page(
         view,
         template,
         form,
@@ -93,8 +94,8 @@ async def _losses(view: View, job: Job) -> Losses:
     return read(Losses, found.losses[0])
 
 
-def _page(view: View, template: str, form: Form, **stored: Any) -> Response:
-    return view.render(
+async def _page(view: View, template: str, form: Form, **stored: Any) -> Response:
+    return await view.render(
         template,
         form=form,
         rows=partial(rows_of, form),
@@ -133,7 +134,7 @@ async def preview(request: Request) -> Response:
     if not is_stored:
         shown["job"] = f"{namespace}/new"
     try:
-        _, _, job, _ = await asyncio.to_thread(_read, shown)
+        _, _, job, _ = await view.compute(_read, shown)
         if job.HasField("fixed_delay") and not job.fixed_delay.seconds:
             raise Invalid([Problem("fixed_delay", "The delay must be at least 1s.")])
         asked = job_pb2.PreviewFireTimesRequest(
@@ -145,11 +146,11 @@ async def preview(request: Request) -> Response:
         found = await view.call(asked) if job.schedules else None
     except Invalid as invalid:
         problem = "\n".join(each.message for each in invalid.problems)
-        return view.render("_preview", preview=None, problem=problem)
+        return await view.render("_preview", preview=None, problem=problem)
     except ApiError as error:
         problem = "; ".join(message for _, message in error.violations) or str(error)
-        return view.render("_preview", preview=None, problem=problem)
-    return view.render("_preview", preview=found, problem="", delay=job.fixed_delay.seconds)
+        return await view.render("_preview", preview=None, problem=problem)
+    return await view.render("_preview", preview=found, problem="", delay=job.fixed_delay.seconds)
 
 
 async def review(request: Request) -> Response:
@@ -162,8 +163,8 @@ async def review(request: Request) -> Response:
     try:
         queue = (await _queues(view, form)).default
         job, proposed, stored, warnings = await checked(form, partial(_proposal, view), queue=queue)
-        before = dumped(await _document(view, stored)).splitlines() if stored else []
-        after = dumped(await _document(view, proposed)).splitlines()
+        before = await _text(view, stored) if stored else None
+        after = await _text(view, proposed)
     except Invalid as invalid:
         return _refusal(form, invalid.problems)
     except ApiError as error:
@@ -173,14 +174,14 @@ async def review(request: Request) -> Response:
     warnings += edit_warnings(from_job(stored), from_job(proposed)) if stored else []
     if "to" in form and (notify := from_job(proposed).notify):
         warnings += subscription_form.event_warnings(form, notify)
-    diff = await asyncio.to_thread(list, difflib.unified_diff(before, after, n=1000))
-    return view.render(
+    diff = await view.compute(partial(changed_lines, before, after, context=1000))
+    return await view.render(
         "_review",
         noun=_noun(form),
         name=proposed.name,
         exists=stored is not None,
         conflict=str(job.etag) != form.get("etag", "0"),
-        diff=diff[3:],
+        diff=diff,
         warnings=warnings,
         may_keep=stored is not None
         and proposed.HasField("skipped_from_time")
@@ -217,7 +218,7 @@ def _read(form: Form) -> tuple[Draft, Document, job_pb2.Job, list[str]]:
 
 
 async def _proposal(view: View, form: Form) -> Proposal:
-    draft, document, job, warnings = await asyncio.to_thread(_read, form)
+    draft, document, job, warnings = await view.compute(_read, form)
     try:
         validated = await _validated(view, job)
     except (Unavailable, DeadlineExceeded):
@@ -244,6 +245,10 @@ async def _validated(view: View, job: job_pb2.Job) -> Any:
     return (await view.call(request)).job
 
 
+async def _text(view: View, job: job_pb2.Job) -> str:
+    return await view.compute(dumped, await _document(view, job))
+
+
 async def _document(view: View, job: job_pb2.Job) -> dict[str, Any]:
     """The job as in a job file, without the values that are the cluster's defaults."""
     bare = job_pb2.Job(name=name_for_defaults(job.name), handler=job.handler, queue=job.queue)
@@ -254,6 +259,6 @@ async def _document(view: View, job: job_pb2.Job) -> dict[str, Any]:
     except ApiError:  # for example, its queue is no longer granted
         defaults = None
     try:
-        return await asyncio.to_thread(document_of, from_job(job), defaults) | {"queue": job.queue}
+        return await view.compute(document_of, from_job(job), defaults) | {"queue": job.queue}
     except ValueError as error:
         raise InvalidArgument(str(error)) from None

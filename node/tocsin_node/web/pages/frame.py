@@ -56,26 +56,28 @@ def page(
             await view.identify()
             return await handler(view)
         except (Unavailable, DeadlineExceeded):
-            return view.render("cluster", 503, statuses=await view.statuses(), unavailable=True)
+            return await view.render(
+                "cluster", 503, statuses=await view.statuses(), unavailable=True
+            )
 
     async def endpoint(request: Request) -> Response:
         view = View(request)
         try:
             return await respond(view)
         except ApiError as error:
-            return error_page(view, error)
+            return await error_page(view, error)
 
     return endpoint
 
 
-def error_page(view: View, error: ApiError | HTTPException) -> Response:
+async def error_page(view: View, error: ApiError | HTTPException) -> Response:
     status = status_of(error)
     if status == 401:
         return RedirectResponse("/login?" + urlencode({"next": view.link()}), 303)
     message = error.detail if isinstance(error, HTTPException) else str(error)
-    return view.render("error", status, status=status, message=message)
+    return await view.render("error", status, status=status, message=message)
 
 
 async def login(request: Request) -> Response:
     view = View(request)
-    return view.render("login") if view.settings.secured else RedirectResponse("/", 303)
+    return await view.render("login") if view.settings.secured else RedirectResponse("/", 303)

@@ -48,7 +48,7 @@ async def graph(view: View) -> Response:
     if time := view.instant("at"):
         request.time.FromDatetime(time)
     found = (await view.get(request)).graph
-    return view.render(
+    return await view.render(
         "graph", graph=found, drawing=draw(found.nodes), chosen=time, box=(BOX_WIDTH, BOX_HEIGHT)
     )
 

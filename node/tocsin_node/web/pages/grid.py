@@ -43,13 +43,13 @@ async def grid(view: View) -> Response:
     if not name:
         summary = await view.scan(overview_pb2.GetOverviewRequest())
         if len(summary.namespace_jobs) != 1:
-            return view.render("grid_choice", summary=summary)
+            return await view.render("grid_choice", summary=summary)
         name = min(summary.namespace_jobs) + "/"
     try:
         # A follower's grid could contradict the leader's report on a repair.
         found = await (view.get if view.query("repair") else view.scan)(_request(view, name))
     except InvalidArgument as error:
-        return view.render("grid", name=name, problem=error, columns=[], repair=None)
+        return await view.render("grid", name=name, problem=error, columns=[], repair=None)
     columns = _columns(view, found.grid)
     rows = [
         (row, [_cell(row, *each) for each in zip(columns, row.cells, strict=True)])
@@ -62,7 +62,7 @@ async def grid(view: View) -> Response:
     if view.query("repair") and operated:
         repair = await _repair(view, operated, columns[0].start, view.instant("until") or until)
     form = "%b %-d" if view.query("by") == "hour" else "%b %Y"
-    return view.render(
+    return await view.render(
         "grid",
         name=name,
         problem="",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any, NamedTuple
 
 from starlette.responses import Response
@@ -23,7 +22,7 @@ class Changes(NamedTuple):
 
 
 async def history(view: View) -> Response:
-    return view.render(
+    return await view.render(
         "history", changes=await _read(view, view.name, PAGE_SIZE, view.query("page"))
     )
 
@@ -31,7 +30,7 @@ async def history(view: View) -> Response:
 async def of_namespace(view: View) -> Response:
     name = view.query("namespace") or "default"
     changes = await _read(view, f"{name}/", PAGE_SIZE, view.query("page"))
-    return view.render("changes", name=name, changes=changes)
+    return await view.render("changes", name=name, changes=changes)
 
 
 async def recent(view: View) -> Changes | None:
@@ -46,4 +45,4 @@ async def _read(view: View, name: str, size: int, token: str) -> Changes:
     request = job_pb2.ListJobChangesRequest(name=name, page_size=size, page_token=token)
     found = await view.get(request)
     diffs = (history_lines(from_job_change(each)) for each in found.changes)
-    return Changes(found, await asyncio.to_thread(lambda: list(diffs)))
+    return Changes(found, await view.compute(list, diffs))

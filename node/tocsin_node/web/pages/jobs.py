@@ -53,7 +53,7 @@ async def search(view: View) -> Response:
             groups = await list_stalls(view, request.parent)
             if any(group.stall.kind in ("no_worker", "stranded") for group in groups):
                 found = await view.get(request)  # Only the leader knows the workers.
-        return view.render(
+        return await view.render(
             "jobs",
             found=found,
             problem="",
@@ -61,7 +61,7 @@ async def search(view: View) -> Response:
             trigger_warning=trigger.warning_in_list,
         )
     except InvalidArgument as error:
-        return view.render(
+        return await view.render(
             "jobs", found=overview_pb2.SearchJobsResponse(), problem=error, only_namespace=""
         )
 
@@ -84,7 +84,7 @@ async def job(view: View) -> Response:
     except NotFound:
         if (changes := await history.recent(view)) is None:
             raise
-        return view.render("history", 404, changes=changes, is_deleted=True)
+        return await view.render("history", 404, changes=changes, is_deleted=True)
     # These are small, and a follower may not have a job that was just created.
     timeline, runs, filling, preview, explanations, grid, listing = await asyncio.gather(
         view.get(times),
@@ -101,7 +101,7 @@ async def job(view: View) -> Response:
         history.recent(view),
         failed.find(view, found, listing),
     )
-    return view.render(
+    return await view.render(
         "job",
         job=found.job,
         subscribers=_subscribers(found),
@@ -147,7 +147,7 @@ async def backfill(view: View) -> Response:
         problem = error
     request.validate_only = False
     body = MessageToDict(request)
-    return view.render(
+    return await view.render(
         "backfill", start=start, plan=plan, dependants=found.dependants, problem=problem, body=body
     )
 

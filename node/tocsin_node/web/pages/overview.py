@@ -50,7 +50,7 @@ async def overview(view: View) -> Response:
         key=lambda queue: (-summary.queue_waiting.get(queue, 0), queue),
     )
     listed = attention.arrange(summary, stalls, served, unserved)
-    return view.render(
+    return await view.render(
         "overview",
         summary=summary,
         unserved=unserved,
@@ -66,7 +66,9 @@ async def forecast(view: View) -> Response:
     found = await view.scan(overview_pb2.GetForecastRequest(parent=view.query("namespace")))
     start = found.start_time.ToDatetime(UTC)
     queues = {load.queue: _bars(start, load.counts) for load in found.queues}
-    return view.render("forecast", forecast=found, bars=_bars(start, found.counts), queues=queues)
+    return await view.render(
+        "forecast", forecast=found, bars=_bars(start, found.counts), queues=queues
+    )
 
 
 async def _alarms(view: View) -> list[str]:

@@ -31,8 +31,10 @@ async def search(view: View) -> Response:
     try:
         found = await _find(view, [term for term in terms if term != "*"])
     except InvalidArgument as error:
-        return view.render("runs", found=run_pb2.ListRunsResponse(), problem=error, page_size=0)
-    return view.render("runs", found=found, problem="", page_size=PAGE_SIZE)
+        return await view.render(
+            "runs", found=run_pb2.ListRunsResponse(), problem=error, page_size=0
+        )
+    return await view.render("runs", found=found, problem="", page_size=PAGE_SIZE)
 
 
 async def _find(view: View, terms: list[str]) -> object:
@@ -80,7 +82,7 @@ async def run(view: View) -> Response:
         new_time, problem = view.instant("due"), ""
     except InvalidArgument as error:
         new_time, problem = None, str(error)
-    return view.render(
+    return await view.render(
         "run",
         new_time=new_time,
         problem=problem,

@@ -21,4 +21,4 @@ async def subscriptions(view: View) -> Response:
         for job in found.jobs
         if (notify := from_job(job).notify) is not None
     ]
-    return view.render("subscriptions", rows=rows, following=found.next_page_token)
+    return await view.render("subscriptions", rows=rows, following=found.next_page_token)

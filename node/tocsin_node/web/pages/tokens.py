@@ -26,7 +26,7 @@ async def tokens(view: View) -> Response:
         own = [each for each in own if each.status in ("active", "suspended")]
     own.sort(key=lambda each: (each.principal, each.create_time.ToMilliseconds()))
     start = view.number("page")
-    return view.render(
+    return await view.render(
         "tokens",
         team=team,
         owned=owned,

@@ -29,7 +29,7 @@ async def form(view: View) -> Response:
     view.require("operator", view.name)
     job = (await view.get(job_pb2.GetJobRequest(name=view.name))).job
     has_undone = await undone.has_any(view, job.name)
-    return view.render(
+    return await view.render(
         "trigger",
         job=job,
         stored=stored_of(view, job),

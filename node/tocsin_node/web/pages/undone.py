@@ -116,7 +116,7 @@ async def plan(request: Request) -> Response:
     asked.validate_only = True
     asked.request_id = new_request_id()
     found = (await view.call(asked)).plan
-    return view.render("_plan", plan=found, summary=_advice.plan_summary(found), body=body)
+    return await view.render("_plan", plan=found, summary=_advice.plan_summary(found), body=body)
 
 
 async def _page(

@@ -24,13 +24,13 @@ async def usage(view: View) -> Response:
     found = await view.scan(request)
     if found.total_size == len(found.namespaces) == 1 and not request.query:
         (only,) = found.namespaces
-        return view.render(
+        return await view.render(
             "namespace",
             usage=only,
             pause=await _pause(view, only),
             outdated=await _outdated(view, only),
         )
-    return view.render("usage", found=found)
+    return await view.render("usage", found=found)
 
 
 async def _pause(view: View, usage: usage_pb2.NamespaceUsage) -> Any:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from datetime import UTC, datetime, tzinfo
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import unquote, urlencode
 
 from google.protobuf.message import Message
@@ -19,12 +20,15 @@ from tocsin.v1 import access_pb2, cluster_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.service.access.caller import NOBODY, Caller, Role
 from tocsin_node.web import sessions
+from tocsin_node.web.computing import Computing
 from tocsin_node.web.pages.rendering import TEMPLATES
 
 READ_S = 6.0
 STATUS_S = 1.5
 # The script sets this for a few seconds after a change, which a follower may not have yet.
 CHANGED_COOKIE = "tocsin_changed"
+
+_T = TypeVar("_T")
 
 
 class View:
@@ -120,9 +124,17 @@ class View:
         found = await asyncio.gather(*map(ask, self.request.app.state.backend.nodes))
         return sorted(filter(None, found), key=lambda s: (s.node_id != s.leader_id, -s.term))
 
-    def render(self, template: str, status_code: int = 200, /, **values: Any) -> HTMLResponse:
-        html = TEMPLATES.get_template(f"{template}.html").render(view=self, **values)
-        return HTMLResponse(html, status_code)
+    async def compute(self, function: Callable[..., _T], *args: object) -> _T:
+        """Calls a function whose time depends on users' data, without delaying other teams."""
+        computing: Computing = self.request.app.state.computing
+        return await computing.run(self.caller, "page", function, *args)
+
+    async def render(self, template: str, status_code: int = 200, /, **values: Any) -> HTMLResponse:
+        def response() -> HTMLResponse:
+            html = TEMPLATES.get_template(f"{template}.html").render(view=self, **values)
+            return HTMLResponse(html, status_code)
+
+        return await self.compute(response)
 
 
 def _invalid(key: str, problem: str) -> InvalidArgument:
