@@ -59,9 +59,9 @@ class Listing(Machine):
         return refusal
 
 
-def list_report(run, token, names):
+def list_report(run, token, names, **fields):
     frame = worker_pb2.Completions()
-    frame.items.add(lease={"run": run, "fencing_token": token}, parts={"names": names})
+    frame.items.add(lease={"run": run, "fencing_token": token}, parts={"names": names}, **fields)
     (command,) = commands_of(frame, result_bytes_max=1)
     return command
 
@@ -160,6 +160,22 @@ def test_a_list_below_min_parts_costs_one_attempt_and_starts_nothing(names):
     m.token = m.grant(m.listing)
     m.report("a", "b")
     assert m.advance() == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("schema", "details", "has_warning"),
+    [
+        (12, {"output": "no route"}, True),
+        (11, {"output": "no route"}, False),
+        (12, {"process": {"peak_memory_bytes": 1}}, False),
+    ],
+)
+def test_only_output_makes_an_empty_list_a_warning(schema, details, has_warning):
+    m = Listing(schema=schema)
+    m.done(list_report(m.listing, m.token, [], details=details))
+    m.state = restore(snapshot(m.state))
+    assert (m.parent.state, m.parent.stage.family.has_warning) == ("SUCCEEDED", has_warning)
+    assert (m.parent.reason == "no parts") != has_warning
 
 
 def test_min_parts_waits_for_schema_12():

@@ -231,6 +231,8 @@ def from_job(message: job_pb2.Job) -> Job:
         each_host=dict(message.each_host.labels) or message.HasField("each_host"),
         max_parallel=message.max_parallel,
         min_parts=message.min_parts,
+        listing_warning_run=message.listing_warning_run,
+        listing_warning=message.listing_warning,
         tolerate=message.tolerate,
         stop_on_failure=message.stop_on_failure,
         host_wait=optional_duration(message, "host_wait") or None,

@@ -124,8 +124,10 @@ def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     if run.part is not None:
         place = f"{run.part.name} ({run.part.index + 1} of {run.part.count})"
         return [("parent", run.parent), ("host" if run.host else "part", place)]
-    if (found := run.children) is None or not found.count:
+    if (found := run.children) is None:
         return []
+    if not found.count:
+        return [("standard error", escape(found.listing_warning))] if found.listing_warning else []
     counts = (
         f"{found.count}: {found.succeeded_count} succeeded, {found.failed_count} failed, "
         f"{found.cancelled_count} cancelled"

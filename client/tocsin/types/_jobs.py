@@ -332,6 +332,9 @@ class Job:
             With `["_list"]`, each run lists its own parts.
         min_parts: With listed parts, the fewest names that a list must have. A shorter list fails
             the listing's attempt, and starts no part. 0 accepts an empty list.
+        listing_warning_run: Output only. The job's last success, if its list of parts was empty and
+            the listing wrote to standard error.
+        listing_warning: Output only. That run's `Children.listing_warning`.
         each_host: Runs a child on every host of the queue, or on those that have these labels.
         max_parallel: The most children of the job that run at once. 0 for no limit.
         tolerate: How many children of a run may fail while the run succeeds.
@@ -467,6 +470,8 @@ class Job:
     undone_count: int = 0
     quiet_undone_count: int = 0
     min_parts: int = 0
+    listing_warning_run: str = ""
+    listing_warning: str = ""
 
     def __post_init__(self) -> None:
         # Policies may be given as strings. An unknown name raises ValueError.

@@ -134,6 +134,8 @@ class Children:
             those that wait. Only `get_run` sets it.
         cancelled: The first 10 that were cancelled and are still kept. Only `get_run` sets it.
         dismissed_count: Those that a person has dismissed. They count as tolerated.
+        listing_warning: If the list was empty and its command wrote to standard error, that output
+            as one line. Empty for a viewer, and once the output is no longer kept.
     """
 
     count: int
@@ -147,6 +149,7 @@ class Children:
     unfinished: tuple[str, ...] = field(default=(), compare=False)
     cancelled: tuple[str, ...] = field(default=(), compare=False)
     dismissed_count: int = 0
+    listing_warning: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)

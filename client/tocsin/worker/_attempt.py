@@ -40,6 +40,7 @@ from tocsin.v1 import run_pb2
 from tocsin.worker import _logging, _printing, _process, _returned
 from tocsin.worker._arguments import (
     NO_ARGUMENTS,
+    EncodedList,
     call_arguments,
     encoded_result,
     takes_only_context,
@@ -391,6 +392,8 @@ class Attempt(Control):
                 report = self._traced(self._on_thread, handler)
             else:
                 report, retire = self._between_hooks(self._services.hooks, handler)
+            if self._details is not None and isinstance(report, EncodedList):
+                report = self._with_details(success(self._lease, report))
             if self._tees is not None:
                 self._finish_printing()
         except BaseException as error:

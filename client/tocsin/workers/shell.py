@@ -116,7 +116,10 @@ def _list_parts(policy: ShellPolicy, context: Context, payload: bytes) -> PartLi
     stopped = context.stopped or ended.interrupted
     output.add(masker.flush())
     if ended.process.exit_code == 0 and stopped is None:
-        return printed.checked()
+        found = printed.checked()
+        if not found.names and output.tail(ERROR_TAIL_BYTES):
+            context.control.record(output.details(ended.process))  # It may have hidden an error.
+        return found
     if not output.size:  # Some programs print their errors to stdout.
         output.add(masker.feed(bytes(printed.data)) + masker.flush())
     context.control.record(output.details(ended.process))

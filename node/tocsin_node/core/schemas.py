@@ -279,3 +279,5 @@ TWO_SIGNALS = 12
 RETURNED_PERMITS = 12
 # The list of a failed or cancelled run counted as a payload, and so could refuse new work.
 UNCOUNTED_LISTS = 12
+# An empty list of parts left no warning if its listing wrote to standard error.
+LISTING_WARNINGS = 12

@@ -119,6 +119,7 @@ def _print_job(
             *_notify_fields(job),
             ("last run", f"{job.last_run} {job.last_run_state}" if job.last_run else "-"),
             *errors,
+            *_listing_warning_fields(job),
             ("next", shown_next(job)),
             ("processed to", shown_instant(job.mark_time)),
             *_exclusion_fields(job),
@@ -166,6 +167,13 @@ def _print_job(
             ("updated", shown_instant(job.update_time)),
         ]
     )
+
+
+def _listing_warning_fields(job: Job) -> list[tuple[str, str]]:
+    if not job.listing_warning_run:
+        return []
+    warning = f"{job.listing_warning_run} had no parts, but its listing wrote to standard error"
+    return [("warning", ": ".join(filter(None, (warning, escape(job.listing_warning)))))]
 
 
 def _latest_only_field(job: Job) -> list[tuple[str, str]]:

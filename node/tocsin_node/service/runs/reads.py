@@ -10,7 +10,8 @@ from tocsin.v1 import run_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Parent, RequestError, Violations
 from tocsin_node.core import schemas
-from tocsin_node.core.model import CHILD_MARK, LISTING, Run, RunState, namespace_of
+from tocsin_node.core.model import Run, RunState, namespace_of
+from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.planning.causes import Sees
@@ -195,7 +196,7 @@ class RunReads(ServiceBase):
         if not parent.lacks_list:
             why = self._dispatcher.why_parts_are_unserved(parent)
             return f"its parts wait: {why}" if why else ""
-        listing = self._replica.state.runs.get(parent.name + CHILD_MARK + LISTING)
+        listing = listings.of_parent(self._replica.state, parent)
         why = "" if listing is None else self._dispatcher.explain(listing, sees)
         return f"its listing waits: {why}" if why else ""
 

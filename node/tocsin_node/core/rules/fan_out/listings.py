@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import schemas, shares
 from tocsin_node.core.command import Complete
 from tocsin_node.core.model import CHILD_MARK, LISTING, Attempt, AttemptOutcome, Family, Run
 from tocsin_node.core.rules.resources import capacity
@@ -23,6 +23,11 @@ OVER_QUOTA = "parts-over-quota"
 TOO_FEW = "parts-too-few"
 
 _SUFFIX = CHILD_MARK + LISTING
+
+
+def of_parent(state: State, parent: Run) -> Run | None:
+    """A parent's listing, if it is stored."""
+    return state.runs.get(parent.name + _SUFFIX)
 
 
 def is_listing(run: str) -> bool:
@@ -41,14 +46,14 @@ def names_of(parent: Run) -> Sequence[str]:
     return parent.origin.only or parent.origin.parts.split()
 
 
-def failure(state: State, run: Run, parts: str | None) -> Complete | None:
+def failure(state: State, run: Run, parts: str | None, details: bytes) -> Complete | None:
     """The failure to record for a leased child that reports success; None if it has succeeded."""
     if not is_listing(run.name):
         return None
     if parts is None:
         return invalid(run.name, run.last_token, "the worker sent a result, not a list of parts")
     if problem := _shortfall(run, parts):
-        return _retryable(run, TOO_FEW, problem)
+        return replace(_retryable(run, TOO_FEW, problem), details=details)
     refused = capacity.refusal(state, shares.PAYLOADS, run.name, len(parts))
     if refused is None:
         return None
@@ -83,14 +88,19 @@ def was_refused(run: Run, attempt: Attempt) -> bool:
     return is_listing(run.name) and attempt.error_kind in (INVALID, OVER_QUOTA, TOO_FEW)
 
 
-def accepted(parent: Run, family: Family, parts: str) -> tuple[Run, Family]:
+def accepted(
+    state: State, parent: Run, family: Family, listing: Run, parts: str
+) -> tuple[Run, Family]:
     """Returns the parent with its list, and a tally in which the listing does not count."""
     count = len(parts.split())
+    # The leader keeps the details of an empty list only if they have output.
+    has_warning = not count and bool(listing.attempts[-1].details)
     resized = Family(
         count,
         bytes((count + 7) // 8),
         is_passed=family.is_passed,
         start_time_ms=family.start_time_ms,
         has_list=True,
+        has_warning=has_warning and state.schema >= schemas.LISTING_WARNINGS,
     )
     return replace(parent, origin=replace(parent.origin, parts=parts)), resized
