@@ -118,11 +118,12 @@ def from_changes(message: run_pb2.WatchRunsResponse) -> RunChanges:
 
 
 def from_item_results(messages: Iterable[run_pb2.ItemResult]) -> list[ItemResult]:
-    return [from_item_status(item.name, item.status) for item in messages]
+    return [from_item_status(item.name, item.status, item.warning) for item in messages]
 
 
-def from_item_status(name: str, status: status_pb2.Status) -> ItemResult:
-    return ItemResult(name=name, reason=status_reason(status), message=status.message)
+def from_item_status(name: str, status: status_pb2.Status, warning: str = "") -> ItemResult:
+    reason = status_reason(status)
+    return ItemResult(name=name, reason=reason, message=status.message, warning=warning)
 
 
 def status_reason(status: status_pb2.Status) -> str:

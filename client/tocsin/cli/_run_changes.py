@@ -175,6 +175,8 @@ def show_results(
     # Nobody who cancels a timer expects its work to be done.
     if lost and (names := [e.name for e in results if e.ok and not lost[e.name].timer_count]):
         _output.note(_advice.stays_undone(names))
+    for warning in filter(None, (item.warning for item in results)):
+        _output.note(f"warning: {warning}")
     refusals = Counter(item.reason for item in results if not item.ok)
     if "QUOTA_EXCEEDED" in refusals:
         _output.note(
@@ -188,4 +190,5 @@ def show_results(
 
 
 def _item_json(item: ItemResult) -> dict[str, Any]:
-    return {"name": item.name, "reason": item.reason, "message": item.message}
+    warning = {"warning": item.warning} if item.warning else {}
+    return {"name": item.name, "reason": item.reason, "message": item.message} | warning

@@ -703,6 +703,10 @@ def retry(
                 "hint: usually too many runs are pending; check tocsin namespace usage, "
                 "and repeat the command when there is room"
             )
+            if bulk["current"]:
+                _output.note(
+                    "hint: or a run cannot take the current definition; name it to see why"
+                )
             ctx.exit(4)
         return
     if bulk["dry_run"]:

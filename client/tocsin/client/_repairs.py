@@ -20,6 +20,7 @@ class RepairCalls(ServiceCalls):
         *,
         run: str = "",
         gap: bool = False,
+        relist: bool = False,
         validate_only: bool = False,
         request_id: str | None = None,
     ) -> RepairPlan:
@@ -36,6 +37,8 @@ class RepairCalls(ServiceCalls):
             run: Repair only this run, if it is listed as undone.
             gap: Also run the times at which a job was deleted. First check that no other job has
                 done their work.
+            relist: Make each run list its parts again, and leave out the names that have succeeded.
+                With `run`, this also takes a failed or cancelled run that is not listed as undone.
             validate_only: Return the plan without changing anything.
 
         Raises:
@@ -49,6 +52,7 @@ class RepairCalls(ServiceCalls):
             parent=_job_or_namespace(to_name(parent)),
             run=run,
             gap=gap,
+            relist=relist,
             validate_only=validate_only,
             request_id=request_id_or_new(request_id),
         )

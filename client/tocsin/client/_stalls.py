@@ -160,6 +160,7 @@ class StallCalls(ServiceCalls):
         """Gives a job's current definition to its waiting runs that have never started.
 
         Each keeps its name, time, input and key, and its deadlines still count from its due time.
+        Defaults, calendars and `after` are decided again, which can cancel a run.
         This is `tocsin job move-runs --current`. It continues across leader changes.
 
         Args:
@@ -186,6 +187,8 @@ class StallCalls(ServiceCalls):
                     refused_count=done.refused_count,
                     refused=dict(sorted(done.refused.items())),
                     started_count=done.started_count,
+                    unwanted_count=done.unwanted_count,
+                    unwanted=dict(sorted(done.unwanted.items())),
                 )
             if progress is not None:
                 progress(done.moved_count)

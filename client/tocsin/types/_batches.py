@@ -19,12 +19,14 @@ class ItemResult:
         reason: Why it was rejected, as in `ApiError`. Empty on success.
         message: A description of the error.
         key: For a trigger, its key.
+        warning: What to check about an item that was accepted.
     """
 
     name: str
     reason: str
     message: str
     key: str = field(default="", repr=False)
+    warning: str = field(default="", repr=False)
 
     @property
     def ok(self) -> bool:
@@ -151,9 +153,13 @@ class RunUpdate:
         refused_count: The number of runs that it cannot take. They are unchanged.
         refused: The reason for each of the first 1,000 of them, by run name.
         started_count: The waiting runs that are unchanged because they have started before.
+        unwanted_count: The runs that were cancelled, because it would not have created them.
+        unwanted: The reason for each of the first 1,000 of them, by run name.
     """
 
     moved_count: int
     refused_count: int = 0
     refused: Mapping[str, str] = field(default_factory=dict)
     started_count: int = 0
+    unwanted_count: int = 0
+    unwanted: Mapping[str, str] = field(default_factory=dict)

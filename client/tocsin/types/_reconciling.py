@@ -19,6 +19,11 @@ class ReconciledJob:
         held: The reason for each of the first 20 of them, by run name.
         running_count: How many of `held_count` are running. Their attempts continue.
         job_held: The job is held now. A dry run does not change that.
+        unwanted_count: How many of `changed_count` were cancelled, because the current definition
+            would not have created them.
+        unwanted: The reason for each of the first 20 of them, by run name.
+        listed: Those of `held` that have listed their parts. Once cancelled, they need a repair
+            with `relist`.
     """
 
     job: str
@@ -29,6 +34,9 @@ class ReconciledJob:
     held: Mapping[str, str] = field(default_factory=dict)
     running_count: int = 0
     job_held: bool = False
+    unwanted_count: int = 0
+    unwanted: Mapping[str, str] = field(default_factory=dict)
+    listed: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

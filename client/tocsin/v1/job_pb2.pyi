@@ -1675,12 +1675,34 @@ class MoveRunsResponse(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class UnwantedEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     MOVED_COUNT_FIELD_NUMBER: _builtins.int
     HAS_MORE_FIELD_NUMBER: _builtins.int
     IN_PROGRESS_FIELD_NUMBER: _builtins.int
     REFUSED_COUNT_FIELD_NUMBER: _builtins.int
     REFUSED_FIELD_NUMBER: _builtins.int
     STARTED_COUNT_FIELD_NUMBER: _builtins.int
+    UNWANTED_COUNT_FIELD_NUMBER: _builtins.int
+    UNWANTED_FIELD_NUMBER: _builtins.int
     moved_count: _builtins.int
     """The runs that this request moved. Without `current_definition`, at most 2,000."""
     has_more: _builtins.bool
@@ -1693,9 +1715,17 @@ class MoveRunsResponse(_message.Message):
     """The runs that the current definition cannot take. They are unchanged."""
     started_count: _builtins.int
     """The waiting runs that keep an earlier definition because they or their parents have started."""
+    unwanted_count: _builtins.int
+    """The runs that were cancelled, because the current definition would not have created them."""
     @_builtins.property
     def refused(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The reason for each of the first 1,000 of them, by run name."""
+
+    @_builtins.property
+    def unwanted(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The reason for each of the first 1,000 of them, by run name. A repeated request leaves out those
+        of its earlier tries.
+        """
 
     def __init__(
         self,
@@ -1706,10 +1736,12 @@ class MoveRunsResponse(_message.Message):
         refused_count: _builtins.int = ...,
         refused: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         started_count: _builtins.int = ...,
+        unwanted_count: _builtins.int = ...,
+        unwanted: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_more", b"has_more", "in_progress", b"in_progress", "moved_count", b"moved_count", "refused", b"refused", "refused_count", b"refused_count", "started_count", b"started_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_more", b"has_more", "in_progress", b"in_progress", "moved_count", b"moved_count", "refused", b"refused", "refused_count", b"refused_count", "started_count", b"started_count", "unwanted", b"unwanted", "unwanted_count", b"unwanted_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1803,6 +1835,26 @@ class ReconciledJob(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class UnwantedEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     JOB_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
     CHANGED_COUNT_FIELD_NUMBER: _builtins.int
@@ -1811,6 +1863,9 @@ class ReconciledJob(_message.Message):
     HELD_FIELD_NUMBER: _builtins.int
     RUNNING_COUNT_FIELD_NUMBER: _builtins.int
     JOB_HELD_FIELD_NUMBER: _builtins.int
+    UNWANTED_COUNT_FIELD_NUMBER: _builtins.int
+    UNWANTED_FIELD_NUMBER: _builtins.int
+    LISTED_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     removed: _builtins.bool
@@ -1823,6 +1878,10 @@ class ReconciledJob(_message.Message):
     """How many of `held_count` are running. Their attempts continue."""
     job_held: _builtins.bool
     """The job is held now. `validate_only` does not change that."""
+    unwanted_count: _builtins.int
+    """How many of `changed_count` were cancelled, because the current definition would not have
+    created them.
+    """
     @_builtins.property
     def changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of up to 20 of them. A repeated request leaves out those of its earlier tries."""
@@ -1830,6 +1889,14 @@ class ReconciledJob(_message.Message):
     @_builtins.property
     def held(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The reason for each of the first 20 of them, by run name."""
+
+    @_builtins.property
+    def unwanted(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The reason for each of the first 20 of them, by run name, as in `changed`."""
+
+    @_builtins.property
+    def listed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of `held` that have listed their parts. Once cancelled, they need a repair with `relist`."""
 
     def __init__(
         self,
@@ -1842,10 +1909,13 @@ class ReconciledJob(_message.Message):
         held: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         running_count: _builtins.int = ...,
         job_held: _builtins.bool = ...,
+        unwanted_count: _builtins.int = ...,
+        unwanted: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        listed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "changed_count", b"changed_count", "held", b"held", "held_count", b"held_count", "job", b"job", "job_held", b"job_held", "removed", b"removed", "running_count", b"running_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "changed_count", b"changed_count", "held", b"held", "held_count", b"held_count", "job", b"job", "job_held", b"job_held", "listed", b"listed", "removed", b"removed", "running_count", b"running_count", "unwanted", b"unwanted", "unwanted_count", b"unwanted_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5263,6 +5333,7 @@ class RepairUndoneRequest(_message.Message):
     GAP_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    RELIST_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """Required. A job, as `{namespace}/{job}`, or a namespace."""
     run: _builtins.str
@@ -5279,6 +5350,10 @@ class RepairUndoneRequest(_message.Message):
     """Required unless `validate_only` is set. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours,
     repeating the request with the same ID has no further effect.
     """
+    relist: _builtins.bool
+    """Make each run list its parts again, and leave out the names that have succeeded. With `run`,
+    this also takes a failed or cancelled run that is not listed as undone. Default: false.
+    """
     def __init__(
         self,
         *,
@@ -5287,10 +5362,11 @@ class RepairUndoneRequest(_message.Message):
         gap: _builtins.bool = ...,
         validate_only: _builtins.bool = ...,
         request_id: _builtins.str = ...,
+        relist: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gap", b"gap", "parent", b"parent", "request_id", b"request_id", "run", b"run", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gap", b"gap", "parent", b"parent", "relist", b"relist", "request_id", b"request_id", "run", b"run", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5410,9 +5486,10 @@ class RepairStep(_message.Message):
     part_count: _builtins.int
     """The number of unfinished parts or hosts."""
     action: _builtins.str
-    """`restart` (stop a stuck attempt, and retry), `retry`, `backfill` (times without a run), `wait`
-    (it is already being done), `refuse`, or `leave` (it is from before the upgrade to 0.9.0, or
-    in the backoff that its policy asked for). Later releases may add actions.
+    """`restart` (stop a stuck attempt, and retry), `retry`, `relist` (retry with a new list of
+    parts), `backfill` (times without a run), `wait` (it is already being done), `refuse`, or
+    `leave` (it is from before the upgrade to 0.9.0, or in the backoff that its policy asked for).
+    Later releases may add actions.
     """
     reason: _builtins.str
     """Why it is refused or left alone, and what to do instead. Otherwise why it is undone."""

@@ -67,8 +67,15 @@ def declared(job: job_pb2.Job, field: str, faults: Violations) -> tuple[Param, .
     return params
 
 
-def given(spec: JobSpec, texts: Mapping[str, str], field: str, faults: Violations) -> bytes:
-    """The final values of a triggered run, with defaults filled in."""
+def given(
+    spec: JobSpec,
+    texts: Mapping[str, str],
+    field: str,
+    faults: Violations,
+    *,
+    with_defaults: bool = True,
+) -> bytes:
+    """The values that a triggered run stores. Their limit always counts the defaults."""
     names = [param.name for param in spec.params]
     for name in sorted(texts.keys() - names)[: rules.PARAMS_MAX]:
         faults.expected(field, name, ", ".join(names) or "none; the job declares no parameters")
@@ -81,7 +88,11 @@ def given(spec: JobSpec, texts: Mapping[str, str], field: str, faults: Violation
                 faults.add(f"{field}.{param.name}", str(error))
         elif param.default is None and param.today_zone is None:
             faults.add(f"{field}.{param.name}", "this parameter is required")
-    return _encoded(values, field, faults) if values else b""
+    data = _encoded(values, field, faults) if values else b""
+    if with_defaults:
+        return data
+    own = {name: value for name, value in values.items() if name in texts}
+    return rules.encoded(own) if own else b""
 
 
 def values_of(run: Run) -> dict[str, rules.Value]:

@@ -281,3 +281,6 @@ RETURNED_PERMITS = 12
 UNCOUNTED_LISTS = 12
 # An empty list of parts left no warning if its listing wrote to standard error.
 LISTING_WARNINGS = 12
+# A triggered run stored its defaults as if its trigger had given them, and no run recorded what had
+# decided it. A run that took the current definition therefore kept the old one's decisions.
+DECIDES_AGAIN = 12

@@ -10,12 +10,16 @@ import enum
 import hashlib
 from collections.abc import Sequence
 
+import msgspec
 from msgspec.structs import replace
 
+from tocsin_node.core import payloads
 from tocsin_node.core.model import LISTING, Cause, JobSpec, Period, Record
 
 # The leader counts consecutive times exactly up to this many. Skips share an entry up to here too.
 TIMES_MAX = 1_000
+# By built-in handler, the keys of the payload that a listing does not read.
+_ONLY_FOR_PARTS = {"shell": ("command",), "http": ("method", "body")}
 
 
 class Kind(enum.StrEnum):
@@ -57,6 +61,7 @@ class Entry(Record, frozen=True):
     settled: tuple[Period, ...] = ()  # the times in `period` that need no more work, sorted
     is_exact: bool = True  # otherwise `period.count` is a lower bound
     created: tuple[str, ...] = ()  # for a gap, some jobs that the deleting deploy created
+    listed_by: str = ""  # see `listing_of`; empty if it is not known
 
     @property
     def part_names(self) -> tuple[str, ...]:
@@ -113,6 +118,16 @@ def split_of(spec: JobSpec) -> str:
         return LISTING
     text = " ".join((str(fan_out.count), *fan_out.names))
     return hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+
+
+def listing_of(spec: JobSpec) -> str:
+    """Identifies the settings on which a definition's list of parts can depend."""
+    payload, ignored = spec.payload, _ONLY_FOR_PARTS.get(spec.handler)
+    if ignored and (members := payloads.members(payload, msgspec.Raw)):
+        payload = msgspec.json.encode({key: members[key] for key in members if key not in ignored})
+    defaults = [(param.name, param.default, param.today_zone) for param in spec.params]
+    data = msgspec.json.encode([spec.handler, defaults]) + payload
+    return hashlib.blake2b(data, digest_size=8).hexdigest()
 
 
 def span(from_ms: int, to_ms: int, count: int) -> Period:

@@ -7,19 +7,21 @@ tocsin/_advice.py has the commands' words.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from tocsin import _advice
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, Run, utc_name
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules.by_request import cancel_retry, finishing
+from tocsin_node.core.rules.by_request import cancel_retry, finishing, relisting
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
+from tocsin_node.planning import outdated
 from tocsin_node.planning.needs import time_text
+from tocsin_node.planning.outdated import Verdict
 from tocsin_node.planning.undone import Row
 
 RIVALS_NAMED = 5
@@ -45,6 +47,11 @@ _LASTING = frozenset(_REFUSALS) - {Reason.QUOTA_EXCEEDED, Reason.BLOCKED}
 OLDER = f"the list has kept only a count of this work; check the job's history, {_THEN_DISMISS}"
 SUPERSEDED = "check why its key is set again faster than its runs can finish"
 DROPPED = f"these failed runs were evicted with their input; check the logs, {_THEN_DISMISS}"
+NAMES_GONE = (
+    "the names of its finished parts are no longer known, so a new list could repeat them; if its "
+    f"list was right, repair it without --relist, and otherwise {_THEN_DISMISS}"
+)
+STILL_LISTED = "it has not ended, so it cannot list again; cancel it, and then repeat this repair"
 
 
 def has_list(state: State) -> bool:
@@ -105,6 +112,8 @@ def for_unlisted_run(state: State, run: str) -> str:
     stored = state.runs.get(run)
     if stored is None or cancel_retry.cannot_retry(state, run) in _LASTING:
         return f"check what run {run} has done; it cannot be retried, and a new run has new keys"
+    if (objection := outdated.bar(state, stored)) is not None:
+        return f"check whether run {run} is still needed, because {objection.reason}"
     is_outdated = stored.version != state.jobs[stored.job].version
     if is_outdated and cancel_retry.cannot_retry(state, run, current_definition=True) is None:
         return f"tocsin run retry {run} --current"
@@ -168,7 +177,35 @@ def for_entry(state: State, job: Job, entry: Entry) -> str:
 def for_listed_run(state: State, job: Job, run: Run | None, entry: Entry | None) -> str:
     if (reason := finishing.refusal(state, job, run, entry)) in _LASTING:
         return why_refused(reason)
-    return _advice.repair(job.name, run.name if run else entry.run if entry else "")
+    return why_outdated(state, job, run, entry) or _advice.repair(
+        job.name, run.name if run else entry.run if entry else ""
+    )
+
+
+def why_outdated(state: State, job: Job, run: Run | None, entry: Entry | None) -> str:
+    """Why a repair refuses work that the job's current definition would not do; "" if it would."""
+    objection = outdated.to_repair(state, job, run, entry)
+    if objection is None or objection.verdict not in (Verdict.UNWANTED, Verdict.UNFIT):
+        return ""
+    return f"{objection.reason}; {_THEN_DISMISS}"
+
+
+def repair_warnings(
+    state: State, job: Job, run: Run | None, entry: Entry | None, *, keeps_list: bool
+) -> Iterator[str]:
+    """What to check before a repair gives a run its job's current definition."""
+    name = run.name if run else entry.run if entry else job.name
+    if (objection := outdated.to_repair(state, job, run, entry)) is not None:
+        yield f"{name}: {objection.reason}; if its work is not needed, dismiss it instead"
+    if keeps_list and relisting.is_outdated(state, job, run, entry):
+        yield for_kept_list(name)
+
+
+def for_kept_list(run: str) -> str:
+    return (
+        f"{run} keeps the parts that an earlier definition has listed; if those are wrong, it "
+        "needs job repair with --relist"
+    )
 
 
 def why_refused(reason: Reason | None) -> str:

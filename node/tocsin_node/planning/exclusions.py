@@ -26,6 +26,7 @@ from tocsin_node.core.model import (
     Outcome,
 )
 from tocsin_node.core.store.ledger import EXCLUDED
+from tocsin_node.core.store.state import State
 from tocsin_node.schedule import Exclusion, Timetable, exclusion_of, jitter_ms
 
 COUNT_EXACT_MAX = 1_000  # a stretch's nominal times are counted exactly up to this many
@@ -37,6 +38,13 @@ MOVED_MAX = 100  # most separate occurrences that are moved to one instant
 SEARCH_MAX = 100
 MEMO_MAX = 512  # cached searches for each set of calendars
 KEPT_SEARCH_MAX = 300  # like `SEARCH_MAX`, for the backward search of `misfire: all`
+
+
+def is_excluded(state: State, spec: JobSpec, time_ms: int) -> bool:
+    """Whether a definition's calendars make it skip a nominal time."""
+    if not spec.exclusions or spec.on_excluded is not OnExcluded.SKIP:
+        return False
+    return exclusion_of(state.calendars_of(spec)).excluded(time_ms // SECOND_MS)
 
 
 def misfire_ends(spec: JobSpec, until_ms: int, restored_ms: int) -> tuple[int, ...]:

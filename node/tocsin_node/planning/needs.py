@@ -37,6 +37,7 @@ from tocsin_node.core.store.results import ResultReader, is_forgotten
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.planning import deletions, windows
+from tocsin_node.planning.exclusions import is_excluded
 from tocsin_node.schedule import exclusion_of
 
 COUNTED_MAX = 2_000  # times of a window, for "23 of 24 done"
@@ -282,6 +283,8 @@ class _Upstream:
         job, until_ms = self._job, question.until_ms
         results = self._own_results(question, after_ms, part)
         for time_ms, result in results.items():
+            if result is RunState.CANCELLED and is_excluded(self._state, job.template, time_ms):
+                continue  # It had a run only under an earlier definition.
             if result is not RunState.SUCCEEDED:
                 yield Gap(_OF_STATE.get(result, Why.UNFINISHED), job.name, time_ms)
         yield from (gap for gap in self._left_gaps(question) if gap.time_ms not in results)

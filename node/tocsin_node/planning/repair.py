@@ -26,7 +26,7 @@ from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import gaps, graph, windows
+from tocsin_node.planning import advice, exclusions, gaps, graph, windows
 from tocsin_node.planning.downstream import JOBS_MAX, RUNS_MAX, TooLarge
 from tocsin_node.planning.graph import Span
 from tocsin_node.planning.needs import Judge
@@ -267,7 +267,7 @@ class Survey:
             if self._examined > TIMES_MAX:
                 raise TooLarge(f"more than {TIMES_MAX} times to examine; repair a shorter period")
             yield
-            if each.state == "excluded" or each.time_ms in queued:
+            if self._is_excluded(job, each) or each.time_ms in queued:
                 continue
             is_stale = _holds(affected, each.time_ms) and self._is_stale(job, each)
             is_stale |= each.time_ms in abandoned and each.state in _ENDED
@@ -297,6 +297,12 @@ class Survey:
             if (up := self.jobs.get(name)) is not None and up.times:
                 span = _hull(span, Span(up.times[0], up.times[-1]))
         return span
+
+    def _is_excluded(self, job: Job, each: TimeState) -> bool:
+        """A cancelled time that the calendars now exclude had a run only by an earlier version."""
+        if each.state == "cancelled" and job.template.schedules:
+            return exclusions.is_excluded(self.state, job.template, each.time_ms)
+        return each.state == "excluded"
 
     def _is_stale(self, job: Job, each: TimeState) -> bool:
         """Whether a time needs one that the repair runs, or was started by one through `after`."""
@@ -381,10 +387,19 @@ class Survey:
         if kind in TO_RUN and not found.left_out:
             found.times.append(each.time_ms)
             found.rekeyed_count += self._repeats_parts(job, each, run, is_stale=is_stale)
+            if kind in _UNSUCCESSFUL and not is_stale:
+                self._warn_if_outdated(job, each, run)
             if is_stale:
                 found.stale.append(each.time_ms)
             elif not is_scheduled:
                 self._run_after_again(found, each, run)
+
+    def _warn_if_outdated(self, job: Job, each: TimeState, run: Run | None) -> None:
+        if len(self.notes) >= NOTES_MAX or not advice.has_list(self.state):
+            return
+        entry = undone.entry_at(self.state, job.name, each.time_ms, each.upstream)
+        for warning in advice.repair_warnings(self.state, job, run, entry, keeps_list=True):
+            self._note(warning)
 
     def _repeats_parts(self, job: Job, each: TimeState, run: Run | None, *, is_stale: bool) -> bool:
         """Whether a time gets a new run, although some of its parts may have succeeded."""

@@ -31,6 +31,7 @@ from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.schemas import MARKS_KEYS, UNDONE_WORK
 from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.leader.stalls.stuck import StuckRuns
+from tocsin_node.planning import outdated
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Refused, Replica
 from tocsin_node.runtime.tasks import cancel_and_wait, spawn
@@ -175,6 +176,10 @@ class Sweeps:
         runs = filter(None, map(state.runs.get, names))
         return tuple(run.name for run in runs if not run.end_index and found.is_stuck(run))
 
+    def barred(self, names: tuple[str, ...]) -> tuple[str, ...]:
+        """Those of some runs that must not be retried with their job's current definition."""
+        return outdated.barred(self._replica.state, names)
+
     def timer_count(self, key: RequestKey) -> int | None:
         """How many future timers a sweep has cancelled. None unless this node did all of it."""
         return self._timer_counts.get(self._replica.state.requests.id_of(key))
@@ -201,6 +206,7 @@ class Sweeps:
                 ignore_needs=sweep.ignore_needs,
                 include_cancelled_keys=sweep.include_cancelled_keys and schema >= MARKS_KEYS,
                 stuck=() if sweep.retry else self.stuck(part),
+                barred=self.barred(part) if sweep.current_definition else (),
             )
             if (refused := machine.refusal(self._replica.state, command)) is not None:
                 raise status.of_rejected(refused)

@@ -6,7 +6,7 @@ import functools
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
@@ -28,17 +28,25 @@ STALLS_EVERY = 5  # polls without progress between two looks at what blocks the 
 EXIT_INCOMPLETE = 10  # as for an awaited run that failed
 STEPS_SHOWN = 20
 
-_TO_DO = ("restart", "retry", "backfill")
+_TO_DO = ("restart", "retry", "relist", "backfill")
 _LEFT = {"wait": "in progress", "refuse": "not repaired", "leave": "left alone"}
 
 
-def repair(
-    settings: Settings, scope: str, *, run: str, gap: bool, dry_run: bool, yes: bool, no_wait: bool
-) -> None:
+class Work(NamedTuple):
+    """What to repair, as in `Client.repair_undone`."""
+
+    scope: str
+    run: str
+    gap: bool
+    relist: bool
+
+
+def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait: bool) -> None:
+    scope, run, gap, relist = work
     with settings.client() as client:
         if scope.endswith("/"):
             check_namespace(client, scope[:-1])
-        request = functools.partial(client.repair_undone, scope, run=run, gap=gap)
+        request = functools.partial(client.repair_undone, scope, run=run, gap=gap, relist=relist)
         survey = functools.partial(request, validate_only=True)
         found = survey()
         # As with --from, a script needs no --yes, unless there is something to check first.

@@ -29,7 +29,9 @@ def move_runs(settings: Settings, /, *, name: str, current: bool) -> None:
     """Move a job's waiting runs to its current definition.
 
     With --current, every run that has never started is moved, and keeps its name, time, input and
-    key. Runs that the definition cannot take are named and left unchanged, and the exit code is 1.
+    key. It takes the current defaults, and is cancelled if the calendars or `after` would not have
+    created it. Runs that the definition cannot take are named and left unchanged, and the exit
+    code is 1.
 
     Without it, only runs with an earlier queue or handler are moved, even if they wait for a retry.
     As with `tocsin run retry --current`, each keeps its name and gets a full set of attempts.
@@ -56,7 +58,13 @@ def _update(settings: Settings, client: Client, name: str) -> None:
         "refused": done.refused,
         "startedCount": done.started_count,
     }
+    if done.unwanted_count:
+        details |= {"unwantedCount": done.unwanted_count, "unwanted": done.unwanted}
     _show(settings, name, done.moved_count, details)
+    for run, reason in list(done.unwanted.items())[:REFUSED_SHOWN]:
+        _output.note(f"note: cancelled {run}: {reason}")
+    if (others := done.unwanted_count - min(len(done.unwanted), REFUSED_SHOWN)) > 0:
+        _output.note(f"note: cancelled {others} more, which the job would not have created")
     if done.started_count:
         _output.note(
             f"note: waiting runs that have started before, and are unchanged: {done.started_count}"

@@ -22,7 +22,8 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
     """Update the waiting runs of changed jobs, and cancel those of removed jobs.
 
     Run it after a rollback, before you resume. It includes timers, retries and snoozed runs. Each
-    keeps its name, idempotency key, time and own arguments. The command is safe to repeat.
+    keeps its name, idempotency key, time and own arguments. It takes the current defaults, and is
+    cancelled if the calendars or `after` would not have created it. The command is safe to repeat.
 
     No timer is cancelled: a removed job is held with its timers. A changed job is held too if one
     of its runs is running or cannot be updated, and the exit code is then 1.
@@ -59,7 +60,7 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
 def _print(found: Reconciliation, *, dry_run: bool) -> None:
     for job in found.jobs:
         click.echo(f"{job.job}: {_summary(job, dry_run=dry_run)}")
-        for run, reason in job.held.items():
+        for run, reason in (*job.unwanted.items(), *job.held.items()):
             click.echo(_output.safe(f"  {run}: {reason}"))
         if more := job.held_count - len(job.held):
             click.echo(f"  and {more:,} more")
@@ -76,8 +77,11 @@ def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
     if dry_run:
         update, cancel, hold = "would update", "would cancel", "would hold"
     parts = ["removed"] if job.removed else []
-    if job.changed_count:
-        parts.append(f"{cancel if job.removed else update} {_runs(job.changed_count)}")
+    cancelled_count = job.changed_count if job.removed else job.unwanted_count
+    if updated_count := job.changed_count - cancelled_count:
+        parts.append(f"{update} {_runs(updated_count)}")
+    if cancelled_count:
+        parts.append(f"{cancel} {_runs(cancelled_count)}")
     if job.held_count:
         parts.append(f"{hold} the job, for {_runs(job.held_count)}")
     return "; ".join(parts)
@@ -97,6 +101,8 @@ def _advice(job: ReconciledJob) -> Iterator[str]:
         yield f"then check again: tocsin job reconcile {job.job}"
     if job.job_held:
         yield f"the job stays held until you run: tocsin job resume {job.job}"
+    for run in job.listed:
+        yield f"once it is cancelled, list again: tocsin job repair {job.job} --run {run} --relist"
 
 
 def _runs(count: int) -> str:

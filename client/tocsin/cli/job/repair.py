@@ -47,6 +47,7 @@ _LEFT = {
 @click.argument("name", shell_complete=_complete.jobs)
 @click.option("--run", metavar="RUN", default="", help="Repair only this run.")
 @click.option("--gap", is_flag=True, help="Also run the times at which the job was deleted.")
+@click.option("--relist", is_flag=True, help="List each run's parts again; skip finished ones.")
 @range_options("Repair a range of times instead of the list; a date means midnight UTC.")
 @click.option("--dry-run", is_flag=True, help="Only print the plan.")
 @_plan.yes_option
@@ -60,6 +61,7 @@ def repair(
     name: str,
     run: str,
     gap: bool,
+    relist: bool,
     from_time: datetime | None,
     to_time: datetime | None,
     dry_run: bool,
@@ -70,7 +72,7 @@ def repair(
 
     It finishes what `tocsin job list --undone` shows, with the current definitions. It repeats no
     success and changes no idempotency key. A stuck attempt is stopped and retried. The jobs that
-    follow then start.
+    follow then start. A run that has listed its parts keeps that list, unless you give --relist.
 
     With --from, it instead runs each time in the range that failed or was cancelled, skipped or
     missed. That covers the job, the jobs below it, and the times that those need, for up to 100
@@ -89,12 +91,13 @@ def repair(
     if from_time is None:
         if to_time is not None:
             raise click.UsageError("give --from, the first time to repair")
-        _repair_undone.repair(
-            settings, name, run=run, gap=gap, dry_run=dry_run, yes=yes, no_wait=no_wait
-        )
+        work = _repair_undone.Work(name, run=run, gap=gap, relist=relist)
+        _repair_undone.repair(settings, work, dry_run=dry_run, yes=yes, no_wait=no_wait)
         return
     if run or gap:
         raise click.UsageError("--run and --gap act on the list of undone work; leave out --from")
+    if relist:
+        raise click.UsageError("--relist acts on the list of undone work; leave out --from")
     if to_time and to_time < from_time:
         raise click.UsageError("--from is after the end of the range")
     with settings.client() as client:

@@ -137,6 +137,9 @@ class TriggerJob(Command, frozen=True, tag=7):
     # Set for a timer from a backup, which is refused if the job has used its key or name.
     is_restored: Annotated[bool, Since(9)] = False
     if_unknown: Annotated[bool, Since(9)] = False  # set such a timer even if that is not known
+    # These two record which of the input the trigger gave, as in `Origin`.
+    has_own_params: Annotated[bool, Since(12)] = False
+    own_env: Annotated[tuple[str, ...], Since(12)] = ()
 
 
 class CancelKey(Command, frozen=True, tag=211):

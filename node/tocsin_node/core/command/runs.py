@@ -99,6 +99,8 @@ class RetryRuns(Command, frozen=True, tag=15):
     current_definition: Annotated[bool, Since(5)] = False
     # Start the runs without waiting for their needs.
     ignore_needs: Annotated[bool, Since(6)] = False
+    # Those of `names` that must not take the current definition; see planning/outdated.py.
+    barred: Annotated[tuple[str, ...], Since(12)] = ()
 
 
 class NeededTimes(Record, frozen=True):
@@ -167,6 +169,9 @@ class UpdateRuns(Command, frozen=True, tag=215):
     name: str  # the job
     names: tuple[str, ...]
     last: bool
+    # Those of `names` to cancel, because the job at `version` would not have created them.
+    unwanted: Annotated[tuple[str, ...], Since(12)] = ()
+    version: Annotated[int, Since(12)] = 0
 
 
 class ReconcileRuns(Command, frozen=True, tag=248):
@@ -179,6 +184,8 @@ class ReconcileRuns(Command, frozen=True, tag=248):
     names: tuple[str, ...]
     last: bool
     hold: bool  # also hold the job
+    unwanted: Annotated[tuple[str, ...], Since(12)] = ()  # as in `UpdateRuns`
+    version: Annotated[int, Since(12)] = 0
 
 
 class SweepRuns(Command, frozen=True, tag=25):
@@ -197,6 +204,7 @@ class SweepRuns(Command, frozen=True, tag=25):
     ignore_needs: Annotated[bool, Since(6)] = False
     include_cancelled_keys: Annotated[bool, Since(9)] = False
     stuck: Annotated[tuple[str, ...], Since(12)] = ()  # as in `CancelRuns`
+    barred: Annotated[tuple[str, ...], Since(12)] = ()  # as in `RetryRuns`
 
 
 class LeaseUsed(Command, frozen=True, tag=22):
@@ -311,3 +319,4 @@ class RepairRuns(Command, frozen=True, tag=250):
     upstream: str = ""
     after_times: tuple[int, ...] = ()
     counted: tuple[CountedTimes, ...] = ()  # times that are about to get runs
+    relisted: tuple[str, ...] = ()  # like `runs`, but each lists its parts again

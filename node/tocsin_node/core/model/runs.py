@@ -134,7 +134,8 @@ class Origin(Record, frozen=True):
     # The upstream run's period. A run started by `after` has no nominal time of its own.
     inherited: Annotated[Period | None, Since(6)] = None
     rerun: Annotated[int, Since(6)] = 0  # id of the `backfill --downstream` that created the run
-    params: Annotated[bytes, Since(6)] = b""  # a triggered run's parameter values, as JSON
+    # A triggered run's parameter values, as JSON. The others come from the run's definition.
+    params: Annotated[bytes, Since(6)] = b""
     child: Annotated[Child | None, Since(6)] = None
     # The names of the arguments in `payload` that come from the job, and not from the trigger.
     default_args: Annotated[tuple[str, ...], Since(7)] = ()
@@ -154,11 +155,17 @@ class Origin(Record, frozen=True):
     # If the due time was set while cluster time was provisional: that instant plus any delay. It
     # leaves out a time that the user named. See rules/recovery/provisional.py.
     provisional_due_ms: Annotated[int, Since(11)] = 0
-    # A parent's listed parts, separated by spaces, for as long as a retry could need them. Unlike a
-    # tuple, one string is measured in constant time, which each change of the parent does.
+    # A parent's listed parts, separated by spaces, for as long as a retry could need them. The
+    # finished parts of its earlier lists follow. Unlike a tuple, one string is measured in constant
+    # time, which each change of the parent does.
     parts: Annotated[str, Since(11)] = ""
     # The uid in the idempotency key, if the run finishes work from before its job's deletion.
     key_uid: Annotated[int, Since(12)] = 0
+    # The trigger gave every value in `params`. Otherwise some of them may be defaults.
+    has_own_params: Annotated[bool, Since(12)] = False
+    # The variables in a command's `payload` that the trigger gave, if the rest is the job's.
+    own_env: Annotated[tuple[str, ...], Since(12)] = ()
+    upstream_end: Annotated[RunState | None, Since(12)] = None  # how `upstream` ended, if known
 
     @property
     def input_bytes(self) -> int:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core.model import SECOND_MS, Disposal, Incident, RunState, namespace_of
+from tocsin_node.core.model import SECOND_MS, Incident, RunState, namespace_of
 from tocsin_node.core.rules.by_request.cancel_retry import cannot_retry
+from tocsin_node.core.rules.undone_work.undone_runs import NOT_NEEDED
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.sessions import Sessions
@@ -101,7 +102,7 @@ def at_its_end(state: State, incident: Incident) -> Incident:
         note = "the run was cancelled before it finished"
         whole = root.origin.child.parent if root.origin.child else root.name
         fix = advice.for_failure(state, root.job, whole) if state.job(root.job) else ""
-        is_wanted = state.runs.get(whole, root).stage.disposal is not Disposal.DISMISS
+        is_wanted = state.runs.get(whole, root).stage.disposal not in NOT_NEEDED
         if fix.startswith("tocsin ") and is_wanted and cannot_retry(state, whole) is None:
             note += f" (to finish its work: {fix})"
     else:

@@ -10,11 +10,12 @@ import enum
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from itertools import groupby
+from typing import NamedTuple
 
 from tocsin_node.core.command import CountedTimes
-from tocsin_node.core.model import Job, Period, Run
+from tocsin_node.core.model import Job, Period, Run, RunState
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules.by_request import finishing
+from tocsin_node.core.rules.by_request import finishing, relisting
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.hooks import stops
 from tocsin_node.core.rules.kernel import checks
@@ -30,12 +31,14 @@ from tocsin_node.planning.undone import Row
 from tocsin_node.planning.undone_times import UndoneTimes
 from tocsin_node.service.access.caller import Caller
 
+_REMOVED = "a deploy has removed the job; define it again first"
 _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
 
 
 class Action(enum.StrEnum):
     RESTART = "restart"
     RETRY = "retry"
+    RELIST = "relist"
     BACKFILL = "backfill"
     WAIT = "wait"
     REFUSE = "refuse"
@@ -50,6 +53,7 @@ class Step:
     run_count: int = 0
     stop_count: int = 0
     is_moving: bool = False  # the work runs, or can start without further action
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -59,6 +63,7 @@ class JobWork:
     job: Job
     stuck: list[tuple[str, int]] = field(default_factory=list)
     runs: list[str] = field(default_factory=list)
+    relisted: list[str] = field(default_factory=list)
     times: list[int] = field(default_factory=list)  # its own, which have no run to retry
     upstream: str = ""
     after_times: list[int] = field(default_factory=list)  # inherited from `upstream`, in a gap
@@ -66,7 +71,12 @@ class JobWork:
 
     @property
     def size(self) -> int:
-        return len(self.stuck) + len(self.runs) + len(self.times) + len(self.after_times)
+        return sum(map(len, (self.stuck, self.runs, self.relisted, self.times, self.after_times)))
+
+
+class Options(NamedTuple):
+    gap: bool = False  # run the times at which the job was deleted
+    relist: bool = False  # make each run list its parts again
 
 
 class JobPlanner:
@@ -74,14 +84,21 @@ class JobPlanner:
 
     Args:
         room: how many more runs the repair may start.
-        gap: whether to run the times at which the job was deleted.
     """
 
     def __init__(
-        self, state: State, job: Job, caller: Caller, stuck: StuckRuns, *, room: int, gap: bool
+        self,
+        state: State,
+        job: Job,
+        caller: Caller,
+        stuck: StuckRuns,
+        *,
+        room: int,
+        options: Options,
     ) -> None:
         self._state, self._job, self._caller = state, job, caller
-        self._room, self._gap = room, gap
+        self._room = room
+        self._gap, self._relist = options
         self._busy = finishing.Busy(state, job)
         self._times = UndoneTimes(state, job)
         self._causes = Causes(state)
@@ -94,13 +111,14 @@ class JobPlanner:
 
     def steps(self, only: set[str] | None = None) -> Iterator[Step | None]:
         """Yields a step for each row, or for those of the runs in `only`."""
-        unlisted = dict(self._stuck)
+        unlisted, without_row = dict(self._stuck), set(only or ())
         for row in undone.rows(self._state, self._job):
             run = self._state.runs.get(row.run)
             is_hidden = run is not None and self._caller.is_hidden(self._state, run)
             if is_hidden or (only is not None and row.run not in only):
                 yield None
                 continue
+            without_row.discard(row.run)
             stuck = unlisted.pop(row.run, [])
             if any(each.can_restart for each in stuck):
                 yield self._of_stuck(stuck)
@@ -110,7 +128,26 @@ class JobPlanner:
             if only is None or whole in only:
                 yield self._of_stuck(stuck)
         for name in sorted(set(only or ()).difference(self._stuck)):
-            yield self._of_counted_retry(name)
+            if self._relist and name in without_row:
+                yield self._of_counted_retry(name) or self._of_unlisted(name)
+            else:
+                yield self._of_counted_retry(name)
+
+    def _of_unlisted(self, name: str) -> Step | None:
+        """The step for a named run to list again. A cancelled triggered run has no row."""
+        run = self._state.runs.get(name)
+        if run is None or run.state is RunState.SUCCEEDED or not run.template.is_listed:
+            return None
+        if self._caller.is_hidden(self._state, run):
+            return None
+        row = Row(run.job, Kind.CANCELLED, run.create_time_ms, run.reason, run.origin.period, name)
+        if run.hand_retry_count and not checks.ended(run):
+            return self._waiting(row, run)
+        if not relisting.has_list(self._job, run, None):
+            return None
+        if not checks.ended(run):
+            return Step(row, Action.REFUSE, advice.STILL_LISTED)
+        return Step(row, Action.REFUSE, _REMOVED) if self._is_withdrawn() else self._of_run(row)
 
     def _of_counted_retry(self, name: str) -> Step | None:
         """The step for a named run that has no row of its own, because the list only counts it."""
@@ -136,9 +173,13 @@ class JobPlanner:
         runs = [each.run for each in loud if not each.run.stage.must_stop]
         if not runs:
             return Step(row, Action.WAIT, "its attempt is being stopped", is_moving=True)
+        whole = self._state.runs.get(row.run)
+        if self._relist and relisting.has_list(self._job, whole, None):
+            return Step(row, Action.REFUSE, advice.STILL_LISTED)
         self.work.stuck += ((run.name, run.hand_retry_count) for run in runs)
         stop_count = sum(run.lease is not None for run in runs)
-        return Step(row, Action.RESTART, run_count=1, stop_count=stop_count)
+        warnings = advice.repair_warnings(self._state, self._job, whole, None, keeps_list=True)
+        return Step(row, Action.RESTART, run_count=1, stop_count=stop_count, warnings=(*warnings,))
 
     def _of_row(self, row: Row) -> Generator[None, None, Step]:
         if row.is_earlier:
@@ -149,7 +190,7 @@ class JobPlanner:
         if row.kind in (Kind.OLDER, Kind.DROPPED):
             return Step(row, Action.REFUSE, advice.OLDER if row.entry else advice.DROPPED)
         if self._is_withdrawn():
-            return Step(row, Action.REFUSE, "a deploy has removed the job; define it again first")
+            return Step(row, Action.REFUSE, _REMOVED)
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
         return self._of_run(row)
@@ -172,15 +213,31 @@ class JobPlanner:
         if entry is not None and entry.period and not entry.has(entry.period.nominal_time_ms):
             why = "another run has done its own time, so a retry would repeat that; backfill the "
             return Step(row, Action.REFUSE, why + "other times that it covered with --again")
-        reason = finishing.refusal(self._state, self._job, run, entry)
+        return self._of_ended(row, run, entry)
+
+    def _of_ended(self, row: Row, run: Run | None, entry: Entry | None) -> Step:
+        state, job = self._state, self._job
+        if why := advice.why_outdated(state, job, run, entry):
+            return Step(row, Action.REFUSE, why)
+        relists = self._relist and relisting.has_list(job, run, entry)
+        if relists and not relisting.is_possible(run, entry):
+            return Step(row, Action.REFUSE, advice.NAMES_GONE)
+        if relists and entry is not None:
+            entry = relisting.without_parts(entry)
+        reason = finishing.refusal(state, job, run, entry)
         if reason is Reason.RUN_LAPSED and row.period is not None:
             return self._backfill(row, [row.period.nominal_time_ms])
         if reason is not None:
             return Step(row, Action.REFUSE, advice.why_refused(reason))
         if self.work.size >= self._room:
             return Step(row, Action.REFUSE, _TOO_MANY)
-        self.work.runs.append(row.run)
-        return Step(row, Action.RETRY, run_count=1)
+        warnings = tuple(advice.repair_warnings(state, job, run, entry, keeps_list=not relists))
+        if not relists:
+            self.work.runs.append(row.run)
+            return Step(row, Action.RETRY, run_count=1, warnings=warnings)
+        self.work.relisted.append(row.run)
+        unlisted = row._replace(parts=(), part_count=0)
+        return Step(unlisted, Action.RELIST, run_count=1, warnings=warnings)
 
     def _of_times(self, row: Row, entry: Entry) -> Generator[None, None, Step]:
         """The step for skipped times, or for a gap."""

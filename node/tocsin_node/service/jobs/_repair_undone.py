@@ -40,7 +40,7 @@ from tocsin_node.service.base import REPLANS_MAX, ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.jobs._lookup import require_job
-from tocsin_node.service.jobs._repair_plan import Action, JobPlanner, JobWork, Step
+from tocsin_node.service.jobs._repair_plan import Action, JobPlanner, JobWork, Options, Step
 
 STEPS_MAX = 200  # in one response
 PARTS_NAMED = 10
@@ -52,7 +52,10 @@ _RESTORED = (
     "the cluster was restored from a backup, so work that was listed before that may have been "
     "done since; it keeps its idempotency keys, which protects handlers that check them"
 )
-_ORDER = (Action.REFUSE, Action.RESTART, Action.RETRY, Action.BACKFILL, Action.WAIT, Action.LEAVE)
+_ORDER = (
+    *(Action.REFUSE, Action.RESTART, Action.RETRY, Action.RELIST, Action.BACKFILL),
+    *(Action.WAIT, Action.LEAVE),
+)
 
 
 class UndoneRepairs(ServiceBase):
@@ -70,14 +73,15 @@ class UndoneRepairs(ServiceBase):
         faults = Violations()
         parent, run = _admitted(request, faults)
         request_id = request.request_id or ("-" if request.validate_only else "")
-        body = request.parent, run, request.gap
+        options = Options(request.gap, request.relist)
+        body = request.parent, run, *options
         key = self._key(context, "RepairUndone", request_id, faults, *body)
         faults.refuse_if_any()
         await self._fresh(False, context)
         self._require_schema(commands.RepairRuns.schema)
         for _ in range(REPLANS_MAX):
             seen_index = self._replica.state.index
-            plan = await self._plan(parent, run, request.gap, context.caller)
+            plan = await self._plan(parent, run, options, context.caller)
             response = job_pb2.RepairUndoneResponse(plan=plan.message(request.parent))
             if run and not response.plan.step_count:
                 response.plan.notes.append(self._not_listed(run, context))
@@ -99,14 +103,16 @@ class UndoneRepairs(ServiceBase):
             return f"{note}, so it is left alone"
         return f"{note}; if you still need its work: {advice.for_unlisted_run(state, name)}"
 
-    async def _plan(self, parent: admission.Parent, run: str, gap: bool, caller: Caller) -> _Plan:
+    async def _plan(
+        self, parent: admission.Parent, run: str, options: Options, caller: Caller
+    ) -> _Plan:
         state, pace = self._replica.state, self._slices.begin()
         plan = _Plan(state, caller, StuckRuns(state, self._replica.clock.now_ms(), self._serving))
         if name := parent.job or run.rpartition("/")[0]:
-            steps = plan.of_job(require_job(state, name), run, gap=gap)
+            steps = plan.of_job(require_job(state, name), run, options)
         else:
             scope = JobScope(state, self._names(), caller, parent.namespace)
-            steps = plan.of_namespace(scope, gap=gap)
+            steps = plan.of_namespace(scope, options)
         for _ in steps:
             await pace.pause_if_expired()
         return plan
@@ -156,7 +162,7 @@ def _commands(
     empty = commands.RepairRuns(key, work.job.name, upstream=work.upstream)
     for counted in work.counted:
         yield replace(empty, counted=(counted,))
-    for name in "stuck", "runs", "after_times":
+    for name in "stuck", "runs", "relisted", "after_times":
         items = getattr(work, name)
         for start in range(0, len(items), COMMAND_RUNS):
             yield replace(empty, **{name: tuple(items[start : start + COMMAND_RUNS])})
@@ -176,7 +182,7 @@ class _Plan:
         self._followers: dict[str, None] = {}
         self.work: list[JobWork] = []
 
-    def of_namespace(self, scope: JobScope, *, gap: bool) -> Iterator[None]:
+    def of_namespace(self, scope: JobScope, options: Options) -> Iterator[None]:
         state = self._state
         names = {
             *reader.names(state, scope.namespace),
@@ -188,11 +194,11 @@ class _Plan:
             yield
         for name in _upstream_first(state, names):
             if (job := state.job(name)) is not None:
-                yield from self._add_job(job, None, gap=gap)
+                yield from self._add_job(job, None, options)
 
-    def of_job(self, job: Job, run: str, *, gap: bool) -> Iterator[None]:
+    def of_job(self, job: Job, run: str, options: Options) -> Iterator[None]:
         """Also plans the runs below the job that gave up waiting for the work that it repairs."""
-        yield from self._add_job(job, {run} if run else None, gap=gap)
+        yield from self._add_job(job, {run} if run else None, options)
         if not self.work:
             return
         causes = Causes(self._state)
@@ -206,7 +212,7 @@ class _Plan:
                         given_up.add(failed.name)
                 yield
             if given_up and (follower := self._state.job(name)) is not None:
-                yield from self._add_job(follower, given_up, gap=False)
+                yield from self._add_job(follower, given_up, Options())
 
     def _needing(self, name: str) -> set[str]:
         """The caller's jobs that need a job, directly or through others."""
@@ -216,9 +222,11 @@ class _Plan:
             found += [job for job in below if job not in found][: JOBS_MAX - len(found)]
         return set(found[1:])
 
-    def _add_job(self, job: Job, only: set[str] | None, *, gap: bool) -> Iterator[None]:
+    def _add_job(self, job: Job, only: set[str] | None, options: Options) -> Iterator[None]:
         room = RUNS_MAX - self._totals.run_count
-        planner = JobPlanner(self._state, job, self._caller, self._stuck, room=room, gap=gap)
+        planner = JobPlanner(
+            self._state, job, self._caller, self._stuck, room=room, options=options
+        )
         starts_followers = False
         for step in planner.steps(only):
             if step is not None:
@@ -243,6 +251,8 @@ class _Plan:
         if not step.run_count:
             return
         totals.part_count += row.part_count
+        if len(self._notes) < NOTES_MAX:
+            self._notes |= dict.fromkeys(step.warnings)
         restored = self._state.restored
         if restored is not None and row.time_ms <= restored.time_ms:
             self._notes = {_RESTORED: None} | self._notes

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from itertools import islice
 
+from msgspec.structs import replace
+
 from tocsin_node.core.command import ReconcileRuns
 from tocsin_node.core.model import Job, JobSpec, ScopeKind, namespace_of
 from tocsin_node.core.rules.auth import offboarding
@@ -22,6 +24,8 @@ def of_stopped_runs(state: State, job: Job, spec: JobSpec) -> list[str]:
     is_paused = any(gate.paused for gate in map(state.gates.get, scopes) if gate is not None)
     if not is_paused or state.schema < ReconcileRuns.schema:
         return []
+    calendars = state.current_calendars(spec)  # None if the deploy has yet to create one
+    spec = replace(spec, exclusions=()) if calendars is None else replace(spec, calendars=calendars)
     names = list(islice(outdated.unfinished(state, job.name), _RUNS_MAX))
     count = 0
     for name in names:
@@ -29,7 +33,9 @@ def of_stopped_runs(state: State, job: Job, spec: JobSpec) -> list[str]:
         if run is chains.unstarted(state, job.name) or offboarding.is_earlier(state, run):
             continue
         is_changed = reconciling.differs(state.spec_of(run), spec)
-        count += is_changed or outdated.is_off_schedule(run, job, spec)
+        if not is_changed and outdated.is_waiting(run):
+            is_changed = outdated.objection(state, run, job, spec) is not None
+        count += is_changed
     if not count:
         return []
     more = " or more" if len(names) == _RUNS_MAX else ""

@@ -20,10 +20,11 @@ from tocsin_node.core import schemas
 from tocsin_node.core.command import RequestKey, digest
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.core.rules.by_request import cancel_retry
+from tocsin_node.core.rules.by_request import cancel_retry, relisting
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Serving
+from tocsin_node.planning import advice, outdated
 from tocsin_node.planning.downstream import unmet_because_of
 from tocsin_node.replica import Replica
 from tocsin_node.service import status
@@ -95,18 +96,14 @@ class RunChanges(ServiceBase):
             self._check_id(request, faults)
             faults.refuse_if_any()
             if request.validate_only:
-                refusal = partial(
-                    cancel_retry.cannot_retry,
-                    ignore_needs=request.ignore_needs,
-                    current_definition=current,
-                )
+                refusal = partial(_cannot_retry, request=request)
                 counts = await self._would_change(names, refusal, context)
-                return await self._explain_archived(run_pb2.RetryRunsResponse(**counts), context)
+                return await self._explained(run_pb2.RetryRunsResponse(**counts), request, context)
             response = run_pb2.RetryRunsResponse(
                 **await self._change_named(
                     request.request_id,
                     names,
-                    lambda key, part: commands.RetryRuns(key, part, current, request.ignore_needs),
+                    partial(self._retry_command, request),
                     lambda names: digest(method, names),
                     context,
                 )
@@ -116,7 +113,7 @@ class RunChanges(ServiceBase):
                 log.info("needs were overridden for %d runs, first %s", len(retried), retried[0])
             if request.downstream:
                 response.downstream.extend(await self._retry_downstream(request, retried, context))
-            return await self._explain_archived(response, context)
+            return await self._explained(response, request, context)
         sweep = _sweep_request(request, context.caller, faults, retry=True)
         sweep = dataclasses.replace(
             sweep,
@@ -130,6 +127,28 @@ class RunChanges(ServiceBase):
             skipped = await self.sweeps.obsolete_counts(sweep)
             response.superseded_count, response.cancelled_key_count = skipped
         return response
+
+    def _retry_command(
+        self, request: run_pb2.RetryRunsRequest, key: RequestKey, names: tuple[str, ...]
+    ) -> commands.RetryRuns:
+        current = request.current_definition
+        barred = self.sweeps.barred(names) if current else ()
+        return commands.RetryRuns(key, names, current, request.ignore_needs, barred)
+
+    async def _explained(
+        self,
+        response: run_pb2.RetryRunsResponse,
+        request: run_pb2.RetryRunsRequest,
+        context: CallContext,
+    ) -> run_pb2.RetryRunsResponse:
+        """Adds what the current definition could not decide again for each run."""
+        state = self._replica.state
+        items = list(response.results) if request.current_definition else []
+        async for part in self._slices.begin().parts(items):
+            for item in part:
+                if not self._is_hidden(item.name, context):
+                    _explain_current(state, item)
+        return await self._explain_archived(response, context)
 
     async def _explain_archived(
         self, response: run_pb2.RetryRunsResponse, context: CallContext
@@ -371,6 +390,32 @@ class RunChanges(ServiceBase):
         } | ({"timer_count": self.sweeps.timer_count(key)} if knows_timers else {})
 
 
+def _cannot_retry(state: State, name: str, *, request: run_pb2.RetryRunsRequest) -> Reason | None:
+    current = request.current_definition
+    refused = cancel_retry.cannot_retry(
+        state, name, ignore_needs=request.ignore_needs, current_definition=current
+    )
+    if refused is None and current and outdated.bar(state, state.runs[name]):
+        return Reason.RUN_UNWANTED
+    return refused
+
+
+def _explain_current(state: State, item: run_pb2.ItemResult) -> None:
+    run = state.runs.get(item.name)
+    job = state.job(run.job) if run else None
+    if run is None or job is None:
+        return
+    if not item.status.code:
+        if advice.has_list(state) and relisting.is_outdated(state, job, run, None):
+            item.warning = advice.for_kept_list(run.name)
+    elif item.status == _item_status(run.name, Reason.RUN_UNWANTED):
+        objection = outdated.bar(state, run)
+        why = objection.reason if objection else "the job has changed"
+        item.status.message = (
+            f"{why}; if run {run.name} is needed, retry it with its own definition"
+        )
+
+
 def _retry_method(request: run_pb2.RetryRunsRequest) -> str:
     method = "RetryRuns/current" if request.current_definition else "RetryRuns"
     method += "/cancelled-keys" * request.include_cancelled_keys
@@ -442,6 +487,8 @@ def _item_status(name: str, reason: Reason) -> Any:
         "it with its own definition",
         Reason.PARAMS_CHANGED: f"run {name} has values that its job's current parameters do not "
         "allow; retry it with its own definition",
+        Reason.RUN_UNWANTED: f"the job's current definition would not create run {name}; if you "
+        "still need its work, retry it with its own definition",
         Reason.SHARDS_TIED: f"the queue of run {name} now has a limit that this shard does not "
         "count; retry it with its job's current definition",
         Reason.QUOTA_EXCEEDED: f"run {name} was not retried: too many runs are pending, or "

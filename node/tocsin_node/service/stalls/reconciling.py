@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from itertools import chain
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -12,9 +13,10 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core import machine
-from tocsin_node.core.model import Run
-from tocsin_node.core.rules.by_request import reconciling, updating
+from tocsin_node.core import machine, schemas
+from tocsin_node.core.model import Job, Run
+from tocsin_node.core.rules.by_request import reconciling, relisting, updating
+from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.planning import outdated
@@ -28,7 +30,7 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import batches
 from tocsin_node.service.jobs._lookup import require_job
-from tocsin_node.service.stalls.updates import BATCH_BYTES, BATCH_RUNS
+from tocsin_node.service.stalls.updates import BATCH_BYTES, BATCH_RUNS, with_unwanted
 
 JOBS_NAMED = 200
 RUNS_NAMED = 20  # of each job, in each list
@@ -93,6 +95,14 @@ class Reconciling(ServiceBase):
         return response
 
 
+class _Finding(NamedTuple):
+    """An affected run. Without either reason, it is updated, or cancelled with its removed job."""
+
+    run: Run
+    obstacle: str = ""  # why it cannot be changed
+    unwanted: str = ""  # why the current definition would not have created it
+
+
 @dataclass(frozen=True, slots=True)
 class _JobPass:
     """One pass over a job's unfinished runs. A pass that is interrupted can be repeated."""
@@ -105,15 +115,19 @@ class _JobPass:
 
     async def plan(self) -> job_pb2.ReconciledJob:
         found, updated_parents = self._result(), set[str]()
-        async for run, obstacle in self._affected():
-            child = run.origin.child
-            if obstacle and not (child and child.parent in updated_parents):
-                _note_held(found, run, obstacle)
+        cancelled_parents = set[str]()
+        async for run, obstacle, unwanted in self._affected():
+            parent = run.origin.child.parent if run.origin.child else ""
+            if parent in cancelled_parents:
+                continue
+            if obstacle and parent not in updated_parents:
+                self._note_held(found, run, obstacle)
                 continue
             found.changed_count += 1
-            _note_changed(found, run)
+            found.unwanted_count += bool(unwanted)
+            _note_changed(found, run, unwanted)
             if run.is_parent:
-                updated_parents.add(run.name)
+                (cancelled_parents if unwanted else updated_parents).add(run.name)
         return found
 
     async def apply(self) -> job_pb2.ReconciledJob:
@@ -122,10 +136,11 @@ class _JobPass:
             await self._change(found, children=False)
             await self._change(found, children=True)
         could_start = False
-        async for run, obstacle in self._affected():
-            _note_held(found, run, obstacle or _CHANGED_MEANWHILE)
+        async for run, obstacle, _ in self._affected():
+            self._note_held(found, run, obstacle or _CHANGED_MEANWHILE)
             could_start |= not holds.is_held(state, run)
-        found.changed_count = updating.progress(state, self.key).total
+        done = updating.progress(state, self.key)
+        found.changed_count, found.unwanted_count = done.total, done.unwanted_count
         if found.changed_count or found.held_count or (found.removed and not found.job_held):
             pause = holds.pause_of(state, self.job)
             # A repair, a backfill or a new timer could otherwise start a removed job.
@@ -141,13 +156,12 @@ class _JobPass:
             job=job, removed=holds.is_removed(state, job), job_held=holds.is_holding(state, job)
         )
 
-    async def _affected(self) -> AsyncIterator[tuple[Run, str]]:
+    async def _affected(self) -> AsyncIterator[_Finding]:
         for children in (False, True):
             async for each in self._among(children=children):
                 yield each
 
-    async def _among(self, *, children: bool) -> AsyncIterator[tuple[Run, str]]:
-        """Yields each affected run, with the reason why it cannot be changed, or ""."""
+    async def _among(self, *, children: bool) -> AsyncIterator[_Finding]:
         state = self.replica.state
         own = state.run_indexes.get(self.job)
         if own is None or not (own.outdated or holds.is_removed(state, self.job)):
@@ -157,18 +171,31 @@ class _JobPass:
             run, job = state.runs.get(name), state.job(self.job)
             if run is None or job is None or self.caller.is_hidden(state, run):
                 continue
-            is_defined = not holds.is_removed(state, self.job)
-            if is_defined and outdated.is_off_schedule(run, job, job.template):
-                yield run, outdated.OFF_SCHEDULE
-            elif reconciling.is_affected(state, run):
-                yield run, reconciling.obstacle(state, run)
+            if (finding := self._examine(run, job)) is not None:
+                yield finding
+
+    def _examine(self, run: Run, job: Job) -> _Finding | None:
+        state = self.replica.state
+        whole = state.runs.get(run.origin.child.parent, run) if run.origin.child else run
+        if checks.ended(run) or whole.cancel_requested:
+            return None
+        is_defined = not holds.is_removed(state, self.job)
+        objection = outdated.objection(state, run, job, job.template) if is_defined else None
+        if objection is None:
+            is_affected = reconciling.is_affected(state, run)
+            return _Finding(run, reconciling.obstacle(state, run)) if is_affected else None
+        if reconciling.is_running(state, run):
+            return _Finding(run, reconciling.RUNNING)
+        if outdated.is_unwanted(state, objection):
+            return _Finding(run, unwanted=objection.reason)
+        return _Finding(run, objection.reason)
 
     async def _change(self, found: job_pb2.ReconciledJob, *, children: bool) -> None:
         batch, size_bytes = list[str](), 0
-        async for run, obstacle in self._among(children=children):
+        async for run, obstacle, unwanted in self._among(children=children):
             if obstacle:
                 continue
-            _note_changed(found, run)
+            _note_changed(found, run, unwanted)
             batch.append(run.name)
             size_bytes += run.origin.input_bytes + len(self.replica.state.jobs[run.job].payload)
             if len(batch) >= BATCH_RUNS or size_bytes >= BATCH_BYTES:
@@ -183,19 +210,27 @@ class _JobPass:
 
     async def _propose(self, names: tuple[str, ...], *, last: bool, hold: bool) -> None:
         command = commands.ReconcileRuns(self.key, self.job, names, last, hold)
+        if not holds.is_removed(self.replica.state, self.job):
+            command = with_unwanted(self.replica.state, command)
         if (refused := machine.refusal(self.replica.state, command)) is not None:
             raise status.of_rejected(refused)
         if self.replica.state.job(self.job) is not None:
             await self.replica.execute(command)
 
+    def _note_held(self, found: job_pb2.ReconciledJob, run: Run, reason: str) -> None:
+        found.held_count += 1
+        found.running_count += reason == reconciling.RUNNING
+        if len(found.held) >= RUNS_NAMED:
+            return
+        found.held[run.name] = reason
+        state = self.replica.state
+        has_list = relisting.has_list(state.jobs[run.job], run, None)
+        if has_list and not found.removed and state.schema >= schemas.DECIDES_AGAIN:
+            found.listed.append(run.name)
 
-def _note_changed(found: job_pb2.ReconciledJob, run: Run) -> None:
+
+def _note_changed(found: job_pb2.ReconciledJob, run: Run, unwanted: str) -> None:
     if len(found.changed) < RUNS_NAMED:
         found.changed.append(run.name)
-
-
-def _note_held(found: job_pb2.ReconciledJob, run: Run, reason: str) -> None:
-    found.held_count += 1
-    found.running_count += reason == reconciling.RUNNING
-    if len(found.held) < RUNS_NAMED:
-        found.held[run.name] = reason
+    if unwanted and len(found.unwanted) < RUNS_NAMED:
+        found.unwanted[run.name] = unwanted

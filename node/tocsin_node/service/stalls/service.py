@@ -198,4 +198,5 @@ class Stalls(ServiceBase):
         if response is not None:
             return response
         so_far = updating.progress(self._replica.state, key)
-        return job_pb2.MoveRunsResponse(moved_count=so_far.total, in_progress=True)
+        moved_count = so_far.total - so_far.unwanted_count
+        return job_pb2.MoveRunsResponse(moved_count=moved_count, in_progress=True)

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import TypeVar
+
+from msgspec.structs import replace
 
 from tocsin.v1.job_pb2 import MoveRunsResponse
 from tocsin_node.core import machine
-from tocsin_node.core.command import RequestKey, UpdateRuns
+from tocsin_node.core.command import ReconcileRuns, RequestKey, UpdateRuns
 from tocsin_node.core.rules.by_request import updating
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import outdated
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import status
@@ -17,6 +22,16 @@ from tocsin_node.service.access.caller import Caller
 BATCH_RUNS = 50
 BATCH_BYTES = 256 * 1024
 REFUSED_NAMED = 1_000
+
+_Batch = TypeVar("_Batch", UpdateRuns, ReconcileRuns)
+
+
+def with_unwanted(state: State, command: _Batch) -> _Batch:
+    """Adds which runs of a batch the job's current definition would not have created."""
+    unwanted = outdated.unwanted(state, command.names)
+    if not unwanted:
+        return command
+    return replace(command, unwanted=unwanted, version=state.jobs[command.name].version)
 
 
 class Update:
@@ -38,7 +53,13 @@ class Update:
                 continue
             if updating.has_started(run):
                 self._response.started_count += 1
+                continue
+            objection = outdated.bar(state, run)
+            if objection is not None and not outdated.is_unwanted(state, objection):
+                self._note([(name, objection.reason)])
             elif not is_repeat:
+                if objection is not None and len(self._response.unwanted) < REFUSED_NAMED:
+                    self._response.unwanted[name] = objection.reason
                 batch.append(name)
                 size_bytes += run.origin.input_bytes + len(state.jobs[run.job].payload)
             elif reason := updating.refusal(state, run):
@@ -59,11 +80,13 @@ class Update:
 
     async def _propose(self, names: list[str], *, last: bool) -> None:
         command = UpdateRuns(self._key, self._job, tuple(names), last)
+        command = with_unwanted(self._replica.state, command)
         if (refused := machine.refusal(self._replica.state, command)) is not None:
             raise status.of_rejected(refused)
         updated = (await self._replica.execute(command)).value
         assert isinstance(updated, updating.Updated), f"an update gave {updated!r}"
-        self._response.moved_count = updated.total
+        self._response.moved_count = updated.total - updated.unwanted_count
+        self._response.unwanted_count = updated.unwanted_count
         self._note(updated.refused)
 
     def _note(self, refused: Iterable[tuple[str, str]]) -> None:

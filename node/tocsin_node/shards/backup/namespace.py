@@ -8,6 +8,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from msgspec import structs
+
 from tocsin import _convert
 from tocsin._convert.params import CallPayload
 from tocsin.calendar import Calendar
@@ -60,7 +62,8 @@ class SavedJob:
         is_command = old.handler == new.handler == shell_payload.HANDLER
         if is_command and (env := _added_variables(old.payload, run.payload or b"")) is not None:
             return replace(self.timers[name], payload=None, env=env)
-        return _trigger(run.job, params.with_current_args(run, old, new), self.timers[name].at)
+        current = _trigger(run.job, params.with_current_args(run, old, new), None)
+        return replace(self.timers[name], payload=current.payload)
 
 
 @dataclass(frozen=True)
@@ -124,7 +127,7 @@ def _job(state: State, name: str) -> SavedJob:
         if state.access.enabled and offboarding.is_foreign(state, run):
             foreign_count += 1
         elif waits and (start_ms > state.time_ms or each in held) and not run.origin.is_superseded:
-            timers[each] = _trigger(name, run.origin, _instant(start_ms))
+            timers[each] = _trigger(name, _with_required(run, stored.template), _instant(start_ms))
         else:
             others.append(each)
     job = _convert.from_job(messages.job(state, stored))
@@ -135,6 +138,16 @@ def _job(state: State, name: str) -> SavedJob:
         end_ms = following.due_time_ms - stored.template.fixed_delay_ms
     anchor, start = _instant(stored.anchor_time_ms), _instant(end_ms) if end_ms else None
     return SavedJob(job, anchor, timers, others, overrides, held, foreign_count, start)
+
+
+def _with_required(run: Run, spec: JobSpec) -> Origin:
+    """A timer's origin, with its defaults for the parameters that have lost theirs since."""
+    required = {each.name for each in spec.params if each.default is None}
+    defaults = {each.name: each.default for each in run.template.params if each.default is not None}
+    if not (kept := {name: defaults[name] for name in defaults if name in required}):
+        return run.origin
+    values = kept | json.loads(run.origin.params or b"{}")
+    return structs.replace(run.origin, params=json.dumps(values).encode())
 
 
 def _added_variables(base: bytes, payload: bytes) -> dict[str, str] | None:

@@ -11,7 +11,13 @@ from collections.abc import Iterator
 from tocsin_node.core.command import RepairRuns
 from tocsin_node.core.model import Job, Period, Run, RunState, changed, utc_name
 from tocsin_node.core.result import Applied, Reason, Result
-from tocsin_node.core.rules.by_request import cancel_retry, recreating, requeueing, restarts
+from tocsin_node.core.rules.by_request import (
+    cancel_retry,
+    recreating,
+    relisting,
+    requeueing,
+    restarts,
+)
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pipelines import dependants, reruns
@@ -68,6 +74,7 @@ def repair_runs(state: State, command: RepairRuns) -> Result:
     busy = Busy(state, job)
     names = [name for name, count in command.stuck if _restart(state, job, name, count)]
     names += [name for name in command.runs if _retry(state, job, name, busy)]
+    names += [name for name in command.relisted if _relist(state, job, name, busy)]
     for time_ms in command.after_times:
         names += _fill_gap(state, job, command.upstream, time_ms, busy)
     checks.remember(state, command.request, job.name)
@@ -95,6 +102,24 @@ def _retry(state: State, job: Job, name: str, busy: Busy) -> bool:
         recreating.start(state, job, entry)
     elif run is not None:
         requeueing.requeue(state, changed(run, released_to_ms=0), current_definition=True)
+    return True
+
+
+def _relist(state: State, job: Job, name: str, busy: Busy) -> bool:
+    """Unlike `_retry`, this also takes a stored run that is not on the list."""
+    run, entry = state.runs.get(name), undone.entry_of_run(state, job.name, name)
+    if not name.startswith(f"{job.name}/") or (entry and busy.has_entry(entry)):
+        return False
+    if not (relisting.has_list(job, run, entry) and relisting.is_possible(run, entry)):
+        return False
+    entry = entry and relisting.without_parts(entry)
+    if refusal(state, job, run, entry) is not None:
+        return False
+    if entry is not None and recreating.is_needed(run):
+        recreating.start(state, job, entry)
+    elif run is not None:
+        again = changed(relisting.without_list(run), released_to_ms=0)
+        requeueing.requeue(state, again, current_definition=True)
     return True
 
 

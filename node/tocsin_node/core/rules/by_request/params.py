@@ -11,12 +11,11 @@ import math
 import re
 from collections.abc import Sequence
 from datetime import date
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from tocsin_node.core import schemas, shares
+from tocsin_node.core import payloads, schemas, shares
 from tocsin_node.core.model import JobSpec, Origin, Param, Run
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.fan_out import children
@@ -25,7 +24,6 @@ from tocsin_node.core.store.state import State
 
 # The payload of these handlers is not a JSON object of function arguments.
 BUILT_IN_HANDLERS = frozenset({"shell", "http", "notify", "kubernetes"})
-_BRACKETS_MAX = 500
 _NUMBER_CHARS_MAX = 100
 _VALUES_BYTES_MAX = 16 * 1024
 _INTEGER = re.compile(r"[+-]?[0-9]{1,16}")
@@ -68,7 +66,10 @@ def _with_params(state: State, run: Run) -> Run:
         parent = state.runs.get(child.parent, run).origin  # It holds the arguments of its children.
         origin = replace(run.origin, payload=parent.payload, default_args=parent.default_args)
         run = replace(run, origin=origin)
-    return with_args_as_params(run, state.jobs[run.job].template)
+    filled = with_args_as_params(run, state.jobs[run.job].template)
+    if filled.origin.params and not run.origin.params and state.schema >= schemas.DECIDES_AGAIN:
+        return replace(filled, origin=replace(filled.origin, has_own_params=True))
+    return filled
 
 
 def _with_args(state: State, run: Run) -> Origin:
@@ -128,7 +129,7 @@ def with_args_as_params(run: Run, spec: JobSpec) -> Run:
     values = msgspec.json.encode(msgspec.json.decode(origin.params or b"{}") | moved)
     if not moved or None in moved.values() or len(values) > _VALUES_BYTES_MAX:
         return run
-    members = _members(origin.payload, msgspec.Raw) or {}
+    members = payloads.members(origin.payload, msgspec.Raw) or {}
     payload = msgspec.json.encode({name: members[name] for name in members if name not in moved})
     return replace(run, origin=replace(origin, payload=payload, params=values))
 
@@ -140,6 +141,18 @@ def dropped(run: Run, spec: JobSpec) -> str:
     values, kept = msgspec.json.decode(run.origin.params), {param.name for param in spec.params}
     gone = (param for param in run.template.params if param.name not in kept)
     return next((param.name for param in gone if _was_given(param, values)), "")
+
+
+def possibly_defaulted(run: Run, spec: JobSpec) -> str:
+    """The first parameter whose stored value may be a default that `spec` lacks; "" if none."""
+    if run.origin.has_own_params or not run.origin.params or spec.params == run.template.params:
+        return ""
+    values, current = msgspec.json.decode(run.origin.params), {p.name: p for p in spec.params}
+    for param in run.template.params:
+        is_default = param.name in values and not _was_given(param, values)
+        if is_default and current.get(param.name, param).default != param.default:
+            return param.name
+    return ""
 
 
 def required(spec: JobSpec) -> str:
@@ -208,7 +221,7 @@ def _text(value: object) -> str:
 
 def _arguments(run: Run) -> dict[str, object]:
     """The arguments that a run's trigger gave."""
-    members = _members(run.origin.payload, object) or {}
+    members = payloads.members(run.origin.payload, object) or {}
     for name in run.origin.default_args:
         members.pop(name, None)
     return members
@@ -223,10 +236,12 @@ def with_current_args(run: Run, old: JobSpec, new: JobSpec) -> Origin:
     origin = run.origin
     if origin.payload is None or old.payload == new.payload:
         return origin
+    if (command := with_own_env(origin, new)) is not None:
+        return replace(origin, payload=command)
     if old.handler in BUILT_IN_HANDLERS or new.handler in BUILT_IN_HANDLERS:
         return origin
     own, before, after = (
-        _members(each, msgspec.Raw) for each in (origin.payload, old.payload, new.payload)
+        payloads.members(each, msgspec.Raw) for each in (origin.payload, old.payload, new.payload)
     )
     if own is None or before is None or after is None:
         return origin
@@ -240,14 +255,18 @@ def with_current_args(run: Run, old: JobSpec, new: JobSpec) -> Origin:
     return replace(origin, payload=payload, default_args=tuple(defaults))
 
 
-def _members(payload: bytes | None, kind: Any) -> dict[str, Any] | None:
-    """The members of a JSON object, decoded as `kind`; None for any other payload."""
-    payload = payload or b"{}"
-    # Do not decode JSON that may be deeply nested. Whether that hits the recursion limit depends on
-    # the call stack, so replicas could get different results.
-    if payload.count(b"[") + payload.count(b"{") > _BRACKETS_MAX:
+def with_own_env(origin: Origin, spec: JobSpec) -> bytes | None:
+    """A definition's command with the variables that a trigger gave. None if they do not fit."""
+    if not origin.own_env or spec.handler != "shell":
         return None
-    try:
-        return msgspec.json.decode(payload, type=dict[str, kind])
-    except (msgspec.DecodeError, UnicodeError):
+    own, command = payloads.members(origin.payload, object), payloads.members(spec.payload, object)
+    if own is None or command is None:
         return None
+    given, env, secrets = own.get("env"), command.get("env", {}), command.get("secret_env", {})
+    if not (isinstance(given, dict) and isinstance(env, dict) and isinstance(secrets, dict)):
+        return None
+    taken = {*secrets, *(f"TOCSIN_PARAM_{param.name.upper()}" for param in spec.params)}
+    if not taken.isdisjoint(origin.own_env):
+        return None
+    variables = env | {name: given[name] for name in origin.own_env}
+    return msgspec.json.encode(command | {"env": variables})

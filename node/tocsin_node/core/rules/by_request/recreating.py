@@ -139,6 +139,7 @@ def _family(job: Job, entry: Entry) -> Family | None:
         has_list=fan_out.is_listed,
         unnamed=entry.done_count,
         had_succeeded=entry.kind is Kind.TOLERATED,
+        listed_by=entry.listed_by,
     )
 
 

@@ -2,7 +2,8 @@
 
 The job is stored with the single part `_list`, so a parent starts with that child alone. The entry
 that records the child's success also stores the names in the parent, and gives it a new `Family` of
-their size. From then on the rules for fixed parts apply. A retry keeps both, so no run lists twice.
+their size. From then on the rules for fixed parts apply. A retry keeps both, so a run lists twice
+only on request (by_request/relisting.py).
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from tocsin_node.core.command import Complete
 from tocsin_node.core.model import CHILD_MARK, LISTING, Attempt, AttemptOutcome, Family, Run
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import listing_of
 
 # Error kinds.
 INVALID = "parts-invalid"
@@ -43,7 +45,17 @@ def names_of(parent: Run) -> Sequence[str]:
     """A listed parent's parts by index. They are gone once it has succeeded or been erased."""
     if parent.lacks_list:
         return (LISTING,)
-    return parent.origin.only or parent.origin.parts.split()
+    return parent.origin.only or parent.origin.parts.split()[: _listed_count(parent)]
+
+
+def earlier_names(parent: Run) -> list[str]:
+    """The parts that a parent had finished when it was made to list again."""
+    return parent.origin.parts.split()[_listed_count(parent) :]
+
+
+def _listed_count(parent: Run) -> int:
+    family = parent.stage.family
+    return family.count if family is not None and family.has_list else 0
 
 
 def failure(state: State, run: Run, parts: str | None, details: bytes) -> Complete | None:
@@ -92,9 +104,14 @@ def accepted(
     state: State, parent: Run, family: Family, listing: Run, parts: str
 ) -> tuple[Run, Family]:
     """Returns the parent with its list, and a tally in which the listing does not count."""
-    count = len(parts.split())
+    names = parts.split()
     # The leader keeps the details of an empty list only if they have output.
-    has_warning = not count and bool(listing.attempts[-1].details)
+    has_warning = not names and bool(listing.attempts[-1].details)
+    if earlier := earlier_names(parent):
+        finished = set(earlier)
+        names = [name for name in names if name not in finished]
+        parts = packed([*names, *earlier])
+    count, is_recorded = len(names), state.schema >= schemas.DECIDES_AGAIN
     resized = Family(
         count,
         bytes((count + 7) // 8),
@@ -102,5 +119,7 @@ def accepted(
         start_time_ms=family.start_time_ms,
         has_list=True,
         has_warning=has_warning and state.schema >= schemas.LISTING_WARNINGS,
+        unnamed=family.unnamed,
+        listed_by=listing_of(state.spec_of(parent)) if is_recorded else "",
     )
     return replace(parent, origin=replace(parent.origin, parts=parts)), resized

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import (
+    FINAL_STATES,
     After,
     Cause,
     Condition,
@@ -145,7 +146,14 @@ def following(state: State, ended: Run) -> Iterator[Run]:
         if not any(_holds(after, ended) for after in job.template.after):
             continue
         period = ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None
-        yield new_run(job, _unused_name(state, job, ended), _origin(state, ended.name, period))
+        end = ended.state if state.schema >= schemas.DECIDES_AGAIN else None
+        yield new_run(job, _unused_name(state, job, ended), _origin(state, ended.name, period, end))
+
+
+def followed_ends(spec: JobSpec, upstream: str) -> set[RunState]:
+    """The ends of an upstream job's runs that start a run of a definition."""
+    own = [after for after in spec.after if after.job == upstream]
+    return {end for end in FINAL_STATES if any(_accepts(after, end) for after in own)}
 
 
 def _store(state: State, job: Job, run: Run) -> None:
@@ -177,7 +185,9 @@ def start_again(state: State, name: str, upstream: str, times: tuple[int, ...]) 
             put_run(state, run)
 
 
-def _origin(state: State, upstream: str, period: Period | None) -> Origin:
+def _origin(
+    state: State, upstream: str, period: Period | None, end: RunState | None = None
+) -> Origin:
     return Origin(
         Cause.AFTER,
         nominal_time_ms=None,
@@ -186,13 +196,16 @@ def _origin(state: State, upstream: str, period: Period | None) -> Origin:
         create_index=state.index,
         upstream=upstream,
         inherited=period,
+        upstream_end=end,
     )
 
 
 def _holds(after: After, ended: Run) -> bool:
-    if after.job != ended.job:
-        return False
-    return after.condition is Condition.ANY or after.condition is _ENDS.get(ended.state)
+    return after.job == ended.job and _accepts(after, ended.state)
+
+
+def _accepts(after: After, end: RunState) -> bool:
+    return after.condition is Condition.ANY or after.condition is _ENDS.get(end)
 
 
 def _unused_name(state: State, job: Job, upstream: Run) -> str:

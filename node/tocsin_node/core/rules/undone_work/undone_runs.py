@@ -44,6 +44,7 @@ RETRIES_MAX = 100  # a job with this many entries only counts the triggered runs
 REASON_CHARS_MAX = 300
 SEARCHED_MAX = 20  # finished runs that are searched for the success of a later time
 STOPPED = "it was stopped while stuck"
+NOT_NEEDED = Disposal.DISMISS, Disposal.WITHDRAW
 
 
 # -- the end of a run
@@ -59,7 +60,7 @@ def run_ended(state: State, run: Run, *, by_policy: bool) -> None:
         return
     if run.state is not RunState.SUCCEEDED and run.origin.period is not None:
         _note_first_failure(state, run)
-    if run.stage.disposal is Disposal.DISMISS or run.stage.is_handled:
+    if run.stage.disposal in NOT_NEEDED or run.stage.is_handled:
         _settle(state, run)
     elif run.state is RunState.SUCCEEDED:
         _succeeded(state, run)
@@ -249,6 +250,7 @@ def _of_run(state: State, run: Run, kind: Kind) -> Entry:
         upstream=run.upstream,
         key=run.origin.key,
         split=split_of(run.template),
+        listed_by=family.listed_by if family else "",
         is_exact=period is None or period.count < TIMES_MAX,
     )
     done_count = children.done_count(family) if family else 0

@@ -1,0 +1,214 @@
+"""What a bad definition decided for a run is decided again: defaults, calendars and `after`."""
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.support.deploys import HOURLY, shop  # noqa: F401
+from tocsin.calendar import Calendar
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+UNDO = {
+    "reconcile": "job reconcile shop/",
+    "move-runs": "job move-runs shop/remind --current",
+}
+OFF = {"exclude": "shop/off"}
+EVERY_TIME = {"cron": HOURLY, "overlap": "queue_all"}
+
+
+def who(default):
+    return {"overlap": "allow", "params": {"who": {"default": default}}}
+
+
+async def exclude_hours(shop, hours):
+    await shop.client.apply_calendar(Calendar(name="shop/off", crons=[f"* {hours} * * *"]))
+
+
+async def fail(shop, job="remind", **options):
+    run = await shop.client.trigger(f"shop/{job}", **options)
+    await shop.cluster.advance(1)
+    assert (await shop.client.get_run(run.name)).state == "FAILED"
+    shop.calls.clear()
+    return run
+
+
+# -- defaults
+
+
+@pytest.mark.parametrize("verb", UNDO)
+@pytest.mark.parametrize("key", [None, "key"])
+async def test_a_timer_takes_the_current_default_and_keeps_a_value_it_was_given(shop, verb, key):
+    shop.deploy("bad", remind=who("everyone"))
+    timers = [
+        await shop.client.trigger("shop/remind", params=params, delay="1h", key=key and f"k{at}")
+        for at, params in enumerate([{}, {"who": "everyone"}, {"who": "ann"}])
+    ]
+    shop.deploy("good", remind=who("nobody"))
+    shop.tocsin(UNDO[verb])
+    await shop.cluster.advance("1h")
+    got = {call.context.idempotency_key: call.who for call in shop.calls}
+    assert [got[each.idempotency_key] for each in timers] == ["nobody", "everyone", "ann"]
+
+
+async def test_a_timer_keeps_its_default_until_someone_asks(shop):
+    shop.deploy("old", remind=who("ann"))
+    await shop.client.trigger("shop/remind", delay="1h")
+    shop.deploy("new", remind=who("bob"))
+    await shop.cluster.advance("1h")
+    assert shop.seen() == [("remind", "old", "ann")]
+
+
+@pytest.mark.parametrize("command", ["run retry {} --current", "job repair shop/ --no-wait"])
+@pytest.mark.parametrize("parts", [{}, {"parts": 1}])
+async def test_a_retry_takes_the_current_default(shop, command, parts):
+    shop.deploy("bad", remind=who("fails") | parts | {"max_attempts": 1})
+    run = await fail(shop)
+    shop.deploy("good", remind=who("nobody") | parts)
+    shop.tocsin(command.format(run.name))
+    await shop.cluster.advance(1)
+    assert shop.seen() == [("remind", "good", "nobody")]
+
+
+async def test_a_default_of_today_keeps_the_day_of_the_run(shop):
+    shop.deploy("bad", remind={"params": {"who": {"type": "date", "default": "2020-02-02"}}})
+    shop.stop()
+    await shop.client.trigger("shop/remind")
+    await shop.cluster.advance("3d")
+    shop.deploy("good", remind={"params": {"who": {"type": "date", "default": "today"}}})
+    shop.tocsin("job reconcile shop/")
+    await shop.resume()
+    assert [str(call.who) for call in shop.calls] == ["2027-01-01"]
+
+
+async def test_a_timer_that_only_had_a_default_is_held_if_the_parameter_is_required(shop):
+    shop.deploy("bad", remind=who("everyone"))
+    timer = await shop.client.trigger("shop/remind", delay="1h")
+    shop.deploy("good", remind={"params": {"who": {"type": "string"}}})
+    assert f"{timer.name}: its input does not fit" in shop.tocsin("job reconcile shop/", code=1)
+    await shop.cluster.advance("2h")
+    assert shop.seen() == []
+
+
+@pytest.mark.parametrize("verb", UNDO)
+async def test_a_command_is_replaced_and_keeps_the_variables_of_its_trigger(shop, verb):
+    job = "job {} shop/remind --command {} --env A={} --env B=same"
+    shop.tocsin(job.format("create", "bad", "bad"))
+    timer = await shop.client.trigger("shop/remind", env={"B": "same", "C": "own"}, delay="1h")
+    shop.tocsin(job.format("update", "good", "good").replace("B=same", "B=other"))
+    shop.tocsin(UNDO[verb])
+    payload = json.loads((await shop.client.get_run(timer.name)).payload)
+    assert (payload["command"], payload["env"]) == ("good", {"A": "good", "B": "same", "C": "own"})
+
+
+# -- calendars
+
+
+@pytest.mark.parametrize("verb", UNDO)
+@pytest.mark.parametrize("edit", ["job", "calendar"])
+async def test_a_run_for_an_excluded_time_is_cancelled_and_is_no_undone_work(shop, verb, edit):
+    others = {"mail": {"after": "shop/remind:any"}, "sum": EVERY_TIME | {"needs": "shop/remind"}}
+    await exclude_hours(shop, 1 if edit == "job" else 9)
+    shop.deploy("good", remind=EVERY_TIME | ({} if edit == "job" else OFF), **others)
+    shop.stop()
+    await shop.cluster.advance("2h")
+    await exclude_hours(shop, 1)
+    shop.deploy("good", remind=EVERY_TIME | OFF, **others)
+    output = shop.tocsin(UNDO[verb])
+    assert "shop/remind/20270101T010000Z" in output
+    assert "calendars exclude its time" in output
+    await shop.resume()
+    assert "nothing to repair" in shop.tocsin("job repair shop/ --relist")
+    shop.tocsin("job repair shop/remind --from 2027-01-01 --no-wait")
+    await shop.cluster.advance(60)
+    assert (shop.hours("remind"), shop.hours("sum")) == ([2], [1, 2])
+    assert [call.job for call in shop.calls].count("mail") == 1
+
+
+async def test_the_started_parts_of_an_excluded_time_are_cancelled(shop):
+    await exclude_hours(shop, 1)
+    shop.deploy("bad", remind={"cron": HOURLY, "parts": 3})
+    shop.stop()
+    await shop.cluster.advance("1h")
+    shop.deploy("good", remind={"cron": HOURLY, "parts": 3, **OFF})
+    assert "shop/remind: would cancel 1 run\n" in shop.tocsin("job reconcile shop/ --dry-run")
+    assert "shop/remind: cancelled 1 run\n" in shop.tocsin("job reconcile shop/")
+    await shop.resume()
+    assert shop.seen() == []
+
+
+@pytest.mark.parametrize(
+    ("good", "hours", "reason"),
+    [
+        (OFF, "1", "exclude some of its times"),
+        (OFF | {"on_excluded": "next"}, "1-3", "delay its time until 2027-01-01T04:00:00Z"),
+    ],
+)
+async def test_only_reconcile_holds_a_run_that_the_calendars_cannot_decide(
+    shop, good, hours, reason
+):
+    await exclude_hours(shop, hours)
+    shop.deploy("bad", remind={"cron": HOURLY})
+    shop.stop()
+    await shop.cluster.advance("2h")
+    shop.deploy("good", remind={"cron": HOURLY} | good)
+    assert reason in shop.tocsin(UNDO["move-runs"], code=1)
+    assert not (await shop.client.get_job("shop/remind")).paused
+    assert reason in shop.tocsin(UNDO["reconcile"], code=1)
+    await shop.resume()
+    assert shop.seen() == []
+
+
+@pytest.mark.parametrize("is_evicted", [False, True])
+async def test_neither_a_repair_nor_a_current_retry_runs_an_excluded_time(shop, is_evicted):
+    await exclude_hours(shop, 1)
+    job = EVERY_TIME | {"keep_runs": 1 if is_evicted else 9, "max_attempts": 1}
+    shop.deploy("bad", remind=job | who("fails") | {"overlap": "queue_all"})
+    await shop.cluster.advance("2h")
+    shop.deploy("good", remind=job | OFF)
+    shop.calls.clear()
+    if not is_evicted:
+        retry = "run retry shop/remind/20270101T010000Z --current"
+        assert "calendars exclude its time" in shop.tocsin(retry, code=4)
+        shop.tocsin("run retry --job shop/remind --filter state=FAILED --current --yes", code=4)
+    assert "calendars exclude its time" in shop.tocsin("job repair shop/ --no-wait", code=10)
+    await shop.cluster.advance(60)
+    assert shop.hours("remind") == [2]
+    (row,) = await shop.client.list_undone("shop")
+    assert row.from_time == datetime(2027, 1, 1, 1, tzinfo=UTC)
+    assert not row.fix.startswith("tocsin ")
+
+
+# -- `after`
+
+
+async def end_two_runs(shop, after):
+    """Leaves runs of `remind` that follow a success and a failure."""
+    jobs = {"load": {"max_attempts": 1}, "other": {}}
+    shop.deploy("bad", remind={"after": after, "queue": "slow"}, **jobs)
+    succeeded = await shop.client.trigger("shop/load")
+    await fail(shop, "load", args={"who": "fails"})
+    return jobs, succeeded.name
+
+
+@pytest.mark.parametrize("verb", UNDO)
+@pytest.mark.parametrize(("good", "count"), [({"after": "shop/load"}, 1), ({}, 0)])
+async def test_a_run_that_the_current_after_would_not_start_is_cancelled(shop, verb, good, count):
+    jobs, succeeded = await end_two_runs(shop, "shop/load:any")
+    shop.deploy("good", remind=good, **jobs)
+    assert "no longer follows" in shop.tocsin(UNDO[verb])
+    await shop.cluster.advance(60)
+    assert [call.context.upstream_run for call in shop.calls] == [succeeded] * count
+    assert not list(await shop.client.list_undone("shop/remind"))
+
+
+@pytest.mark.parametrize("verb", UNDO)
+async def test_a_run_is_named_and_kept_if_another_job_has_replaced_its_upstream(shop, verb):
+    jobs, _ = await end_two_runs(shop, "shop/load")
+    shop.deploy("good", remind={"after": "shop/other"}, **jobs)
+    assert "no longer follows" in shop.tocsin(UNDO[verb], code=1)
+    await shop.cluster.advance(60)
+    assert shop.seen() == []
+    assert [run.state for run in await shop.cluster.runs("shop/remind")] == ["PENDING"]

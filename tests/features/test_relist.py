@@ -1,0 +1,157 @@
+"""`job repair --relist`, and what a repair says about a list that it keeps."""
+
+import pytest
+
+from tests.support.deploys import shop  # noqa: F401
+from tocsin import Worker
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+NIGHT = "shop/bill/20270101T010000Z"
+RELIST = "job repair shop/ --relist --no-wait"
+
+
+class Billing:
+    """Bills one customer at a time. The argument `names` is the list."""
+
+    def __init__(self, shop):
+        self.shop = shop
+        self.billed, self.keys, self.failing = [], {}, set()
+
+    def customers(self, names):
+        if "_list" in self.failing:
+            raise ConnectionError
+        return list(names)
+
+    async def bill(self, ctx, names):
+        assert self.keys.setdefault((ctx.run, ctx.part), ctx.idempotency_key) == ctx.idempotency_key
+        if ctx.part in self.failing:
+            raise ConnectionError
+        self.billed.append(ctx.part)
+        await self.shop.cluster.sleep(10)
+
+    def deploy(self, names, **fields):
+        bill = {"handler": "bill", "args": {"names": names}, "parts": {"listed": True}}
+        bill |= {"cron": "0 1 * * *", "max_attempts": 1, "max_parallel": 1} | fields
+        self.shop.deploy("good", bill=bill, report={"after": "shop/bill"})
+
+    async def fail(self, names, failing, **fields):
+        self.failing = set(failing)
+        self.deploy(names, **fields)
+        await self.shop.cluster.advance("1h")
+        self.failing = set()
+        self.billed.clear()
+
+    async def run(self, command, code=0):
+        self.billed.clear()
+        output = self.shop.tocsin(command, code=code)
+        await self.shop.cluster.advance("5m")
+        return output
+
+    async def evict(self):
+        self.failing = {"_list"}
+        other = await self.shop.client.trigger("shop/bill")
+        await self.shop.cluster.advance(1)
+        self.shop.tocsin(f"job dismiss shop/bill --run {other.name}")
+        self.failing = set()
+        assert NIGHT not in [run.name for run in await self.shop.cluster.runs("shop/bill")]
+
+
+@pytest.fixture
+async def billing(shop):
+    billing, worker = Billing(shop), Worker()
+    worker.add_handler("bill", billing.bill, parts=billing.customers)
+    await shop.cluster.serve(worker)
+    return billing
+
+
+@pytest.mark.parametrize("is_triggered", [False, True])
+async def test_the_advice_of_reconcile_bills_only_the_right_customers(shop, billing, is_triggered):
+    billing.deploy("axyz", cron="0 9 * * *" if is_triggered else "31 0 * * *")
+    await shop.cluster.advance(60)
+    if is_triggered:
+        await shop.client.trigger("shop/bill")
+    await shop.cluster.advance(15)
+    shop.stop()
+    await shop.cluster.advance(60)
+    assert billing.billed == ["a", "x"]
+    billing.deploy("abc", cron="0 9 * * *" if is_triggered else "31 0 * * *")
+    advice = shop.tocsin("job reconcile shop/", code=1).splitlines()
+    await shop.resume()
+    for line in advice:
+        if ": tocsin " in line:
+            shop.follow(line)
+            await shop.cluster.advance(60)
+    assert billing.billed == ["a", "x", "b", "c"]
+    assert shop.seen() == [("report", "good", "")]
+
+
+async def test_a_repair_keeps_the_list_and_warns_until_it_lists_again(shop, billing):
+    await billing.fail("axy", failing="xy")
+    billing.deploy("abc")
+    billing.failing = {"y"}
+    assert "--relist" in await billing.run("job repair shop/ --no-wait", code=2)
+    assert billing.billed == []
+    assert "--relist" in shop.tocsin("job repair shop/bill --from 2027-01-01 --dry-run")
+    assert "--relist" in await billing.run(f"run retry {NIGHT} --current")
+    assert billing.billed == ["x"]
+    assert "--relist" in await billing.run("job repair shop/ --no-wait --yes")
+    assert "warning" not in await billing.run(RELIST)
+    assert billing.billed == ["b", "c"]
+    assert (await shop.client.get_run(NIGHT)).state == "SUCCEEDED"
+
+
+async def test_an_edit_that_no_listing_reads_gets_no_warning(shop, billing):
+    await billing.fail("ab", failing="b")
+    billing.deploy("ab", priority=9)
+    assert "warning" not in await billing.run("job repair shop/ --no-wait")
+    assert billing.billed == ["b"]
+
+
+async def test_no_list_repeats_a_name_that_any_earlier_list_has_finished(shop, billing):
+    await billing.fail("axd", failing="xd")
+    shop.tocsin("job dismiss shop/bill --part d")
+    for names, failing, billed in ("bx", "x", "b"), ("abcd", ["_list"], ""), ("abcdx", "", "cx"):
+        billing.deploy(names)
+        billing.failing = set(failing)
+        await billing.run(RELIST)
+        assert billing.billed == list(billed)
+    assert not list(await shop.client.list_undone("shop"))
+    assert shop.seen() == [("report", "good", "")]
+
+
+async def test_a_run_whose_new_list_is_all_done_succeeds(shop, billing):
+    await billing.fail("ax", failing="x")
+    billing.deploy("a")
+    await billing.run(RELIST)
+    assert (billing.billed, shop.seen()) == ([], [("report", "good", "")])
+
+
+async def test_an_evicted_run_lists_again_if_none_of_its_parts_has_succeeded(shop, billing):
+    await billing.fail("xa", failing="xa", keep_runs=1)
+    await billing.evict()
+    billing.deploy("ab", keep_runs=1)
+    assert "--relist" in shop.tocsin("job repair shop/ --dry-run")
+    await billing.run(RELIST)
+    assert billing.billed == ["a", "b"]
+
+
+@pytest.mark.parametrize("fields", [{"keep_runs": 1}, {"tolerate": 1}])
+async def test_it_refuses_once_the_names_that_succeeded_are_gone(shop, billing, fields):
+    await billing.fail("ax", failing="x", **fields)
+    if "keep_runs" in fields:
+        await billing.evict()
+    billing.deploy("ab", **fields)
+    assert "no longer known" in await billing.run(RELIST, code=10)
+    assert billing.billed == []
+
+
+async def test_it_refuses_a_run_that_has_not_ended(shop, billing):
+    billing.deploy("axyz")
+    await shop.cluster.advance("2027-01-01T01:00:05Z")
+    assert "cancel it" in shop.tocsin(f"{RELIST} --run {NIGHT}", code=10)
+
+
+def test_it_cannot_be_used_with_a_period(shop):
+    assert "leave out --from" in shop.tocsin(f"{RELIST} --from 2027-01-01", code=2)
