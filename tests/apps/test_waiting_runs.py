@@ -98,10 +98,11 @@ def test_an_update_drops_no_value_of_a_trigger(client):
 
 def test_a_new_command_reaches_timers_unless_their_trigger_copied_the_old_one(client):
     tocsin(client, "job create a --command old")
-    plain, own = (client.trigger("a", delay="1h", env=env).name for env in ({}, {"A": "b"}))
+    plain, varied = (client.trigger("a", delay="1h", env=env).name for env in ({}, {"A": "b"}))
+    own = client.trigger("a", payload=client.get_job("a").payload, delay="1h").name
     assert "move-runs default/a --current" in tocsin(client, "job update a --command new").stderr
     assert list(client.update_runs("a").refused) == [own]
-    assert b"new" in client.get_run(plain).payload
+    assert all(b"new" in client.get_run(name).payload for name in (plain, varied))
 
 
 async def test_an_updated_run_keeps_its_start_deadline_and_never_lapses_at_once(cluster, client):

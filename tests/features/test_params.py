@@ -142,7 +142,7 @@ async def test_a_retry_and_a_repeated_request_keep_the_values_after_an_edit(clus
         await client.retry_runs([run.name], current_definition=current)
         await cluster.advance(1)
     first = DEFAULTS | {"region": "us"}
-    assert cluster.calls == [first, first, {"pages": 10, "new": "n"}]
+    assert cluster.calls == [first, first, {"pages": 1, "new": "n"}]
 
 
 async def test_input_is_checked_again_if_the_job_changes_before_the_entry(cluster, monkeypatch):

@@ -71,7 +71,8 @@ class JobWork:
 
     @property
     def size(self) -> int:
-        return sum(map(len, (self.stuck, self.runs, self.relisted, self.times, self.after_times)))
+        run_count = len(self.stuck) + len(self.runs) + len(self.relisted)
+        return run_count + len(self.times) + len(self.after_times)
 
 
 class Options(NamedTuple):
