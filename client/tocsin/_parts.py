@@ -49,12 +49,23 @@ def checked(items: object, has_secret: Callable[[str], bool] | None = None) -> P
 
 def iterable(items: object) -> Iterable[object]:
     """Returns `items`, or raises `InvalidPartsError` if it cannot be a list of names."""
+    if _is_table(items):
+        raise InvalidPartsError(
+            f"expected a list of names, got a table ({type(items).__name__}); "
+            'return one column of it, such as table["id"]'
+        )
     if isinstance(items, str | bytes | bytearray | Mapping) or not isinstance(items, Iterable):
         raise InvalidPartsError(
             f"expected a list of names, got {_type_of(items)}; "
             'return a list such as ["a", "b"], or [] for no parts'
         )
     return items
+
+
+def _is_table(items: object) -> bool:
+    """A data frame iterates over its columns or their names. A query's `columns` is a method."""
+    columns = getattr(items, "columns", None)
+    return columns is not None and not callable(columns)
 
 
 class ListBuilder:

@@ -170,6 +170,28 @@ def test_an_invalid_list_names_its_first_bad_item(returned, message, monkeypatch
     assert "k3y" not in str(caught.value)
 
 
+class Table:
+    """Like a pandas DataFrame, it iterates over the names of its columns."""
+
+    columns = ("id",)
+
+    def __iter__(self):
+        return iter(self.columns)
+
+
+def test_a_table_is_no_list():
+    with pytest.raises(AttemptFailed, match=r"got a table.*one column") as caught:
+        list_parts(declared(Table)[1])
+    assert caught.value.kind == "parts-invalid"
+
+
+def test_a_query_with_a_method_called_columns_is_no_table():
+    class Query(list):
+        def columns(self): ...
+
+    assert list_parts(declared(lambda: Query([7]))[1]).result == ["7"]
+
+
 def test_an_id_may_resemble_a_piece_of_a_secret(monkeypatch):
     monkeypatch.setenv("API_TOKEN", "k3y12345678")
     _, job = declared(lambda: [12345678, UUID(int=1)])

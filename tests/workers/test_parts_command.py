@@ -1,5 +1,6 @@
 """`parts_command`, with real shells and the programs that people list with."""
 
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -33,6 +34,9 @@ def billed(done):
         b"\n   007 \t\n\n Acme\xc2\xa0\n007\n\n",
         b"007\rAcme\r",
         "007\r\nAcme\r\n".encode("utf-16"),
+        b'["007", "Acme", "007"]',
+        b'\xef\xbb\xbf\n[\r\n  "007",\r\n  "Acme"\r\n]\r\n',
+        '["007", "Acme"]'.encode("utf-16"),
     ],
 )
 async def test_line_ends_padding_and_stderr_do_not_matter(printed, tmp_path):
@@ -41,8 +45,48 @@ async def test_line_ends_padding_and_stderr_do_not_matter(printed, tmp_path):
     assert billed(done) == ["007", "Acme"]
 
 
-async def test_no_output_is_an_empty_list():
-    assert billed(await run("true")) == []
+@pytest.mark.parametrize("command", ["true", "echo '[ ]'"])
+async def test_no_output_is_an_empty_list(command):
+    assert billed(await run(command)) == []
+
+
+@pytest.mark.parametrize("word", ["null", "NULL", "None", "undefined"])
+async def test_a_word_for_a_missing_value_is_no_name(word):
+    done = await run(f"echo a; echo {word}")
+    assert done.error.kind == "parts-invalid"
+    assert f"item 2 is {word}, which stands for a missing value" in done.error.message
+
+
+async def test_similar_words_and_json_strings_are_names():
+    assert billed(await run("echo none; echo Nonesuch")) == ["none", "Nonesuch"]
+    assert billed(await run("""echo '["None", 12345678901234567890]'""")) == [
+        "None",
+        "12345678901234567890",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("printed", "message"),
+    [
+        ('["a", null]', "item 2 is None"),
+        ('["a", 1.5]', "item 2 is a value of type float"),
+        ('[{"id": "a"}]', "only the ID of each row"),
+        ('["a b"]', "item 1, 'a b', is not a valid name"),
+        ('["a", "b', "not one JSON array"),
+        ('["a"]\n["b"]', "not one JSON array"),
+        ("['a']", "not one JSON array"),
+        ("[INFO] connecting\na", "not one JSON array"),
+        ("[" * 100_000, "not one JSON array"),
+        (f"[{'1' * 5_000}]", "not one JSON array"),
+        ("[" + '"a",' * 1_100_000 + '"a"]', "more than 4 MiB"),
+    ],
+    ids=lambda text: text[:20],
+)
+async def test_anything_but_one_array_of_names_starts_nothing(printed, message, tmp_path):
+    (tmp_path / "ids").write_text(printed)
+    error = (await run("cat ids", cwd=str(tmp_path))).error
+    assert error.kind == "parts-invalid"
+    assert message in error.message
 
 
 async def test_each_command_has_its_own_interpreter():
@@ -58,9 +102,10 @@ async def test_psql():
         assert billed(await run(f"{psql} -At {query}")) == ["9", "10"]
         assert billed(await run(f"{psql} -t {query}")) == ["9", "10"]
         table = (await run(f"{psql} {query}")).error
+        advised = re.search(r"psql (-\w+)", table.message)[1]
+        assert billed(await run(f"{psql} {advised} -c 'SET timezone = UTC' {query}")) == ["9", "10"]
         halfway = (await run(f"{psql} -At {query} -c 'SELECT 1 / 0' | sort")).error
     assert table.message.startswith("item 2, '----'")
-    assert "psql -At" in table.message
     assert halfway.kind == "exit-code-1"
     assert "division by zero" in halfway.message
 
@@ -98,7 +143,10 @@ async def test_an_endless_command_is_killed(program, message, tmp_path):
     await until(lambda: not process.exists(), "the command has ended")
 
 
-@pytest.mark.parametrize("command", ["echo $KEY", "echo key: $KEY", "echo $KEY; false"])
+@pytest.mark.parametrize(
+    "command",
+    ["echo $KEY", 'echo "[\\"$KEY\\"]"', 'echo "[$KEY]"', "echo key: $KEY", "echo $KEY; false"],
+)
 async def test_a_secret_is_neither_a_name_nor_in_an_error(command, tmp_path):
     (tmp_path / "default").mkdir()
     (tmp_path / "default/key").write_text("hunter2")

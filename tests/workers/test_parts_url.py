@@ -85,3 +85,80 @@ async def test_anything_but_a_whole_list_starts_nothing(run, answer, kind, messa
     assert len(done.listing.attempts) == (1 if kind == "parts-invalid" else 2)
     assert "/customers" not in done.error.message
     assert "s3cr3t" not in repr(done)
+
+
+MORE_PAGES = [
+    ("X-Total", "3"),
+    ("Total-Count", "3"),
+    ("X-WP-Total", "3"),
+    ("X-Pagination-Total-Count", "3"),
+    ("X-Total-Pages", "2"),
+    ("X-WP-TotalPages", "2"),
+    ("X-Pagination-Page-Count", "2"),
+    ("X-Next-Page", "2"),
+    ("X-Next-Cursor", "s3cr3t-value"),
+    ("Next-Range", "id ]b..; max=2"),
+    ("x-ms-continuation", '{"token": "b"}'),
+    ("X-Has-More", "true"),
+    ("X-Pagination", '{"total": 3, "page": 1}'),
+    ("X-Pagination", '{"page": 1, "next_page": 2}'),
+    ("X-Pagination", '{"CurrentPage": 1, "HasNext": true}'),
+    ("Pagination", '{"totalPages": 2}'),
+    ("Content-Range", "customers 0-1/3"),
+    ("Content-Range", "2-3/*"),
+]
+ONLY_PAGE = {
+    "X-Total": "2",
+    "X-Total-Pages": "1",
+    "X-Next-Page": "",
+    "X-Next-Cursor": "null",
+    "X-Has-More": "False",
+    "X-Page": "1",
+    "X-Per-Page": "100",
+    "X-Pagination": '{"TotalCount": 2, "PageSize": 9, "HasNext": false, "next_page": null}',
+    "Pagination": "[" * 5_000,
+    "Content-Range": "items 0-1/2",
+    "X-RateLimit-Total": "5000",
+    "X-Total-Time": "12",
+    "X-Nextjs-Cache": "HIT",
+}
+
+
+@pytest.mark.parametrize(("header", "value"), MORE_PAGES)
+async def test_a_reply_that_has_more_pages_starts_nothing(run, header, value):
+    done = await run(reply(200, b'["a", "b"]', **{header: value}))
+    assert done.error.kind == "parts-invalid"
+    assert f"according to {header}".lower() in done.error.message.lower()
+    assert "s3cr3t" not in repr(done)
+
+
+async def test_the_only_page_is_the_whole_list(run):
+    assert list((await run(reply(200, b'["a", "b"]', **ONLY_PAGE))).parts) == ["a", "b"]
+
+
+def postgrest(total):
+    """With `db-max-rows = 2`. It counts only on request, and then answers 206 for a part."""
+
+    def answer(request):
+        counts = total and "count=exact" in request.headers.get("Prefer", "")
+        status = 206 if counts and total > 2 else 200
+        reply(status, b'["a", "b"]', Content_Range=f"0-1/{total if counts else '*'}")(request)
+
+    return answer
+
+
+async def test_a_server_that_leaves_out_the_total_is_asked_for_it(run):
+    assert "only 2 of 5 items" in (await run(postgrest(5))).error.message
+    assert list((await run(postgrest(2))).parts) == ["a", "b"]
+
+
+async def test_a_range_from_the_start_passes_if_its_server_cannot_count(run):
+    assert list((await run(postgrest(None))).parts) == ["a", "b"]
+
+
+async def test_the_jobs_own_preferences_are_kept(run, site):  # noqa: F811
+    await run(postgrest(2), headers={"prefer": "timezone=UTC"})
+    _, _, headers, _ = site.requests[1]
+    assert [text for name, text in headers.items() if name.lower() == "prefer"] == [
+        "timezone=UTC, count=exact"
+    ]

@@ -191,8 +191,8 @@ WORK_FIELDS = (
     Field(
         "parts_command",
         Text("COMMAND"),
-        "Command that prints the names of each run's parts, one per line. --command then runs "
-        "for each name, which it gets as $TOCSIN_PART.",
+        "Command that prints the names of each run's parts, one per line or as a JSON array. "
+        "--command then runs for each name, which it gets as $TOCSIN_PART.",
         requires="command",
     ),
     Field(

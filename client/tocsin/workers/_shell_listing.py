@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import io
+import json
 import os
 from collections.abc import Iterator
 from dataclasses import replace
@@ -21,8 +22,9 @@ BASH = "/bin/bash"
 # Without these options, `curl URL | jq -r ...` lists nothing and succeeds when curl fails. A shell
 # that lacks pipefail exits at the attempt to set it, so a subshell tries first.
 _STRICT = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; "
-_NULLS = ("null", "NULL")  # a missing value, as jq and mysql print it
-_REMEDY = "print one ID per line, without headers or quotes, as psql -At and jq -r do"
+# A missing value, as jq, mysql, Python or aws, and JavaScript print it.
+_NULLS = ("null", "NULL", "None", "undefined")
+_REMEDY = "print one ID per line, without headers or quotes, as psql -XqAt and jq -r do"
 
 
 def listing_payload(payload: ShellPayload) -> ShellPayload:
@@ -55,7 +57,8 @@ class PrintedList:
         """Raises Permanent once the output is too long."""
         self.data += chunk
         if len(self.data) > OUTPUT_BYTES_MAX:
-            self.checked()  # An error that names an item is more useful.
+            if not _is_json(self._text()):
+                self.checked()  # An error that names an item is more useful.
             raise Permanent(
                 f"parts_command printed more than {OUTPUT_BYTES_MAX >> 20} MiB; print each ID once",
                 kind=_parts.INVALID,
@@ -63,9 +66,12 @@ class PrintedList:
 
     def checked(self) -> _parts.PartList:
         """Returns the list, or raises Permanent."""
-        names = _parts.ListBuilder(lambda name: has_secret(name, self._masker), remedy=_REMEDY)
+        text = self._text()
         with failing_if_invalid():
-            for number, line in enumerate(self._lines(), 1):
+            if _is_json(text):
+                return _parts.checked(_array(text), self._has_secret)
+            names = _parts.ListBuilder(self._has_secret, remedy=_REMEDY)
+            for number, line in enumerate(_lines(text), 1):
                 if line in _NULLS:
                     raise _parts.InvalidPartsError(
                         f"item {number} is {line}, which stands for a missing value; check the "
@@ -74,10 +80,30 @@ class PrintedList:
                 names.add(line)
         return names.result()
 
-    def _lines(self) -> Iterator[str]:
+    def _has_secret(self, name: str) -> bool:
+        return has_secret(name, self._masker)
+
+    def _text(self) -> str:
         is_utf16 = self.data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        text = self.data.decode("utf-16" if is_utf16 else "utf-8", "replace")
-        for line in io.StringIO(text, newline=None):
-            # Each of several concatenated files can begin with a byte order mark.
-            if name := line.removeprefix("\ufeff").strip():
-                yield name
+        return self.data.decode("utf-16" if is_utf16 else "utf-8-sig", "replace")
+
+
+def _is_json(text: str) -> bool:
+    return text.lstrip().startswith("[")  # No name begins with a bracket.
+
+
+def _array(text: str) -> object:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        raise _parts.InvalidPartsError(
+            'the output begins with "[", but is not one JSON array; print an array such as '
+            '["a", "b"] or one ID per line, and send messages to stderr'
+        ) from None
+
+
+def _lines(text: str) -> Iterator[str]:
+    for line in io.StringIO(text, newline=None):
+        # Each of several concatenated files can begin with a byte order mark.
+        if name := line.removeprefix("\ufeff").strip():
+            yield name

@@ -63,7 +63,7 @@ class ShellPayload:
         snooze_s: seconds that the run snoozes if the command exits with `snooze_exit_code`; with
             None, that is a failure like any other.
         snooze_exit_code: 1 to 255; None is 75.
-        parts_command: prints the names of each run's parts, one per line.
+        parts_command: prints the names of each run's parts, one per line or as a JSON array.
 
     Raises:
         ShellPayloadError: at construction, if a field is invalid.
