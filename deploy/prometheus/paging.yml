@@ -92,10 +92,18 @@ groups:
             ({{ printf "%.0f" $value }} on its list)
           description: *verbs
           dashboard: *dashboard
-      # "for" allows workers to restart, and "keep_firing_for" covers a move between shards.
+      # When each job became blocked. This replaces "for", which a restart of Prometheus resets.
+      - record: tocsin_job:tocsin_job_blocked_time_seconds:first
+        expr: >-
+          (tocsin_job:tocsin_job_blocked_time_seconds:first and tocsin_job:tocsin_job_needs_attention:group)
+          or timestamp(tocsin_job:tocsin_job_needs_attention:group{kind="blocked"})
+      # The 2 minutes allow workers to restart, and "keep_firing_for" covers a move between shards.
       - alert: TocsinJobBlocked
-        expr: tocsin_job:tocsin_job_needs_attention:group{kind="blocked"}
-        for: 2m
+        expr: >-
+          tocsin_job:tocsin_job_needs_attention:group{kind="blocked"} and on (job, tocsin_job) (
+            time() - tocsin_job:tocsin_job_blocked_time_seconds:first >= 2 * 60
+            or ALERTS{alertname="TocsinJobBlocked"}
+          )
         keep_firing_for: 2m
         labels: {severity: warning}
         annotations:
@@ -126,13 +134,17 @@ groups:
           summary: "{{ $labels.tocsin_job }} has not succeeded in time or cannot be planned"
           description: "See tocsin job get {{ $labels.tocsin_job }}."
           dashboard: *dashboard
+      - record: tocsin_namespace:tocsin_omitted_time_seconds:first
+        expr: >-
+          (tocsin_namespace:tocsin_omitted_time_seconds:first and on (job, tocsin_namespace, kind) tocsin_omitted_jobs)
+          or time() * group by (job, tocsin_namespace, kind) (tocsin_omitted_jobs)
       - alert: TocsinJobsOmitted
         expr: >-
           group by (job, tocsin_namespace, kind) (
-            tocsin_omitted_jobs
-            or (ALERTS{alertname="TocsinJobsOmitted", alertstate="firing"} and on (job) job:tocsin_jobs_unknown:group)
+            time() - tocsin_namespace:tocsin_omitted_time_seconds:first >= 2 * 60
+            or (ALERTS{alertname="TocsinJobsOmitted"} and on (job, tocsin_namespace, kind) tocsin_omitted_jobs)
+            or (ALERTS{alertname="TocsinJobsOmitted"} and on (job) job:tocsin_jobs_unknown:group)
           )
-        for: 2m
         keep_firing_for: 2m
         labels: {severity: warning}
         annotations:

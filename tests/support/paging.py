@@ -10,6 +10,7 @@ import threading
 import urllib.parse
 import urllib.request
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import yaml
@@ -36,15 +37,31 @@ class Receiver(BaseHTTPRequestHandler):
 class Paging:
     """`pages` has each delivered alert, with its receiver."""
 
-    def __init__(self, prometheus, pages):
-        self._prometheus = prometheus
+    def __init__(self, prometheus, pages, start_prometheus):
+        self._prometheus, self._start_prometheus = prometheus, start_prometheus
+        self._process = start_prometheus()
         self.pages = pages
 
     def query(self, expression):
-        query = urllib.parse.urlencode({"query": expression})
-        url = f"http://{self._prometheus}/api/v1/query?{query}"
+        return self._get(f"query?{urllib.parse.urlencode({'query': expression})}")["result"]
+
+    def alert_states(self):
+        """By the name of each alert that is pending or firing. Empty while Prometheus starts."""
+        try:
+            alerts = self._get("alerts")["alerts"]
+        except OSError:
+            return {}
+        return {alert["labels"]["alertname"]: alert["state"] for alert in alerts}
+
+    def restart_prometheus(self):
+        self._process.terminate()
+        self._process.wait()
+        self._process = self._start_prometheus()
+
+    def _get(self, path):
+        url = f"http://{self._prometheus}/api/v1/{path}"
         with urllib.request.urlopen(url, timeout=30) as response:
-            return json.load(response)["data"]["result"]
+            return json.load(response)["data"]
 
 
 @contextmanager
@@ -59,10 +76,11 @@ def paging(folder, targets):
         stack.callback(receiver.shutdown)
 
         def start(program, *arguments):
-            log = stack.enter_context((folder / f"{program}.log").open("wb"))
+            log = stack.enter_context((folder / f"{program}.log").open("ab"))
             process = subprocess.Popen([require(program), *arguments], stdout=log, stderr=log)
             stack.callback(process.wait)
             stack.callback(process.kill)
+            return process
 
         start(
             "prometheus-alertmanager",
@@ -71,14 +89,15 @@ def paging(folder, targets):
             f"--web.listen-address={alertmanager}",
             "--cluster.listen-address=",
         )
-        start(
+        start_prometheus = partial(
+            start,
             "prometheus",
             f"--config.file={_prometheus_file(folder, targets, alertmanager)}",
             f"--storage.tsdb.path={folder / 'tsdb'}",
             f"--web.listen-address={prometheus}",
             "--rules.alert.resend-delay=10s",
         )
-        yield Paging(prometheus, receiver.pages)
+        yield Paging(prometheus, receiver.pages, start_prometheus)
 
 
 def _alertmanager_file(folder, port):
@@ -98,7 +117,7 @@ def _prometheus_file(folder, targets, alertmanager):
     config = yaml.safe_load(block("operations/paging.md", "rule_files"))
     for name in config["rule_files"]:
         rules = re.sub(r"for: 2m\b", f"for: {WAIT_S}s", (SHIPPED / name).read_text())
-        (folder / name).write_text(rules)
+        (folder / name).write_text(rules.replace(">= 2 * 60", f">= {WAIT_S}"))
     (manager,) = config["alerting"]["alertmanagers"]
     manager["static_configs"] = [{"targets": [alertmanager]}]
     config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
