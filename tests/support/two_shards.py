@@ -21,6 +21,7 @@ FILES = {
     "service.access.test_team_pause",
     "service.access.test_undone_work",
     "web.test_api",
+    "web.test_undone_api",
 }
 # Single tests of other files.
 TESTS = {
@@ -31,6 +32,8 @@ TESTS = {
 TOGETHER = {
     "test_lists_and_watches_show_only_permitted_namespaces": "a tie",
     "test_a_dependency_needs_viewer_on_the_upstream": "a tie",
+    "test_another_teams_follower_runs_once_after_either_verb": "a tie",
+    "test_a_follower_that_gave_up_is_repaired_only_by_its_own_team": "a tie",
     "test_a_team_sees_only_its_own_namespaces_and_runs": "limits apply per shard",
     "test_namespaces_at_a_limit_come_first_and_are_those_that_are_rejected": "limits, too",
     "test_a_lease_belongs_to_its_principal": "its worker sessions are opened by hand",

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 
+from tocsin import _advice
 from tocsin._owner_labels import APP_LABEL
 from tocsin._specs.job_documents import comes_after, full_needs
 from tocsin._specs.job_owners import is_retired
@@ -167,8 +168,8 @@ class Returning:
             "runs, results, checkpoints and backfills do not come back",
             "idempotency keys change, so a handler cannot recognize work that it has already done",
             "later edits, pauses, deletions and cancellations are unknown",
-            "times since the backup do not run; for the missed ones, use tocsin job backfill "
-            f"JOB --again --from TIME, with a time after {since}",
+            f"times since the backup, at {since}, do not run, and those before the deletion may be "
+            f"done; {_advice.listing(f'{self._saved.name}/')} shows the missed ones that matter",
         ]
         self._warn_of_runs(plan)
         names = {job.name for job in jobs}

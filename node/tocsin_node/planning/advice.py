@@ -37,6 +37,10 @@ _REFUSALS = {
         "the job's parts or hosts have changed, so a repair could repeat work under new keys; "
         f"restore the earlier parts, or check what was done, {_THEN_DISMISS}"
     ),
+    Reason.HOST_NOT_FOUND: (
+        "one of its hosts has left the roster; start that host's worker again, or dismiss the host "
+        "with --part, and then repeat the repair"
+    ),
     Reason.PARAMS_CHANGED: "its input does not fit the job's parameters; correct them first",
     Reason.RUN_SUPERSEDED: "its key has a newer run, so it cannot run again; dismiss it",
     Reason.RUN_SUCCEEDED: "its run has succeeded; dismiss it",

@@ -49,13 +49,21 @@ NOTES_MAX = 20
 COMMAND_RUNS = 100  # the most runs that one command starts
 
 _RESTORED = (
-    "the cluster was restored from a backup, so work that was listed before that may have been "
+    "the cluster was restored from a backup, so work from before that may have been "
     "done since; it keeps its idempotency keys, which protects handlers that check them"
 )
+<<<<<<< HEAD
 _ORDER = (
     *(Action.REFUSE, Action.RESTART, Action.RETRY, Action.RELIST, Action.BACKFILL),
     *(Action.WAIT, Action.LEAVE),
 )
+=======
+_COVERED = (
+    "the next run on a host that was away covers the times that it missed; if the handler uses "
+    "covers_from, that work may be done, so dismiss the host with --part instead"
+)
+_ORDER = (Action.REFUSE, Action.RESTART, Action.RETRY, Action.BACKFILL, Action.WAIT, Action.LEAVE)
+>>>>>>> 0bab7bcf (Test undone work over HTTP, on hosts and through restores)
 
 
 class UndoneRepairs(ServiceBase):
@@ -251,11 +259,17 @@ class _Plan:
         if not step.run_count:
             return
         totals.part_count += row.part_count
+<<<<<<< HEAD
         if len(self._notes) < NOTES_MAX:
             self._notes |= dict.fromkeys(step.warnings)
         restored = self._state.restored
         if restored is not None and row.time_ms <= restored.time_ms:
+=======
+        if _precedes_restore(self._state, row):
+>>>>>>> 0bab7bcf (Test undone work over HTTP, on hosts and through restores)
             self._notes = {_RESTORED: None} | self._notes
+        if _may_be_covered(self._state, row):
+            self._notes[_COVERED] = None
         if step.stop_count:
             self._notes = {_advice.STOPPED_ATTEMPT: None} | self._notes
         if row.entry is not None and row.entry.created:
@@ -294,6 +308,29 @@ class _Plan:
                 _convert.put_time(item.from_time, row.period.from_ms)
                 _convert.put_time(item.to_time, row.period.to_ms)
         return plan
+
+
+def _precedes_restore(state: State, row: reader.Row) -> bool:
+    """Whether the lost cluster had this work too, even if it entered the list only afterwards."""
+    if state.restored is None:
+        return False
+    times = [row.time_ms]
+    if row.period is not None:
+        times.append(row.period.from_ms)
+    if (run := state.runs.get(row.run)) is not None:
+        times.append(run.create_time_ms)
+    return min(times) <= state.restored.time_ms
+
+
+def _may_be_covered(state: State, row: reader.Row) -> bool:
+    """Whether a host may have missed the row's time, and a later time has fired since."""
+    job = state.job(row.job)
+    if job is None or not job.template.is_each_host or row.period is None:
+        return False
+    if job.mark_time_ms <= row.period.to_ms:
+        return False
+    on_hosts = (state.runs.get(row.run + CHILD_MARK + host) for host in row.parts)
+    return any(child is None or not child.attempts for child in on_hosts)
 
 
 def followers(state: State, name: str, caller: Caller) -> list[str]:

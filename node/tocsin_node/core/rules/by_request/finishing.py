@@ -6,7 +6,7 @@ dismissed since the plan is left alone. Times that never had a run go to pipelin
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from tocsin_node.core.command import RepairRuns
 from tocsin_node.core.model import Job, Period, Run, RunState, changed, utc_name
@@ -19,6 +19,7 @@ from tocsin_node.core.rules.by_request import (
     restarts,
 )
 from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pipelines import dependants, reruns
 from tocsin_node.core.rules.undone_work import undone, undone_runs, undone_skips
@@ -131,12 +132,23 @@ def refusal(state: State, job: Job, run: Run | None, entry: Entry | None) -> Rea
         if run is not None and run.state is RunState.SUCCEEDED and entry.kind is not Kind.TOLERATED:
             return Reason.RUN_SUCCEEDED
         no_room = None if recreating.has_room(state, entry) else Reason.QUOTA_EXCEEDED
-        return recreating.refusal(state, job, entry) or no_room
+        no_host = _missing_host(state, job, entry.part_names)
+        return recreating.refusal(state, job, entry) or no_host or no_room
     if run is None:
         return Reason.RUN_NOT_FOUND
     if split_of(run.template) != split_of(job.template) and not run.is_unassigned:
         return Reason.PARTS_CHANGED  # The new parts could repeat what the old attempts have done.
-    return cancel_retry.cannot_retry(state, run.name, current_definition=True)
+    hosts = children.unfinished_names(run) if job.template.is_each_host else ()
+    no_retry = cancel_retry.cannot_retry(state, run.name, current_definition=True)
+    return no_retry or _missing_host(state, job, hosts)
+
+
+def _missing_host(state: State, job: Job, names: Iterable[str]) -> Reason | None:
+    """A retry skips a host that has left the roster, so its work would leave the list undone."""
+    spec, roster = job.template, state.roster.hosts
+    if spec.is_each_host and any((spec.queue, name) not in roster for name in names):
+        return Reason.HOST_NOT_FOUND
+    return None
 
 
 def _fill_gap(state: State, job: Job, upstream: str, time_ms: int, busy: Busy) -> list[str]:
