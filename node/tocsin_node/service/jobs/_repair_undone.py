@@ -52,18 +52,14 @@ _RESTORED = (
     "the cluster was restored from a backup, so work from before that may have been "
     "done since; it keeps its idempotency keys, which protects handlers that check them"
 )
-<<<<<<< HEAD
-_ORDER = (
-    *(Action.REFUSE, Action.RESTART, Action.RETRY, Action.RELIST, Action.BACKFILL),
-    *(Action.WAIT, Action.LEAVE),
-)
-=======
 _COVERED = (
     "the next run on a host that was away covers the times that it missed; if the handler uses "
     "covers_from, that work may be done, so dismiss the host with --part instead"
 )
-_ORDER = (Action.REFUSE, Action.RESTART, Action.RETRY, Action.BACKFILL, Action.WAIT, Action.LEAVE)
->>>>>>> 0bab7bcf (Test undone work over HTTP, on hosts and through restores)
+_ORDER = (
+    *(Action.REFUSE, Action.RESTART, Action.RETRY, Action.RELIST, Action.BACKFILL),
+    *(Action.WAIT, Action.LEAVE),
+)
 
 
 class UndoneRepairs(ServiceBase):
@@ -259,14 +255,9 @@ class _Plan:
         if not step.run_count:
             return
         totals.part_count += row.part_count
-<<<<<<< HEAD
         if len(self._notes) < NOTES_MAX:
             self._notes |= dict.fromkeys(step.warnings)
-        restored = self._state.restored
-        if restored is not None and row.time_ms <= restored.time_ms:
-=======
         if _precedes_restore(self._state, row):
->>>>>>> 0bab7bcf (Test undone work over HTTP, on hosts and through restores)
             self._notes = {_RESTORED: None} | self._notes
         if _may_be_covered(self._state, row):
             self._notes[_COVERED] = None
