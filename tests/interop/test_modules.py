@@ -74,7 +74,7 @@ def test_the_clock_is_precise_and_counts_a_suspension_if_the_uptime_has_whole_se
     code = """
     let awakeMs = 0;
     let suspendedMs = 0;
-    performance.now = () => awakeMs;
+    Object.defineProperty(performance, 'now', { value: () => awakeMs });
     os.uptime = () => Math.floor((500_300 + awakeMs + suspendedMs) / 1000);
     const { now } = require('./clock.js');
     const step = (millis) => { const before = now(); awakeMs += millis; return now() - before; };

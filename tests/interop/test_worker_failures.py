@@ -207,6 +207,14 @@ async def test_a_failed_handler_that_never_returns_is_reported_as_the_process_en
         assert await site.process.wait() == 1
 
 
+async def test_a_failed_handler_that_outlasts_its_timeout_keeps_its_stack(tmp_path, monkeypatch):
+    monkeypatch.setattr("tocsin_node.leader.leases.RENEWAL_GRACE_MS", 1_000)
+    async with serving(tmp_path) as site:
+        await site.start("bystander")
+        attempt = await site.attempt(await site.start("pipe", attempt_timeout=timedelta(seconds=1)))
+        assert (attempt.error.kind, "ENOENT" in attempt.details.traceback) == ("stuck", True)
+
+
 async def test_a_closed_output_drains_the_worker(tmp_path):
     async with serving(tmp_path) as site:
         other = await site.start("bystander")

@@ -189,8 +189,10 @@ async def test_without_a_leader_it_waits_and_tries_another_node(worker, node, ki
     nodes = [node, await kit.node("n2")]
     worker.start(*nodes)
     stream, _, (other,) = await first_dialled(nodes)
-    stream.send(redirect=worker_pb2.Redirect(retry_after=Duration(nanos=10_000_000)))
+    redirected_at = time.monotonic()
+    stream.send(redirect=worker_pb2.Redirect(retry_after=Duration(nanos=300_000_000)))
     await (await welcomed(other)).credit(SLOTS, 0)
+    assert time.monotonic() - redirected_at >= 0.29
 
 
 @pytest.mark.parametrize(
