@@ -133,6 +133,7 @@ async def test_a_leader_deposed_during_the_round_redirects() -> None:
         ({"handlers": []}, "hello.handlers"),
         ({"handlers": [""]}, "hello.handlers"),
         ({"queues": ["q" * 129]}, "hello.queues"),
+        ({"listing_handlers": ["unknown"]}, "hello.listing_handlers"),
         ({"slots": 0}, "hello.slots"),
         ({"slots": 10_001}, "hello.slots"),
         ({"held": [worker_pb2.Lease(run="a/b/c")] * 10_001}, "hello.held"),
