@@ -358,12 +358,14 @@ class WorkerStream:
         handlers: Sequence[str] = ("h",),
         slots: int = 10,
         held: Sequence[worker_pb2.Lease] = (),
+        listing_handlers: Sequence[str] = (),
     ) -> None:
         self.hello = worker_pb2.Hello(
             worker_id=worker_id,
             instance_id=instance_id or f"{worker_id[:9]}-process",
             queues=queues,
             handlers=handlers,
+            listing_handlers=listing_handlers,
             slots=slots,
             sdk="tocsin-python/0.1.0",
             held=held,
