@@ -1,11 +1,35 @@
-"""Swarm seeds find a `job reconcile` that lets a bad deploy run, or that loses a timer."""
+"""Swarm seeds find a `job reconcile` that lets a bad deploy run, or that loses work."""
 
 import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught
 from tests.mutation.test_swarm import _by
+from tests.product_sim.swarm.bad_deploys import twins
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules.by_request import reconciling
+from tocsin_node.admission import params
+from tocsin_node.core.rules.by_request import reconciling, relisting, updating
+from tocsin_node.core.rules.fan_out import listings
+from tocsin_node.planning import outdated
+
+TWINS_MAX = 400
+
+
+def _by_twins(check, *fields):
+    """Plays the twins with a bad edit of these fields, until that check fails."""
+
+    def search():
+        for seed in range(TWINS_MAX):
+            if twins.Plan(seed).edit.field not in fields:
+                continue
+            try:
+                twins.play(seed)
+            except Violation as violation:
+                print(violation)
+                if f" {check}: " in str(violation):
+                    raise
+
+    return search
+
 
 MUTATIONS = (
     Mutation(
@@ -28,6 +52,55 @@ MUTATIONS = (
         "if run.origin.is_deferred or",
         "if",
         noticed_by=_by("Cancellations"),
+    ),
+    Mutation(
+        "a run stores its defaults as if its trigger had given them",
+        params.given,
+        "if with_defaults:",
+        "if True:",
+        noticed_by=_by_twins("extra_calls", "params"),
+    ),
+    Mutation(
+        "a run for a holiday keeps waiting",
+        outdated.objection,
+        "_of_calendars(state, run, job, spec) or ",
+        "",
+        noticed_by=_by_twins("extra_calls", "exclusions", "calendars"),
+    ),
+    Mutation(
+        "a run that only the bad `after` started keeps waiting",
+        outdated._of_after,
+        "if old.after == spec.after:",
+        "if True:",
+        noticed_by=_by_twins("extra_calls", "after"),
+    ),
+    Mutation(
+        "every run that follows a changed `after` is cancelled",
+        outdated._of_after,
+        "if possible <= followed:",
+        "if False:",
+        noticed_by=_by_twins("lost_work", "after"),
+    ),
+    Mutation(
+        "a cancelled holiday starts the jobs that follow any end",
+        updating.cancel_unwanted,
+        "Disposal.WITHDRAW",
+        "Disposal.DISMISS",
+        noticed_by=_by_twins("extra_calls", "exclusions", "calendars"),
+    ),
+    Mutation(
+        "a repair with --relist keeps the bad list",
+        relisting.without_list,
+        "    family = run.stage.family\n",
+        "    return run\n    family = None\n",
+        noticed_by=_by_twins("extra_calls", "payload", "params"),
+    ),
+    Mutation(
+        "a new list repeats the parts that have succeeded",
+        listings.accepted,
+        " if name not in finished",
+        "",
+        noticed_by=_by_twins("repeated_work", "payload", "params"),
     ),
 )
 

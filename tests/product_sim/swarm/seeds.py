@@ -27,6 +27,7 @@ from tests.product_sim.swarm import (
     undoing,
     watched,
 )
+from tests.product_sim.swarm.bad_deploys import twins as bad_deploys
 from tests.product_sim.swarm.durations import NoEarlyEnd
 from tests.product_sim.swarm.explained import Explained
 from tests.product_sim.swarm.low_bounds import LowBounds
@@ -76,9 +77,12 @@ def play(seed, *, verbose=False):
     One in 16 repairs namespaces and jobs, and one in 16 checks the list of undone work.
     In one of 16, the whole cluster restarts without an agreed time.
     In half of the paced seeds, one team makes a crowd. One in 32 plays twins of a larger crowd.
+    One in 32 plays twins with and without a bad deploy.
     """
     if seed % 32 == 21:
         return crowds.play(seed, verbose=verbose)
+    if seed % 32 == 13:
+        return bad_deploys.play(seed // 32, verbose=verbose)
     if seed % 16 == 8:
         return undone.play(seed, verbose=verbose)
     if seed % 8 == 1:

@@ -85,7 +85,7 @@ class _Group(cluster.Group):
         self.log._latency = 0.002
 
 
-class _Cluster(cluster.ShardedCluster):
+class Cluster(cluster.ShardedCluster):
     group_type = _Group
 
 
@@ -273,7 +273,7 @@ class Simulation(simulation.Simulation):
 
     def start(self):
         self.note(f"{self.schedule}, limits {self.limits}, bounds {self.bounds}")
-        self.cluster = _Cluster(self)
+        self.cluster = Cluster(self)
         self.endpoint = Endpoint(self, Loop(self))
         self._admin = AsyncClient(self.endpoint.pool(site.ROOT_TOKEN), timeout=60)
         self.complete(self._onboard())

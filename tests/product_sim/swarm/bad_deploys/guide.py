@@ -1,0 +1,182 @@
+"""A team follows docs/guide/undo.md to its end. It knows only what its bad deploy has changed."""
+
+from datetime import datetime
+from itertools import chain
+
+from tests.product_sim.swarm.bad_deploys import edits
+from tests.product_sim.swarm.bad_deploys.edits import Undo
+from tests.product_sim.swarm.bad_deploys.handlers import AGAIN, REPEATING, labels_of, listed_names
+from tests.product_sim.swarm.bad_deploys.plan import JOB, LAST_HOUR, TEAM, at
+
+ROUNDS_MAX = 8  # of `reconcile`, which names only some of the held runs
+INCOMPLETE = (0, 10)  # the exit codes of a repair
+UNATTENDED = "--yes --no-wait"
+
+
+class Undoing:
+    """The steps of one play.
+
+    Attributes:
+        undone: the labels of the job's work that was listed as undone at the stop.
+        unfinished: those, and the labels of its runs that had not ended then.
+        held: the labels of the runs for which `reconcile` held the job.
+        left: the jobs and labels of the work that the team knows to be undone in the end.
+    """
+
+    def __init__(self, sim):
+        self.undone, self.unfinished, self.held, self.left = set(), set(), set(), set()
+        self._sim, self._plan = sim, sim.plan
+        self._cancelled = {}  # by name: the held run, and why it was held
+        self._listed = set()  # the names of those that had listed their parts
+
+    @property
+    def _client(self):
+        return self._sim.terminals[TEAM].client
+
+    def stop(self):
+        sim = self._sim
+        sim.disturb("stop")
+        self._run(f"namespace pause {TEAM} --team")
+        sim.rest()
+        sim.phase = "stopped"
+        runs = [run for run in self._client.list_runs(JOB) if run.end_time is None]
+        self.undone.update(*map(_row_labels, self._rows(JOB)))
+        self.unfinished.update(self.undone, *map(_labels, runs))
+
+    def finish(self):
+        sim = self._sim
+        sim.disturb("go back")
+        sim.deploy_good()
+        self._reconcile()
+        sim.disturb("resume")
+        self._run(f"namespace resume {TEAM} --team")
+        if self._client.get_job(JOB).paused:
+            self._run(f"job resume {JOB}")
+        sim.rest()
+        sim.disturb("repair")
+        self._finish_held_runs()
+        self._repair()
+        self._follow_last_table()
+        for hour in LAST_HOUR + 2.5, LAST_HOUR + 5.5:  # Later times can depend on repaired ones.
+            sim.until(hour)
+            self._repair()
+        for row in self._rows(TEAM):
+            self.left.update((row.job, label) for label in _row_labels(row))
+            if row.kind == "dropped":
+                self.left.update(self._dropped(row))
+
+    def _dropped(self, row):
+        """The row only counts its runs. The team finds them in the logs."""
+        calls = [call for call in self._sim.calls if call.job == row.job]
+        last = {
+            work: call for call in calls for work in call.work if not isinstance(work[1], datetime)
+        }
+        return {(job, label) for (job, label, _), call in last.items() if not call.has_succeeded}
+
+    def _reconcile(self):
+        sim = self._sim
+        sim.disturb("reconcile")
+        self._client.reconcile_runs(TEAM)
+        sim.rest()
+        sim.worker.end_attempts()
+        for _ in range(ROUNDS_MAX):
+            sim.rest()
+            found = self._client.reconcile_runs(TEAM)
+            sim.note(str(found))
+            held = {run: why for job in found.jobs for run, why in job.held.items()}
+            if not held:
+                return
+            self._listed.update(chain.from_iterable(job.listed for job in found.jobs))
+            for name, why in held.items():
+                run = self._client.get_run(name)
+                self.held.update(_labels(run))
+                self._cancelled.setdefault(name, (run, why))
+            self._run(f"run cancel {' '.join(held)}", codes=(0, 4))
+        sim.fail("Undone: reconcile keeps holding the job")
+        sim.run_for(0)
+
+    def _finish_held_runs(self):
+        """The list has the scheduled ones. The guide has a way for each triggered one."""
+        triggers = {each["request_id"]: each for each in chain(*self._plan.triggers.values())}
+        for name, (run, why) in self._cancelled.items():
+            options = triggers.get(_labels(run)[0])
+            if options is None or run.parent:
+                continue
+            code = 0
+            if "may be an earlier default" in why and not run.attempts and not run.children:
+                self._client.trigger(JOB, **options | {"request_id": options["request_id"] + AGAIN})
+            elif "may be an earlier default" in why or name not in self._kept():
+                code = 1
+            elif name in self._listed:
+                code = self._run(f"job repair {JOB} --run {name} --relist {UNATTENDED}", INCOMPLETE)
+            else:
+                code = self._run(f"run retry {name} --current", codes=(0, 4))
+            if code:
+                self.left.add((JOB, options["request_id"]))
+
+    def _repair(self):
+        # A run from before the upgrade does not show which end of its upstream run started it.
+        is_unknown = self._plan.upgrades and self._plan.edit.field == "after"
+        if is_unknown or self._plan.edit.undo in (Undo.DISMISS, Undo.BY_HAND):
+            self._dismiss_extra_times()
+        is_refused = self._run(f"job repair {TEAM}/ --relist {UNATTENDED}", INCOMPLETE)
+        self._sim.rest()
+        if is_refused and _names(self._plan.good) == _names(self._plan.bad):
+            self._run(f"job repair {TEAM}/ {UNATTENDED}", INCOMPLETE)
+            self._sim.rest()
+
+    def _dismiss_extra_times(self):
+        for row in self._rows(JOB):
+            labels = _row_labels(row)
+            if all(map(self._is_good, labels)) and "spare" not in self._upstream_of(row):
+                continue
+            period = row.from_time and f"--from {row.from_time:%FT%TZ} --to {row.to_time:%FT%TZ}"
+            self._run(f"job dismiss {JOB} {f'--run {row.run}' if row.run else period}")
+            self.left.update((JOB, label) for label in labels)
+
+    def _is_good(self, label):
+        good = self._plan.good
+        if not isinstance(label, datetime):
+            return label != REPEATING
+        is_started = "cron" in good or "after" in good
+        return is_started and not label.minute and label <= at(good.get("max_runs", LAST_HOUR))
+
+    def _upstream_of(self, row):
+        cancelled = self._cancelled.get(row.run)
+        calls = (call.upstream for call in self._sim.calls if call.run == row.run)
+        return cancelled[0].upstream if cancelled else next(calls, "")
+
+    def _follow_last_table(self):
+        undo = self._plan.edit.undo
+        if undo is Undo.PERIOD:
+            self._run(f"job repair {JOB} --from {at(-2):%FT%TZ} {UNATTENDED}", INCOMPLETE)
+        if undo is Undo.LAPSED:
+            for run in self._client.list_runs(JOB, "state=CANCELLED"):
+                if run.nominal_time is None and "start deadline" in run.reason:
+                    self._run(f"run retry {run.name} --current")
+
+    def _kept(self):
+        return {run.name for run in self._client.list_runs(JOB)}
+
+    def _rows(self, parent):
+        return list(self._client.list_undone(parent))
+
+    def _run(self, line, codes=(0,)):
+        return self._sim.terminals[TEAM].run(line, codes=codes)
+
+
+def _labels(run):
+    first, last = run.covers_from_time or run.nominal_time, run.covers_to_time or run.nominal_time
+    return labels_of(run.upstream or run.name, first, last)
+
+
+def _row_labels(row):
+    return labels_of(row.run, row.from_time, row.to_time)
+
+
+def _names(keys):
+    """The list that a definition gives a run without input of its own."""
+    if keys.get("parts") != edits.LISTED:
+        return None
+    defaults = {name: each["default"] for name, each in keys.get("params", {}).items()}
+    return listed_names(keys["args"], defaults)

@@ -1,0 +1,17 @@
+"""The undo guide undoes a bad edit of every job field."""
+
+import pytest
+
+from tests.product_sim.swarm.bad_deploys.edits import EDITS
+from tests.product_sim.swarm.bad_deploys.twins import play
+from tocsin_node.core.model import FanOut, JobSpec
+
+
+@pytest.mark.parametrize("seed", range(2 * len(EDITS)))
+def test_twins_with_and_without_a_bad_deploy_do_the_same_work(seed):
+    play(seed)
+
+
+def test_every_job_field_says_how_a_bad_edit_of_it_is_undone():
+    nested = (f"fan_out.{name}" for name in FanOut.__struct_fields__)
+    assert {edit.field for edit in EDITS} == {*JobSpec.__struct_fields__, *nested}
