@@ -170,6 +170,7 @@ BROAD_FILES = (
     "leader/test_outcome_clocks.py",
     "product_sim/sharded/test_sharded_found.py",
     "product_sim/swarm/test_swarm_seeds.py",
+    "product_sim/swarm/test_bad_deploys.py",
     "product_sim/test_found.py",
     "product_sim/test_turns_and_delays.py",
     "properties/test_storage.py",

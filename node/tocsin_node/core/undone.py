@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core import payloads
-from tocsin_node.core.model import LISTING, Cause, JobSpec, Period, Record
+from tocsin_node.core.model import LISTING, Cause, JobSpec, Period, Record, RunState
 
 # The leader counts consecutive times exactly up to this many. Skips share an entry up to here too.
 TIMES_MAX = 1_000
@@ -62,6 +62,7 @@ class Entry(Record, frozen=True):
     is_exact: bool = True  # otherwise `period.count` is a lower bound
     created: tuple[str, ...] = ()  # for a gap, some jobs that the deleting deploy created
     listed_by: str = ""  # see `listing_of`; empty if it is not known
+    upstream_end: RunState | None = None  # as in `Origin`
 
     @property
     def part_names(self) -> tuple[str, ...]:

@@ -6,8 +6,10 @@ from tests.product_sim.swarm.bad_deploys.edits import EDITS
 from tests.product_sim.swarm.bad_deploys.twins import play
 from tocsin_node.core.model import FanOut, JobSpec
 
+FAILED_ONCE = 140, 159
 
-@pytest.mark.parametrize("seed", range(2 * len(EDITS)))
+
+@pytest.mark.parametrize("seed", [*range(2 * len(EDITS)), *FAILED_ONCE])
 def test_twins_with_and_without_a_bad_deploy_do_the_same_work(seed):
     play(seed)
 

@@ -60,11 +60,15 @@ def lost_work(plain, bad):
 def repeated_work(plain, bad):
     """No success is repeated, apart from those of a job that follows each end of a run."""
     allowed = _successes(plain)
+    if bad.plan.edit.field == "after":  # What ran after a failure runs again after the repair.
+        early = (call for call in bad.calls if call.job == JOB and call.phase == "bad")
+        allowed.update(work for call in early if call.has_succeeded for work in call.work)
+    twice = {label for (job, label, _), count in allowed.items() if job == JOB and count > 1}
     for work, count in _successes(bad).items():
         job, label, part = work
         if part == LISTING or label == REPEATING or (job == FOLLOWER and _may_follow_twice(bad)):
             continue
-        if count > max(1, allowed[work]):
+        if count > max(1, allowed[work]) and not (job == FOLLOWER and label in twice):
             yield work
 
 

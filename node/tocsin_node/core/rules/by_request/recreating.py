@@ -109,6 +109,7 @@ def _origin(state: State, job: Job, entry: Entry) -> Origin:
         create_time_ms=state.time_ms,
         create_index=state.index,
         upstream=entry.upstream,
+        upstream_end=entry.upstream_end,
         parts=entry.parts if job.template.is_listed else "",
         key_uid=0 if entry.uid == job.uid else entry.uid,
     )

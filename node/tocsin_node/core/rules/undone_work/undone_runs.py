@@ -248,6 +248,7 @@ def _of_run(state: State, run: Run, kind: Kind) -> Entry:
         cause=run.cause,
         hand_retry_count=run.hand_retry_count,
         upstream=run.upstream,
+        upstream_end=run.origin.upstream_end,
         key=run.origin.key,
         split=split_of(run.template),
         listed_by=family.listed_by if family else "",
