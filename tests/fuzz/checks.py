@@ -138,7 +138,7 @@ def _check_undone(state, job):
     names = [entry.run for entry in entries if entry.run]
     assert len(names) == len(set(names)), f"a run is listed twice among {names}"
     loud = [row for row in undone_rows.rows(state, job) if not row.quiet]
-    total = sum(row.count if row.kind in ("older", "dropped") else 1 for row in loud)
+    total = sum(row.count if row.kind in ("older", "dropped", "retried") else 1 for row in loud)
     assert total == undone.count(state, job.name), f"{job.name} is counted unlike its rows {loud}"
     ended = [run for run in state.ended if run.job == job.name and not run.origin.child]
     if state.schema >= schemas.UNDONE_WORK and len(ended) == 1 and not state.has_edits:

@@ -150,7 +150,10 @@ class _Comparison:
             row, before = self._counts.get(kind), self._job.counts.get(kind)
             if row and row.count > (before.count if before else 0):
                 return row
-        return None
+        # The model learns only later that a run without a call has given up on its needs.
+        older = self._counts.get("older")
+        is_within = older and work.time and older.from_time <= work.time <= older.to_time
+        return older if is_within and self._job.spec.needs and not work.calls else None
 
     def _count_rows(self, is_bounded):
         for kind, before in self._job.counts.items():

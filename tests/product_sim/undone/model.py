@@ -200,7 +200,7 @@ class Model:
 
     def deployed(self, team, specs):
         now, names = self._now(), {spec.name for spec in specs}
-        was_latest_only = {job: self.is_latest_only(job) for job in self.present(team)}
+        earlier_rules = {job: self._skip_rule(job) for job in self.present(team)}
         for job in self.present(team):
             if job.spec.name not in names:
                 self._delete(job)
@@ -214,7 +214,7 @@ class Model:
             elif is_edited and job.is_paused:
                 skipped += [(job, work) for work in self._come_due(job)]
         for job, work in skipped:
-            if was_latest_only[job] == self.is_latest_only(job):
+            if earlier_rules[job] == self._skip_rule(job):
                 self._skip(job, work)
             else:  # The manual does not say which of the two definitions decides.
                 work.is_due = False
@@ -334,6 +334,9 @@ class Model:
         work.is_due = False
         if not self.is_latest_only(job):
             self._enter(job, work, "skipped", quiet=self._is_skip_quiet(job))
+
+    def _skip_rule(self, job):
+        return self.is_latest_only(job), self._is_skip_quiet(job)
 
     def _is_skip_quiet(self, job):
         needing = [each for each in self.followers(job) if each.spec.needs]

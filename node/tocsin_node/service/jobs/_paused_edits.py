@@ -42,8 +42,8 @@ def edit_warning(state: State, job: Job, spec: JobSpec, first_ms: int) -> str:
         return text
     if advice.has_list(state) and not is_latest_only(state, job):
         return f"{text}; to run them afterwards: {_advice.repair(job.name)}"
-    # The period has no end, because more times can come due between a dry run and the edit.
-    return f"{text}; to run them afterwards: tocsin job repair {job.name} --from {first}"
+    # More times can come due before the edit, and a period without an end would repeat later runs.
+    return f"{text}; resuming the job prints a command that runs them"
 
 
 def resume_warnings(state: State, job: Job) -> list[str]:
