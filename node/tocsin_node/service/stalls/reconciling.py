@@ -139,8 +139,8 @@ class _JobPass:
         async for run, obstacle, _ in self._affected():
             self._note_held(found, run, obstacle or _CHANGED_MEANWHILE)
             could_start |= not holds.is_held(state, run)
-        done = updating.progress(state, self.key)
-        found.changed_count, found.unwanted_count = done.total, done.unwanted_count
+        found.changed_count = updating.progress(state, self.key).total
+        found.unwanted_count = updating.unwanted_count(state, self.key)
         if found.changed_count or found.held_count or (found.removed and not found.job_held):
             pause = holds.pause_of(state, self.job)
             # A repair, a backfill or a new timer could otherwise start a removed job.

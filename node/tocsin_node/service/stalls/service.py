@@ -198,5 +198,5 @@ class Stalls(ServiceBase):
         if response is not None:
             return response
         so_far = updating.progress(self._replica.state, key)
-        moved_count = so_far.total - so_far.unwanted_count
+        moved_count = so_far.total - updating.unwanted_count(self._replica.state, key)
         return job_pb2.MoveRunsResponse(moved_count=moved_count, in_progress=True)

@@ -85,8 +85,8 @@ class Update:
             raise status.of_rejected(refused)
         updated = (await self._replica.execute(command)).value
         assert isinstance(updated, updating.Updated), f"an update gave {updated!r}"
-        self._response.moved_count = updated.total - updated.unwanted_count
-        self._response.unwanted_count = updated.unwanted_count
+        self._response.unwanted_count = updating.unwanted_count(self._replica.state, self._key)
+        self._response.moved_count = updated.total - self._response.unwanted_count
         self._note(updated.refused)
 
     def _note(self, refused: Iterable[tuple[str, str]]) -> None:
