@@ -85,7 +85,7 @@ async def test_a_month_with_three_failures_is_repaired_from_the_overview(served,
     await look("grid-4")
 
     broken.clear()
-    await click("Repair")
+    await click("Rerun period")
     await expect(panel).to_contain_text("will run with the current definition")
     await look("grid-4-plan")
     await click("Start repair", "button")
@@ -97,6 +97,22 @@ async def test_a_month_with_three_failures_is_repaired_from_the_overview(served,
     await look("grid-4-repaired")
 
 
+async def test_repair_finishes_the_undone_work_of_the_grid(served, page, look):
+    cluster, url, broken = served
+    await create(cluster, "data/ingest")
+    await create(cluster, "data/report", "ingest")
+    broken.add(("ingest", 1))
+    await cluster.advance("1d")
+    broken.clear()
+    await page.goto(f"{url}/grid?job=data/report")
+    await look("grid-undone")
+    await page.get_by_role("button", name="Repair", exact=True).click()
+    await page.locator("#plan").get_by_role("button", name="Confirm").click()
+    await expect(page.locator("#plan")).to_be_hidden()
+    await cluster.advance("1m")
+    await expect_states(page, f"{url}/grid?job=data/report", "succeeded", "succeeded")
+
+
 async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, click):
     (cluster, url, broken), panel = served, page.locator("#repair")
     await create(cluster, "data/ingest")
@@ -105,7 +121,7 @@ async def test_a_repair_reports_its_progress_and_what_still_fails(served, page, 
     await cluster.client.pause_queue("default")
     await page.goto(f"{url}/jobs/data/ingest")
     await page.locator("#heading").get_by_role("link", name="Grid").click()
-    await click("Repair", "link")
+    await click("Rerun period", "link")
     await page.wait_for_load_state()
     await click("Start repair")
     await expect(panel).to_contain_text("Repairing. 1 time running or waiting.")
@@ -125,7 +141,7 @@ async def test_a_stopped_repair_leaves_times_out_of_date(served, page, click):
     await cluster.advance("1m")
     await expect_states(page, f"{url}/grid?job=data/ingest", "skipped", "succeeded")
     await client.pause_queue("default")
-    await click("Repair", "link")
+    await click("Rerun period", "link")
     await page.wait_for_load_state()
     await click("Start repair")
     await page.wait_for_url("**repair=started**")

@@ -85,6 +85,8 @@ def test_prune_refuses_a_repeated_option(tocsin, client, line):
         ("run logs a", "`tocsin logs`"),
         ("job run a", "`tocsin job trigger`"),
         ("queue ls", "`tocsin queue list`"),
+        ("doctor --team pay", "tocsin doctor --team --search pay/"),
+        ("doctor pay", "tocsin doctor --team --search pay/"),
         ("job create a --retries 3", "--max-attempts"),
         ("job create a --depends-on b", "--after"),
     ],

@@ -12,6 +12,7 @@ import pytest
 from click.testing import Result
 
 from tests.support.cli import NOON, FakeClient, make_job, make_run
+from tocsin import LogChunk
 from tocsin.types import AttemptError, AttemptOutcome, RunChanges, RunState
 
 Tocsin = Callable[..., Result]
@@ -395,3 +396,13 @@ def test_logs_explains_that_a_runs_name_needs_its_job(tocsin, client, part):
     result = tocsin("logs", part)
     assert result.exit_code == 2
     assert f"JOB/{part}" in result.stderr
+
+
+@pytest.mark.parametrize("chunks", [[], [b""], [b"", b"done"]])
+def test_logs_reports_an_empty_log_on_stderr(tocsin, client, chunks):
+    run = make_run()
+    client.get_run = lambda name, **options: run
+    client.read_log = lambda name, **options: [LogChunk(0, data) for data in chunks]
+    result = tocsin("logs", run.name)
+    assert (result.exit_code, result.stdout) == (0, b"".join(chunks).decode())
+    assert ("the log is empty" in result.stderr) == (not any(chunks))

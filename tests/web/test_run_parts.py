@@ -85,3 +85,27 @@ async def test_a_cancelled_part_is_named(site, bill):
     await site.cluster.advance(5)
     assert field(site, run, "cancelled") == "c00013"
     assert (await rows(site, run))[0] == ("c00013", "Cancelled")
+
+
+async def test_run_lists_count_the_parts_that_needed_a_retry(site):
+    failing = {("acme", 1), ("globex", 1), ("globex", 2)}
+
+    def charge(ctx):
+        if (ctx.part, ctx.attempt) in failing:
+            raise RuntimeError("try later")
+
+    worker = Worker()
+    worker.add_handler("bill", charge, parts=lambda ctx: ["acme", "globex", "initech"])
+    await site.cluster.serve(worker)
+    await site.client.apply_job("bill", handler="bill", parts={"listed": True}, max_attempts=2)
+    run = await site.client.trigger("bill")
+    await site.cluster.advance(60)
+    assert "1 retried" in site.tocsin("run list bill").stdout
+    failing.clear()
+    await site.client.repair_undone("default/bill")
+    await site.cluster.advance(5)
+    for command in "run list bill", f"run get {run.name}":
+        assert re.search("(?s)SUCCEEDED.*2 (retried|after a retry)", site.tocsin(command).stdout)
+    assert "2 retried" in await site.page("/runs")
+    await site.run("bill")
+    assert site.tocsin("run list bill").stdout.count("retried") == 1

@@ -263,3 +263,37 @@ async def test_a_viewer_gets_the_list_and_no_button(site, monkeypatch):
     for path in "/", PAGE:
         assert len(entries((await sections(site, path))[0])) == 2
         assert "data-body" not in await site.page(path)
+
+
+@pytest.mark.parametrize("keep_runs", [1, 100])
+@pytest.mark.parametrize("path", ["/grid?namespace=pay", "/grid?job=pay/report"])
+async def test_the_grids_repair_repeats_no_success_and_changes_no_key(billing, path, keep_runs):
+    """The first night was written off, and the other two are undone."""
+    site = Pages(billing.cluster, billing.url)
+    site.tocsin(f"job update pay/bill --keep-runs {keep_runs}")
+    billing.declined = {(1, "globex"), (2, "acme"), (3, "acme")}
+    await billing.advance("49h")
+    site.tocsin("job dismiss pay/bill --run pay/bill/20250301T010000Z")
+    billing.declined.clear()
+    await site.press(await site.page(path), "Repair")
+    charges = {(day, name): 1 for day in (1, 2, 3) for name in CUSTOMERS}
+    del charges[1, "globex"]
+    assert (billing.charges, billing.reports) == (charges, {2: 1, 3: 1})
+    assert {len(keys) for keys in billing.keys.values()} == {1}
+
+
+async def test_a_page_reads_a_short_list_with_one_call(billing, monkeypatch):
+    site, call, requests = Pages(billing.cluster, billing.url), View.call, []
+
+    async def counting(view, request):
+        requests.append(type(request))
+        return await call(view, request)
+
+    site.tocsin("job update pay/bill --tolerate 1")
+    billing.declined = {(day, "acme") for day in range(1, 9)} | {(8, "globex")}
+    await billing.advance("169h")
+    monkeypatch.setattr(View, "call", counting)
+    loud, quiet = await sections(site)
+    assert (len(entries(loud)), len(entries(quiet))) == (1, undone.ROWS_PER_JOB)
+    assert ("All entries" in loud, "All entries" in quiet) == (False, True)
+    assert requests.count(job_pb2.ListUndoneRequest) == 1

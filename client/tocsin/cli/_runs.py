@@ -128,8 +128,9 @@ def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
         return []
     if not found.count:
         return [("standard error", escape(found.listing_warning))] if found.listing_warning else []
+    retried = f" ({found.retried_count} after a retry)" if found.retried_count else ""
     counts = (
-        f"{found.count}: {found.succeeded_count} succeeded, {found.failed_count} failed, "
+        f"{found.count}: {found.succeeded_count} succeeded{retried}, {found.failed_count} failed, "
         f"{found.cancelled_count} cancelled"
     )
     if found.dismissed_count:

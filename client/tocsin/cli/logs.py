@@ -104,7 +104,10 @@ def _print(chunks: Iterable[LogChunk]) -> None:
     decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
     renderer = Renderer()
     is_open = False  # whether the last line needs a line break, which exact bytes must not get
+    is_empty = True  # A missing log has its own message.
     for chunk in chunks:
+        if chunk.data or chunk.excerpt:
+            is_empty = False
         if chunk.data:
             is_open = (chunk.excerpt or sys.stdout.isatty()) and not chunk.data.endswith(b"\n")
         if chunk.excerpt:
@@ -116,6 +119,8 @@ def _print(chunks: Iterable[LogChunk]) -> None:
             click.echo(bytes(chunk), nl=False)
     rest = renderer.feed(decoder.decode(b"", final=True), final=True)
     click.echo(rest.replace("\r", _ERASE_LINE), nl=is_open)
+    if is_empty:
+        _output.note("the log is empty: the attempt has printed nothing")
 
 
 def _explain_missing_log(excerpt: LogChunk) -> None:

@@ -217,11 +217,7 @@ def list_(
                     + " (archived)" * run.archived
                 ),
             ),
-            Column(
-                "ATTEMPTS",
-                lambda run: "-" if run.children else f"{run.attempt_count}/{run.max_attempts}",
-                right=True,
-            ),
+            Column("ATTEMPTS", _attempts, right=True),
             Column(
                 "COVERS",
                 lambda run: _output.lower_bound(run.covers_count) if run.covers_count else "-",
@@ -249,6 +245,13 @@ def list_(
         ),
     )
     note_reach(reaches)
+
+
+def _attempts(run: Run) -> str:
+    """A parent has no attempts of its own."""
+    if run.children is None:
+        return f"{run.attempt_count}/{run.max_attempts}"
+    return f"{run.children.retried_count} retried" if run.children.retried_count else "-"
 
 
 def _why(run: Run) -> str:

@@ -43,7 +43,8 @@ class StallCalls(ServiceCalls):
         Args:
             parent: A namespace, or a job as `namespace/job`. Default: all that the caller may view.
             skip_quiet: Leave out the rows that need no attention.
-            rows_per_job: Return only this many rows of each job, up to 1,000. Default: all.
+            rows_per_job: Return only this many rows of each job, and as many of its quiet rows.
+                At most 1,000. Default: all.
 
         Raises:
             NotFound: The job does not exist.

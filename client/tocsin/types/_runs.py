@@ -136,6 +136,7 @@ class Children:
         dismissed_count: Those that a person has dismissed. They count as tolerated.
         listing_warning: If the list was empty and its command wrote to standard error, that output
             as one line. Empty for a viewer, and once the output is no longer kept.
+        retried_count: Those that succeeded only in a later attempt, or in a retry of the run.
     """
 
     count: int
@@ -150,6 +151,7 @@ class Children:
     cancelled: tuple[str, ...] = field(default=(), compare=False)
     dismissed_count: int = 0
     listing_warning: str = field(default="", compare=False)
+    retried_count: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)

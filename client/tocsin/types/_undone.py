@@ -31,7 +31,7 @@ class UndoneWork:
             the work.
         fix: The command that finishes it, or else what to check.
         stuck_for: For a stuck run, the time since `since_time`, by the cluster's clock.
-        has_more: The job has later rows, which `rows_per_job` left out.
+        has_more: The job has later rows with the same `quiet`, which `rows_per_job` left out.
     """
 
     job: str

@@ -1458,7 +1458,9 @@ class ListUndoneRequest(_message.Message):
     only_quiet: _builtins.bool
     """Leave out the rows that are not quiet. Not with `skip_quiet`. Default: false."""
     rows_per_job: _builtins.int
-    """List only this many rows of each job, its oldest. At most 1,000. Default: all."""
+    """List only this many rows of each job, its oldest, and as many of its quiet rows. At most 1,000.
+    Default: all.
+    """
     def __init__(
         self,
         *,
@@ -1558,7 +1560,7 @@ class UndoneWork(_message.Message):
     fix: _builtins.str
     """The command that finishes the work, or else what to check."""
     has_more: _builtins.bool
-    """The job has later rows, which `rows_per_job` left out."""
+    """The job has later rows with the same `quiet`, which `rows_per_job` left out."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The scheduled time. Unset for a triggered run."""

@@ -275,6 +275,8 @@ ALERTS_PASS_LIMITS = 12
 # A job had one verdict and one allowance for stopped and slow work. A part's success was no
 # progress, any pause excused all runs, and a partial run settled the times that it had displaced.
 TWO_SIGNALS = 12
+# A parent did not count the children that succeeded only after a retry.
+RETRIED_PARTS = 12
 # A run that was handed back unstarted had still spent a permit of each rate limit.
 RETURNED_PERMITS = 12
 # The list of a failed or cancelled run counted as a payload, and so could refuse new work.

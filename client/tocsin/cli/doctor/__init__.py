@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -20,7 +21,10 @@ FLEET_CHECKS = "queues", "workers", "hosts"
 SHOWN_MAX = 10
 
 
-@click.command(short_help="Find common problems and show how to fix them.")
+@click.command(
+    short_help="Find common problems and show how to fix them.",
+    context_settings={"allow_extra_args": True},  # for a better error about a team's name
+)
 @click.option("--node", metavar="ID", help="Check this host for a stopped node instead.")
 @click.option(
     "--team", is_flag=True, help="Check only the jobs, queues and workers that you may view."
@@ -51,6 +55,12 @@ def doctor(
       tocsin doctor --team
       tocsin doctor --node n1 -c tocsin/cluster.yaml
     """
+    if ctx.args:
+        namespace = shlex.quote(ctx.args[0].removesuffix("/") + "/")
+        raise click.UsageError(
+            "doctor takes no name: --team checks every namespace that your credential may view. "
+            f"For the findings about one, run: tocsin doctor --team --search {namespace}"
+        )
     if team and node:
         raise click.UsageError("--team and --node cannot be used together")
     if team:

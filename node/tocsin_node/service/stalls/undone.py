@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable
-from functools import partial
 from heapq import nsmallest
 
 from tocsin.v1 import job_pb2
@@ -96,17 +95,31 @@ async def _selected(
     reader: Reader, jobs: list[str], request: job_pb2.ListUndoneRequest, after: str, *, most: int
 ) -> AsyncIterator[tuple[Row, bool]]:
     """Yields the requested rows after a position, each with its `has_more`."""
-    rows = partial(reader.rows, skip_quiet=request.skip_quiet, only_quiet=request.only_quiet)
     if not request.rows_per_job:
-        async for row in rows(jobs, after, most=most):
+        skip_quiet, only_quiet = request.skip_quiet, request.only_quiet
+        rows = reader.rows(jobs, after, most=most, skip_quiet=skip_quiet, only_quiet=only_quiet)
+        async for row in rows:
             yield row, False
         return
     for name in _jobs_from(jobs, after):
-        oldest = [row async for row in rows([name], most=request.rows_per_job + 1)]
-        shown = oldest[: request.rows_per_job]
-        for row in shown:
+        shown: list[tuple[Row, bool]] = []
+        if not request.only_quiet:
+            shown += await _oldest(reader, name, request.rows_per_job, is_quiet=False)
+        if not request.skip_quiet:
+            shown += await _oldest(reader, name, request.rows_per_job, is_quiet=True)
+        for row, has_more in sorted(shown, key=lambda each: _key_of(each[0])):
             if _key_of(row) > after:
-                yield row, row is shown[-1] and len(oldest) > len(shown)
+                yield row, has_more
+
+
+async def _oldest(
+    reader: Reader, job: str, count: int, *, is_quiet: bool
+) -> list[tuple[Row, bool]]:
+    """A job's first quiet rows, or its first other rows, each with its `has_more`."""
+    rows = reader.rows([job], most=count + 1, skip_quiet=not is_quiet, only_quiet=is_quiet)
+    found = [row async for row in rows]
+    shown = found[:count]
+    return [(row, row is shown[-1] and len(found) > count) for row in shown]
 
 
 def _jobs_from(jobs: list[str], after: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""The grid of jobs by day or hour, and the repair of the period that it shows."""
+"""The grid of jobs by day or hour, with the repair of their undone work or of a whole period."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from tocsin.errors import FailedPrecondition, InvalidArgument, Overloaded
 from tocsin.v1 import job_pb2, overview_pb2
 from tocsin_node.web.pages.view import View
 
-TO_REPAIR = ("failed", "upstream_unmet", "cancelled", "missed", "skipped", "out_of_date")
+_UNDONE = ("failed", "upstream_unmet", "cancelled", "missed", "skipped")
+TO_REPAIR = (*_UNDONE, "out_of_date")
 _WORDS = {"leased": "running", "retry_wait": "retrying", "deleted": "job was deleted"}
 _MOMENT = timedelta(milliseconds=1)
 
@@ -75,9 +76,16 @@ async def grid(view: View) -> Response:
         states={cell.state for cell in cells},
         notable=[cell for cell in cells if cell.is_notable],
         may_repair=any(cell.state in (*TO_REPAIR, "blocked") for cell in cells) and bool(operated),
+        to_repair=_to_repair(name, [cell for cell in cells if cell.job in operated]),
         links=_links(view, columns, until),
         repair=repair,
     )
+
+
+def _to_repair(name: str, cells: list[Cell]) -> list[str]:
+    """What each Repair button covers: the namespace, or a job of the pipeline with undone times."""
+    jobs = dict.fromkeys(cell.job for cell in cells if cell.state in _UNDONE)
+    return [name.removesuffix("/")] if jobs and name.endswith("/") else list(jobs)
 
 
 def _request(view: View, name: str) -> overview_pb2.GetJobGridRequest:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import groupby
+from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -81,10 +82,7 @@ class Listing:
 async def read(view: View, parent: str) -> Listing:
     """Reads the pages that the query selects, for all namespaces, one namespace or one job."""
     try:
-        loud, quiet = await asyncio.gather(
-            _page(view, parent, view.query(LOUD_PAGE), is_quiet=False),
-            _page(view, parent, view.query(QUIET_PAGE), is_quiet=True),
-        )
+        loud, quiet = await _pages(view, parent)
     except (InvalidArgument, NotAllowed):
         raise
     except ApiError as error:
@@ -119,18 +117,26 @@ async def plan(request: Request) -> Response:
     return await view.render("_plan", plan=found, summary=_advice.plan_summary(found), body=body)
 
 
-async def _page(
-    view: View, parent: str, token: str, *, is_quiet: bool
-) -> job_pb2.ListUndoneResponse:
-    is_one_job = "/" in parent
-    request = job_pb2.ListUndoneRequest(
-        parent=parent,
-        page_size=PAGE_SIZE,
-        page_token=token,
-        skip_quiet=not is_quiet,
-        only_quiet=is_quiet,
-        rows_per_job=0 if is_one_job else ROWS_PER_JOB,
+async def _pages(view: View, parent: str) -> Sequence[job_pb2.ListUndoneResponse]:
+    """The rows that need attention, and the quiet ones. Each call looks for stuck runs again."""
+    loud_token, quiet_token = view.query(LOUD_PAGE), view.query(QUIET_PAGE)
+    if not (loud_token or quiet_token):
+        both = await _page(view, parent, page_size=2 * PAGE_SIZE)
+        if not both.next_page_token:
+            return (
+                job_pb2.ListUndoneResponse(work=[row for row in both.work if not row.quiet]),
+                job_pb2.ListUndoneResponse(work=[row for row in both.work if row.quiet]),
+            )
+    # Each has its own pages, so that many quiet rows cannot hide the others.
+    return await asyncio.gather(
+        _page(view, parent, page_size=PAGE_SIZE, page_token=loud_token, skip_quiet=True),
+        _page(view, parent, page_size=PAGE_SIZE, page_token=quiet_token, only_quiet=True),
     )
+
+
+async def _page(view: View, parent: str, **fields: Any) -> job_pb2.ListUndoneResponse:
+    rows_per_job = 0 if "/" in parent else ROWS_PER_JOB
+    request = job_pb2.ListUndoneRequest(parent=parent, rows_per_job=rows_per_job, **fields)
     found: job_pb2.ListUndoneResponse = await view.get(request)
     return found
 
