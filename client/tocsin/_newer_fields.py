@@ -83,6 +83,9 @@ FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
             "min_parts",
         ),
         "DismissFailuresRequest": ("run", "part", "note"),
+        "TriggerJobRequest": ("keep_unfinished",),
+        "TriggerJobLaterRequest": ("keep_unfinished",),
+        "TriggerJobsRequest.Trigger": ("keep_unfinished",),
     },
 }
 _SCHEMAS = {

@@ -45,6 +45,8 @@ def test_mistakes_are_refused(tocsin):
         "job trigger remind --key=": 2,
         "job trigger remind --key " + "k" * 257: 2,
         "job trigger remind --keep-existing": 2,
+        "job trigger remind --keep-unfinished": 2,
+        "job trigger remind --key k --keep-existing --keep-unfinished": 2,
         "run cancel --key k": 2,
         "run cancel remind --key k --dry-run": 2,
         "run cancel typo --key k": 3,
@@ -89,3 +91,13 @@ def test_a_failing_timer_is_read_and_retried_by_its_key(tocsin):
 
 def test_a_key_in_place_of_a_run_points_to_the_option(tocsin):
     assert "JOB --key booking-7" in tocsin("run cancel booking-7").stderr
+
+
+def test_keep_unfinished_returns_a_run_that_waits_for_a_retry(tocsin):
+    tocsin("job create remind --handler step --max-attempts 2 --retry-initial 1h")
+    line = "job trigger remind --key k --keep-unfinished"
+    first = tocsin(line)  # It lacks an argument, so it fails.
+    tocsin.advance(1)
+    again = tocsin(line)
+    assert again.stdout == first.stdout
+    assert again.stderr == "kept the unfinished run of this key, which is RETRY_WAIT\n"

@@ -223,3 +223,11 @@ def test_used_keys_are_in_snapshots_and_become_unknown_when_they_are_erased(m):
     assert not m.state.used_keys[NAME].digests
     assert m.refused(timer(m, is_restored=True)) is Reason.KEY_UNKNOWN
     assert m.done(timer(m, is_restored=True, if_unknown=True)).origin.is_restored
+
+
+def test_keep_unfinished_returns_its_run_at_every_limit(m):
+    m.limits(pending_runs=1)
+    m.done(c.SetByteLimits(ByteLimits(payloads=10)))
+    run = m.done(timer(m, b"a" * 10, keep_unfinished=True))
+    assert m.done(timer(m, b"b" * 10, keep_unfinished=True)) == run
+    assert m.refused(timer(m, key="other", keep_unfinished=True)) is Reason.QUOTA_EXCEEDED

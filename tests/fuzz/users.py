@@ -157,6 +157,8 @@ def _trigger(s, job):
         only = tuple(sorted(s.some(parts or s.state.roster.by_queue.get(spec.queue, ()), 2)))
     payload = s.maybe(0.4, s.pick(*PAYLOADS), None)
     key = s.pick(*s.cluster.keys) if s.state.schema >= c.CancelKey.schema else ""
+    can_keep_unfinished = bool(key) and s.state.schema >= schemas.KEEPS_UNFINISHED
+    keep_unfinished = can_keep_unfinished and s.chance(0.2)
     return c.TriggerJob(
         s.key(),
         job.name,
@@ -167,7 +169,8 @@ def _trigger(s, job):
         default_args=s.maybe(0.5 * bool(payload), ("a",), ()),
         only=only,
         key=key,
-        keep_existing=bool(key) and s.chance(0.2),
+        keep_existing=bool(key) and not keep_unfinished and s.chance(0.2),
+        keep_unfinished=keep_unfinished,
         is_restored=s.state.schema >= schemas.MARKS_KEYS and s.chance(0.15),
         if_unknown=s.state.index % 2 == 0,
     )

@@ -80,12 +80,29 @@ def put_input(
 def put_key(
     trigger: job_pb2.TriggerJobRequest | job_pb2.TriggerJobsRequest.Trigger,
     key: str | None,
+    *,
     keep_existing: bool,
+    keep_unfinished: bool,
 ) -> None:
     if key is not None:
-        trigger.key, trigger.keep_existing = to_key(key), keep_existing
-    elif keep_existing:
-        raise ValueError("keep_existing needs a key")
+        trigger.key = to_key(key)
+    if not (keep_existing or keep_unfinished):
+        return
+    if problem := keep_problem(key, keep_existing=keep_existing, keep_unfinished=keep_unfinished):
+        raise ValueError(problem)
+    trigger.keep_existing = keep_existing
+    trigger.keep_unfinished = keep_unfinished
+
+
+def keep_problem(key: str | None, *, keep_existing: bool, keep_unfinished: bool) -> str:
+    """Why a trigger cannot have these options. Empty if it can."""
+    if keep_existing and keep_unfinished:
+        return "give keep_existing or keep_unfinished, not both; each keeps a waiting run"
+    if key is None and keep_unfinished:
+        return "keep_unfinished needs a key: the trigger's key=..., not the job's concurrency_key"
+    if key is None and keep_existing:
+        return "keep_existing needs a key"
+    return ""
 
 
 def to_key(key: object) -> str:

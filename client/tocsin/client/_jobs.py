@@ -27,7 +27,12 @@ from tocsin.client._later import later_request, pause_end
 from tocsin.client._names import to_name
 from tocsin.client._runs import RunCalls
 from tocsin.client._script_requests import settle
-from tocsin.client._trigger_stream import INPUT_SCHEMA, TIMERS_SCHEMA, Triggers
+from tocsin.client._trigger_stream import (
+    INPUT_SCHEMA,
+    KEEP_UNFINISHED_SCHEMA,
+    TIMERS_SCHEMA,
+    Triggers,
+)
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, is_timer, trigger_all
 from tocsin.errors import Conflict, InvalidArgument, SyncError
 from tocsin.schedule import Cron, Schedule
@@ -451,6 +456,7 @@ class JobCalls(RunCalls):
         only: Iterable[str | int] | None = None,
         key: str | None = None,
         keep_existing: bool = False,
+        keep_unfinished: bool = False,
     ) -> AsyncTriggeredRun:
         """Creates a run, even if the job is paused. Call `wait` on the result for its outcome.
 
@@ -476,6 +482,9 @@ class JobCalls(RunCalls):
                 and the job's current definition. It is returned with `replaced` set. Needs
                 release 0.5.0 on every node.
             keep_existing: Return such a run unchanged instead, with `kept` set.
+            keep_unfinished: If the key has a run that is waiting, running or retrying, return it
+                unchanged, with `kept` set. This call's time and input are then dropped. Needs
+                release 0.9.0 on every node.
 
         Raises:
             NotFound: The job does not exist.
@@ -497,7 +506,8 @@ class JobCalls(RunCalls):
             ConfigError: The process was forked after its parent had made a call.
             TypeError: An argument has the wrong type, such as a `payload` that is not bytes.
             ValueError: `at` has no time zone, `delay` is not a duration, both are given, `only`
-                is empty, or `key` is empty or too long.
+                is empty, `key` is empty or too long, or `keep_existing` or `keep_unfinished` is
+                given without `key` or with the other.
 
         Example:
             >>> run = client.trigger("report", payload=Job.json(region="eu"), request_id="order-7")
@@ -520,7 +530,7 @@ class JobCalls(RunCalls):
             put_input(request, params, args, env)
         if only is not None:
             request.only.extend(to_only(only))
-        put_key(request, key, keep_existing)
+        put_key(request, key, keep_existing=keep_existing, keep_unfinished=keep_unfinished)
         timed = request if at is None and delay is None else later_request(request, at, delay)
         if (field := newest_field(request, self._schema)) and not await self._has_schema(
             field.schema
@@ -566,7 +576,9 @@ class JobCalls(RunCalls):
                 )
         own_ids = {request_id_or_new(each.request_id) for each in wanted if each.request_id}
         # Check before the first batch, so that a refusal creates no run.
-        if any(map(is_timer, wanted)):
+        if any(each.keep_unfinished for each in wanted):
+            await self._require_schema(KEEP_UNFINISHED_SCHEMA, "the field keep_unfinished")
+        elif any(map(is_timer, wanted)):
             await self._require_schema(TIMERS_SCHEMA, "the time, key or only of a batched trigger")
         elif any(each.params or each.args or each.env for each in wanted):
             await self._require_schema(INPUT_SCHEMA, "the params, args or env of a trigger")

@@ -30,6 +30,7 @@ UNANSWERED_MAX = 4  # maximum messages in flight
 LARGE_BYTES = 256 * 1024  # a larger payload goes in a single call, which gives a clearer error
 INPUT_SCHEMA = 6  # an older leader would ignore the params, args or env of a trigger
 TIMERS_SCHEMA = 8  # an older leader would ignore the time, key or `only` of a batched trigger
+KEEP_UNFINISHED_SCHEMA = 12  # an older leader would replace the key's run, or add a second
 
 # The outcome of a trigger: its run, its failure, or None if it needs a single call.
 Outcome = run_pb2.Run | Failure | None

@@ -277,13 +277,18 @@ def batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.Tr
 def is_timer(trigger: Trigger) -> bool:
     """Whether a trigger has an option that a batch can carry only from `TIMERS_SCHEMA`."""
     options = trigger.at, trigger.delay, trigger.key, trigger.only
-    return options != (None, None, None, None) or trigger.keep_existing
+    return options != (None, None, None, None) or trigger.keep_existing or trigger.keep_unfinished
 
 
 def _options(trigger: Trigger) -> job_pb2.TriggerJobsRequest.Trigger:
     message = job_pb2.TriggerJobsRequest.Trigger()
     put_input(message, trigger.params, trigger.args, trigger.env)
-    put_key(message, trigger.key, trigger.keep_existing)
+    put_key(
+        message,
+        trigger.key,
+        keep_existing=trigger.keep_existing,
+        keep_unfinished=trigger.keep_unfinished,
+    )
     if trigger.at is not None or trigger.delay is not None:
         put_due(message, trigger.at, trigger.delay)
     if trigger.only is not None:

@@ -55,6 +55,7 @@ class Trigger:
         job: The job's name.
         payload: Replaces the job's payload for this run.
         params, args, env, at, delay, key, keep_existing, only: As in `Client.trigger`.
+        keep_unfinished: As in `Client.trigger`.
         request_id: As in `Client.trigger`. Default: the call's ID and this trigger's number.
     """
 
@@ -69,6 +70,7 @@ class Trigger:
     keep_existing: bool = False
     only: Sequence[str | int] | None = None
     request_id: str | None = None
+    keep_unfinished: bool = False
 
 
 @dataclass(frozen=True)

@@ -3335,6 +3335,7 @@ class TriggerJobRequest(_message.Message):
     ONLY_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
     KEEP_EXISTING_FIELD_NUMBER: _builtins.int
+    KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3358,6 +3359,11 @@ class TriggerJobRequest(_message.Message):
     """
     keep_existing: _builtins.bool
     """Return such a run unchanged, instead of replacing it. Needs `key`. Default: false."""
+    keep_unfinished: _builtins.bool
+    """If the key has a run that is waiting, running or retrying, return it unchanged and drop this
+    trigger's time and input. Needs `key` and command schema 12. Not with `keep_existing`.
+    Default: false.
+    """
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Values for the job's parameters, as text. With the defaults, at most 16 KiB as JSON."""
@@ -3393,10 +3399,11 @@ class TriggerJobRequest(_message.Message):
         only: _abc.Iterable[_builtins.str] | None = ...,
         key: _builtins.str | None = ...,
         keep_existing: _builtins.bool = ...,
+        keep_unfinished: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "key", b"key", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "env", b"env", "keep_existing", b"keep_existing", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -3489,6 +3496,7 @@ class TriggerJobLaterRequest(_message.Message):
     ONLY_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
     KEEP_EXISTING_FIELD_NUMBER: _builtins.int
+    KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3505,6 +3513,8 @@ class TriggerJobLaterRequest(_message.Message):
     """The timer to set or replace, as in `TriggerJobRequest`."""
     keep_existing: _builtins.bool
     """Leave the key's waiting run unchanged, as in `TriggerJobRequest`."""
+    keep_unfinished: _builtins.bool
+    """Return the key's unfinished run, as in `TriggerJobRequest`."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
         """The run is due at this time, or at once if it has passed."""
@@ -3548,10 +3558,11 @@ class TriggerJobLaterRequest(_message.Message):
         only: _abc.Iterable[_builtins.str] | None = ...,
         key: _builtins.str | None = ...,
         keep_existing: _builtins.bool = ...,
+        keep_unfinished: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -4547,6 +4558,7 @@ class TriggerJobsRequest(_message.Message):
         KEY_FIELD_NUMBER: _builtins.int
         KEEP_EXISTING_FIELD_NUMBER: _builtins.int
         RESTORED_FIELD_NUMBER: _builtins.int
+        KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -4565,6 +4577,8 @@ class TriggerJobsRequest(_message.Message):
         """The timer to set or replace, as in `TriggerJobRequest`."""
         keep_existing: _builtins.bool
         """Leave the key's waiting run unchanged, as in `TriggerJobRequest`."""
+        keep_unfinished: _builtins.bool
+        """Return the key's unfinished run, as in `TriggerJobRequest`."""
         @_builtins.property
         def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
             """Values for the job's parameters, as in `TriggerJobRequest`."""
@@ -4611,10 +4625,11 @@ class TriggerJobsRequest(_message.Message):
             key: _builtins.str | None = ...,
             keep_existing: _builtins.bool = ...,
             restored: Global___TriggerJobsRequest.RestoredTimer | None = ...,
+            keep_unfinished: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "restored", b"restored", "when", b"when"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
         _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015

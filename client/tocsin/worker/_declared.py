@@ -15,7 +15,7 @@ from inspect import Parameter
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
-from tocsin._convert.params import CallPayload, to_key
+from tocsin._convert.params import CallPayload, keep_problem, to_key
 from tocsin._signature import Parameters, is_declared
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
@@ -359,8 +359,9 @@ def _beyond_limits(request: Mapping[str, Any]) -> str:
     """Returns why every cluster, however configured, would refuse this trigger. Empty if none."""
     if not _REQUEST_ID.fullmatch(request_id_or_new(request.get("request_id"))):
         return "request_id must have 1 to 64 characters from A-Z a-z 0-9 _ -"
-    if request.get("keep_existing") and request.get("key") is None:
-        return "keep_existing needs a key"
+    keeps = {name: bool(request.get(name)) for name in ("keep_existing", "keep_unfinished")}
+    if problem := keep_problem(request.get("key"), **keeps):
+        return problem
     at, delay = request.get("at"), request.get("delay")
     if delay is not None:
         wait = later_request(job_pb2.TriggerJobRequest(), None, delay).delay.ToTimedelta()

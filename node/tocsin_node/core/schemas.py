@@ -281,6 +281,8 @@ RETRIED_PARTS = 12
 RETURNED_PERMITS = 12
 # The list of a failed or cancelled run counted as a payload, and so could refuse new work.
 UNCOUNTED_LISTS = 12
+# A trigger could not keep a run that had started.
+KEEPS_UNFINISHED = 12
 # An empty list of parts left no warning if its listing wrote to standard error.
 LISTING_WARNINGS = 12
 # A triggered run stored its defaults as if its trigger had given them, and no run recorded what had

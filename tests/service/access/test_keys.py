@@ -16,10 +16,13 @@ async def test_only_operators_see_keys(teams):
         await operator.error("TriggerJob", name="red/a", key="secret", args='{"a": 1}'),
     ):
         assert error.reason == "PERMISSION_DENIED"
-    for fields in {"key": ""}, {"key": "k" * 257}, {"keep_existing": True}:
+    both = {"key": "k", "keep_existing": True, "keep_unfinished": True}
+    keyless = {"keep_existing": True}, {"keep_unfinished": True}
+    for fields in {"key": ""}, {"key": "k" * 257}, *keyless, both:
         assert (
             await operator.error("TriggerJob", name="red/a", **fields)
         ).reason == "FIELD_INVALID"
+    assert await operator.trigger("red/a", key="secret", keep_unfinished=True) == name
     await operator.call("CancelByKey", name="red/a", keys=["secret"])
     log = str(await teams.root.call("ListAccessEvents"))
     assert (log.count(name), "secret" in log) == (2, False)

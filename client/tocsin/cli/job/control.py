@@ -30,6 +30,7 @@ from tocsin.client import Client
 from tocsin.errors import TocsinError
 from tocsin.types import (
     Run,
+    RunState,
 )
 
 
@@ -94,6 +95,11 @@ def needed_by(client: Client, name: str) -> list[str]:
     "--keep-existing", is_flag=True, help="Leave the key's waiting run unchanged, if it has one."
 )
 @click.option(
+    "--keep-unfinished",
+    is_flag=True,
+    help="Create no run if the key has one that is waiting, running or retrying.",
+)
+@click.option(
     "--request-id",
     metavar="ID",
     help="Unique id that names the run and makes this request safe to repeat.  [default: "
@@ -127,6 +133,7 @@ def trigger(
     delay: timedelta | None,
     key: str | None,
     keep_existing: bool,
+    keep_unfinished: bool,
     request_id: str | None,
     wait: bool,
     wait_timeout: timedelta | None,
@@ -148,6 +155,10 @@ def trigger(
         raise click.UsageError("--wait-timeout needs --wait")
     if keep_existing and key is None:
         raise click.UsageError("--keep-existing needs --key")
+    if keep_unfinished and key is None:
+        raise click.UsageError("--keep-unfinished needs --key")
+    if keep_existing and keep_unfinished:
+        raise click.UsageError("give --keep-existing or --keep-unfinished, not both")
     if at is not None and delay is not None:
         raise click.UsageError("give --at or --delay, not both")
     at, delay = _due_time.time_or_delay(at, delay)
@@ -176,12 +187,15 @@ def trigger(
                 only=only or None,
                 key=key,
                 keep_existing=keep_existing,
+                keep_unfinished=keep_unfinished,
             )
         if run.repeated:
             _output.note(
                 f"warning: this repeats request {request_id}, so no run was created; its run is "
                 f"{run.state}. For a new run, use another --request-id"
             )
+        elif run.kept and keep_unfinished:
+            _output.note(f"kept the unfinished run of this key, which is {run.state}")
         elif run.replaced or run.kept:
             _output.note(f"{'kept' if run.kept else 'replaced'} the waiting run of this key")
             if run.replaced and payload is None and not (params or args or env):
@@ -189,10 +203,13 @@ def trigger(
                     "note: any input that it had is replaced by the job's own; to change only "
                     "the time, use tocsin run reschedule JOB --key KEY"
                 )
-        if run.children and (run.children.count or run.children.listing) and not only:
+        has_parts = run.children and (run.children.count or run.children.listing)
+        if has_parts and not (only or run.kept):
             _output.note(f"note: {_advice.trigger_repeats_parts(run.job)}")
         _due_time.warn_if_past(at, run)
-        if run.due_time and not run.end_time and (run.kept or at is not None or delay is not None):
+        is_timer = at is not None or delay is not None
+        shows_due_time = run.state is RunState.PENDING if run.kept else is_timer
+        if run.due_time and not run.end_time and shows_due_time:
             _output.note(f"due at {shown_instant(run.due_time)}")
         if needed := ", ".join(needed_by(client, run.job)):
             _output.note(

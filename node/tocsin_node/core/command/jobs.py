@@ -140,6 +140,12 @@ class TriggerJob(Command, frozen=True, tag=7):
     # These two record which of the input the trigger gave, as in `Origin`.
     has_own_params: Annotated[bool, Since(12)] = False
     own_env: Annotated[tuple[str, ...], Since(12)] = ()
+    keep_unfinished: Annotated[bool, Since(12)] = False  # keep any unfinished run of the key
+
+    @property
+    def may_keep(self) -> bool:
+        """Whether the trigger returns a run of its key unchanged, instead of replacing it."""
+        return self.keep_existing or self.keep_unfinished
 
 
 class CancelKey(Command, frozen=True, tag=211):

@@ -70,7 +70,7 @@ def _targets(state: State, command: commands.Command, value: Any) -> Iterable[st
     """Names what an applied command changed. Never includes a payload."""
     if isinstance(command, commands.TriggerJob):
         own = manual_run_name(command.name, command.request.id)
-        is_kept = command.keep_existing and value.name != own
+        is_kept = command.may_keep and value.name != own
         return [] if is_kept else [value.name]
     if isinstance(command, commands.UpdateRuns | commands.ReconcileRuns):
         # One event for the whole request, because a million would evict all others.
