@@ -164,6 +164,19 @@ def test_future_timers_return_once_and_give_way_to_newer_ones(site, tmp_path):
     assert client.get_by_key(job, "same").due_time == at(6)
 
 
+def test_a_timer_returns_with_its_own_values_and_the_defaults_of_the_saved_job(site, tmp_path):
+    client, job = site.client, "alpha/remind"
+    site.job(job, params=[Param(name, "INTEGER", default=1) for name in ("own", "edited", "lost")])
+    client.trigger(job, at=at(5), key="timer", params={"own": 1})
+    edited = [Param(name, "INTEGER", default=2) for name in ("own", "edited")]
+    client.update_job(job, params=[*edited, Param("lost", "INTEGER")])
+    restore = back_up(site, tmp_path)
+    delete_all(site)
+    site(restore)
+    site(f"{restore} --timers")
+    assert client.get_by_key(job, "timer").params == {"own": "1", "edited": "2", "lost": "1"}
+
+
 def test_an_application_still_owns_its_jobs(site, tmp_path):
     worker = Worker(app="shop")
     worker.job(name="alpha/tidy", every="1d")(tidy)

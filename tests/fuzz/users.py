@@ -207,7 +207,8 @@ def reconcile_runs(s):
         key = s.key()
         for _ in range(2):
             names = s.some((name for name, run in s.state.runs.items() if run.job == job), 12)
-            s.apply(c.ReconcileRuns(key, job, tuple(names), s.chance(0.3), hold=s.chance(0.1)))
+            command = c.ReconcileRuns(key, job, tuple(names), s.chance(0.3), hold=s.chance(0.1))
+            s.apply(_with_unwanted(s, command))
 
 
 def update_runs(s):
@@ -221,7 +222,14 @@ def update_runs(s):
         key = s.key()
         for _ in range(2):
             names = s.some((name for name, run in s.state.runs.items() if run.job == job), 12)
-            s.apply(c.UpdateRuns(key, job, tuple(names), last=s.chance(0.3)))
+            s.apply(_with_unwanted(s, c.UpdateRuns(key, job, tuple(names), last=s.chance(0.3))))
+
+
+def _with_unwanted(s, command):
+    job = s.state.job(command.name)
+    if job is None or s.state.schema < schemas.DECIDES_AGAIN:
+        return command
+    return replace(command, unwanted=command.names[1::4], version=job.version)
 
 
 def change_runs(s):
@@ -304,7 +312,7 @@ def repair_undone(s):
     if (job := s.some_job()) and s.state.schema >= c.RepairRuns.schema:
         names, unfinished = _listed_runs(s, job)
         stuck = tuple((name, s.state.runs[name].hand_retry_count) for name in unfinished)
-        s.apply(c.RepairRuns(s.key(), job.name, names, stuck))
+        s.apply(c.RepairRuns(s.key(), job.name, names[::2], stuck, relisted=names))
 
 
 def dismiss_runs(s):

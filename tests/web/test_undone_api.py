@@ -127,6 +127,15 @@ async def test_each_team_finishes_its_own_list(site):
         team.assert_done_once(*charged, ("report", 1, ""), ("report", 2, ""))
 
 
+async def test_a_repair_lists_the_parts_again_on_request(site):
+    red = await with_failed_customers(site, "red")
+    plan = (await red.post("RepairUndone", parent="red", relist=True))["plan"]
+    assert [step["action"] for step in plan["steps"]] == ["relist"] * 2
+    await red.until_done(("report", 1, ""), ("report", 2, ""))
+    charged = [("bill", day, name) for day in (1, 2) for name in CUSTOMERS]
+    red.assert_done_once(*charged, ("report", 1, ""), ("report", 2, ""))
+
+
 async def test_another_team_and_a_viewer_are_refused(site):
     red, blue = [await with_failed_customers(site, name) for name in ("red", "blue")]
     viewer = await site.teams.user("viewer:red", "viewer:blue")
