@@ -120,6 +120,10 @@ def _set_fields(message: Message) -> Iterator[NewerField]:
             yield NewerField(*key)
     if getattr(message, "overlap_policy", None) == job_pb2.OVERLAP_POLICY_PER_KEY:
         yield NewerField(9, "overlap per_key")
+    if getattr(message, "overlap_policy", None) == job_pb2.OVERLAP_POLICY_IN_ORDER:
+        yield NewerField(12, "overlap in_order")
+    if isinstance(message, job_pb2.Job) and "{{" in message.concurrency_key:
+        yield NewerField(12, "a placeholder in concurrency_key")
     if isinstance(message, job_pb2.Job) and _parts.LISTING in message.parts.names:
         yield NewerField(_parts.SCHEMA, "listed parts")
     if isinstance(message, job_pb2.Notify) and run_pb2.EVENT_KIND_SUCCEEDED in message.events:

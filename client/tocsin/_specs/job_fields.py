@@ -410,7 +410,9 @@ ATTRIBUTE_FIELDS = (
         "overlap",
         Choice(OverlapPolicy),
         "Policy for an occurrence that comes due while a run is active. With per_key, each "
-        "trigger key runs only its newest input, and drops earlier ones that still wait.",
+        "trigger key runs only its newest input, and drops earlier ones that still wait. With "
+        "in_order, the runs of each concurrency key go one at a time, oldest first; that is the "
+        "default if the key ends in a parameter.",
         attribute="overlap_policy",
         default="queue_one",
     ),
@@ -557,14 +559,15 @@ ATTRIBUTE_FIELDS = (
     Field(
         "max_concurrent",
         Number(1, 1_000_000),
-        "Maximum concurrent runs of this job; use with --overlap allow or per_key.",
+        "Maximum concurrent runs of this job; use with --overlap allow, per_key or in_order.",
         attribute="max_concurrent_runs",
         default="no limit",
     ),
     Field(
         "concurrency_key",
         Text("KEY"),
-        "Share a concurrency limit with the jobs in this namespace that use KEY.",
+        "Share a concurrency limit with the jobs in this namespace that use KEY. End it in "
+        "{{param.NAME}} or {{part}} for a limit on each value.",
         attribute="concurrency_key",
     ),
     Field(

@@ -68,7 +68,8 @@ def _warnings(preview: Callable[[Schedule], Preview], jobs: Iterable[Job]) -> li
 
 def _policy_warnings(job: Job) -> list[str]:
     """A job with needs always has one of the two overlap policies."""
-    separate = job.overlap_policy in (OverlapPolicy.QUEUE_ALL, OverlapPolicy.ALLOW)
+    separating = OverlapPolicy.QUEUE_ALL, OverlapPolicy.ALLOW, OverlapPolicy.IN_ORDER
+    separate = job.overlap_policy in separating
     if job.misfire_policy is not MisfirePolicy.ALL or separate or job.needs:
         return []
     return [

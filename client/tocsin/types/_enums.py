@@ -9,7 +9,8 @@ class OverlapPolicy(enum.StrEnum):
     """What happens to an occurrence while an earlier run of the job is unfinished.
 
     Attributes:
-        DEFAULT: Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE.
+        DEFAULT: Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE. A job whose
+            concurrency key ends in a parameter gets IN_ORDER, or ALLOW if its limit is above 1.
         SKIP: Record the occurrence as skipped.
         QUEUE_ONE: Keep one pending run, which also covers any later occurrences.
         QUEUE_ALL: Queue a run for each occurrence. Once 100 are pending, the last covers the rest.
@@ -17,6 +18,8 @@ class OverlapPolicy(enum.StrEnum):
         ALLOW: Let runs execute concurrently.
         PER_KEY: Run only the newest input of each trigger key, one run at a time. Different
             keys run concurrently. Runs without a key take turns, as under QUEUE_ALL.
+        IN_ORDER: Start only the earliest unfinished run of each concurrency key, which must end
+            in `{{param.NAME}}`. Different keys run concurrently.
     """
 
     DEFAULT = "DEFAULT"
@@ -26,6 +29,7 @@ class OverlapPolicy(enum.StrEnum):
     CANCEL_RUNNING = "CANCEL_RUNNING"
     ALLOW = "ALLOW"
     PER_KEY = "PER_KEY"
+    IN_ORDER = "IN_ORDER"
 
 
 class MisfirePolicy(enum.StrEnum):

@@ -31,7 +31,9 @@ class _OverlapPolicy:
 class _OverlapPolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OverlapPolicy.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     OVERLAP_POLICY_UNSPECIFIED: _OverlapPolicy.ValueType  # 0
-    """Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE."""
+    """Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE. A job whose concurrency key
+    ends in a parameter gets IN_ORDER instead, or ALLOW if its limit is above 1.
+    """
     OVERLAP_POLICY_SKIP: _OverlapPolicy.ValueType  # 1
     """Record the occurrence as skipped."""
     OVERLAP_POLICY_QUEUE_ONE: _OverlapPolicy.ValueType  # 2
@@ -47,12 +49,19 @@ class _OverlapPolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Overlap
     and earlier runs get no further attempt. Different keys run concurrently. Runs without a key
     take turns, as under QUEUE_ALL. Not with `parts`, `each_host` or `needs`.
     """
+    OVERLAP_POLICY_IN_ORDER: _OverlapPolicy.ValueType  # 7
+    """Start only the earliest unfinished run of each concurrency key, which must end in
+    `{{param.NAME}}`. Different keys run concurrently. Occurrences wait as under QUEUE_ALL. Not with
+    `parts`, `each_host` or `needs`. Needs command schema 12.
+    """
 
 class OverlapPolicy(_OverlapPolicy, metaclass=_OverlapPolicyEnumTypeWrapper):
     """What happens to an occurrence while an earlier run of the job is unfinished."""
 
 OVERLAP_POLICY_UNSPECIFIED: OverlapPolicy.ValueType  # 0
-"""Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE."""
+"""Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE. A job whose concurrency key
+ends in a parameter gets IN_ORDER instead, or ALLOW if its limit is above 1.
+"""
 OVERLAP_POLICY_SKIP: OverlapPolicy.ValueType  # 1
 """Record the occurrence as skipped."""
 OVERLAP_POLICY_QUEUE_ONE: OverlapPolicy.ValueType  # 2
@@ -67,6 +76,11 @@ OVERLAP_POLICY_PER_KEY: OverlapPolicy.ValueType  # 6
 """Run only the newest input of each trigger key, one run at a time. It replaces a waiting input,
 and earlier runs get no further attempt. Different keys run concurrently. Runs without a key
 take turns, as under QUEUE_ALL. Not with `parts`, `each_host` or `needs`.
+"""
+OVERLAP_POLICY_IN_ORDER: OverlapPolicy.ValueType  # 7
+"""Start only the earliest unfinished run of each concurrency key, which must end in
+`{{param.NAME}}`. Different keys run concurrently. Occurrences wait as under QUEUE_ALL. Not with
+`parts`, `each_host` or `needs`. Needs command schema 12.
 """
 Global___OverlapPolicy: _TypeAlias = OverlapPolicy  # noqa: Y015
 
@@ -500,7 +514,8 @@ class Job(_message.Message):
     """
     concurrency_key: _builtins.str
     """Jobs in a namespace that have the same key share the limit `max_concurrent_per_key`. Matches
-    `[A-Za-z0-9._:-]{1,63}`. Default: none.
+    `[A-Za-z0-9._:-]{1,63}`. From command schema 12, `{{param.NAME}}` or `{{part}}` may follow, which
+    makes one key for each value of a string or integer parameter, or for each part. Default: none.
     """
     max_concurrent_per_key: _builtins.int
     """The most runs with this concurrency key that can be leased at once, 1 to 1,000,000. If jobs

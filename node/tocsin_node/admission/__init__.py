@@ -39,13 +39,13 @@ from tocsin_node.admission.fields import (
     time_ms,
 )
 from tocsin_node.admission.jobs import (
-    CONCURRENCY_KEY,
     CONCURRENT_MAX,
     exclusions,
     job_spec,
     on_excluded,
     schedules,
 )
+from tocsin_node.admission.keys import CONCURRENCY_KEY
 
 __all__ = [
     "CANCEL_NAMES_MAX",

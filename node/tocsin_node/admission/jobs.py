@@ -32,6 +32,7 @@ from tocsin_node.admission.fields import (
     payload,
     time_ms,
 )
+from tocsin_node.admission.keys import check_key, implied_overlap
 from tocsin_node.admission.needs import with_needs
 from tocsin_node.config import Config
 from tocsin_node.core.access import ADMIN_NAMESPACE
@@ -79,7 +80,6 @@ PERMILLE = 1_000
 _WATCH_ALL = "as an admin, use --all-namespaces (notify_all_namespaces in a job file)"
 CACHED_BYTES_MAX = 8_192  # of a cached definition; unknown fields can make one large
 CACHED_MAX = 5_000  # policies, and schedule lists, in a `SpecReader`
-CONCURRENCY_KEY = re.compile(r"[A-Za-z0-9._:-]{1,63}")
 CONTENT_TYPE = re.compile(r"[!-~]+(?: [!-~]+)*")
 
 _OVERLAP = from_proto(Overlap, job_pb2.OverlapPolicy)
@@ -143,7 +143,7 @@ def job_spec(
             job.overlap_policy,
             job_pb2.OverlapPolicy.DESCRIPTOR,
             _OVERLAP,
-            Overlap.ALLOW if job.HasField("notify") else Overlap(config.scheduler.overlap),
+            _default_overlap(job, config),
             f"{field}.overlap_policy",
             faults=faults,
         ),
@@ -201,12 +201,13 @@ def job_spec(
         max_concurrent_runs=_concurrent(
             job.max_concurrent_runs, f"{field}.max_concurrent_runs", faults
         ),
-        concurrency_key=_concurrency_key(job.concurrency_key, f"{field}.concurrency_key", faults),
+        concurrency_key=job.concurrency_key,
         max_concurrent_per_key=_per_key(job, f"{field}.max_concurrent_per_key", faults),
         notify=_notify(job, field, faults),
         description=_description(job.description, f"{field}.description", faults),
     )
     check_listing(spec, job.payload, f"{field}.parts", faults)
+    check_key(spec, field, faults)
     return with_needs(spec, job, field, faults)
 
 
@@ -505,16 +506,16 @@ def _start_deadline(job: job_pb2.Job, field: str, faults: Violations) -> int | N
     )
 
 
+def _default_overlap(job: job_pb2.Job, config: Config) -> Overlap:
+    if job.HasField("notify"):
+        return Overlap.ALLOW
+    return implied_overlap(job) or Overlap(config.scheduler.overlap)
+
+
 def _concurrent(value: int, field: str, faults: Violations) -> int:
     if not 0 <= value <= CONCURRENT_MAX:
         faults.expected(field, value, f"1 to {CONCURRENT_MAX}, or 0 for no limit")
     return value
-
-
-def _concurrency_key(text: str, field: str, faults: Violations) -> str:
-    if text and not CONCURRENCY_KEY.fullmatch(text):
-        faults.expected(field, text, "1 to 63 of A-Z a-z 0-9 . _ : -, or nothing")
-    return text
 
 
 def _per_key(job: job_pb2.Job, field: str, faults: Violations) -> int:

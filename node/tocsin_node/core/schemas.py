@@ -288,3 +288,6 @@ LISTING_WARNINGS = 12
 # A triggered run stored its defaults as if its trigger had given them, and no run recorded what had
 # decided it. A run that took the current definition therefore kept the old one's decisions.
 DECIDES_AGAIN = 12
+# A concurrency key had no placeholder, there was no overlap policy `in_order`, and the triggers of
+# one log entry had no stored order.
+KEYS_BY_VALUE = 12

@@ -74,11 +74,12 @@ def create(
     if definition.notify is not None:
         definition = with_owner(definition, USER)
     dry_run: bool = options["dry_run"]
-    overlaps = definition.overlap_policy in (OverlapPolicy.ALLOW, OverlapPolicy.PER_KEY)
+    concurrent = OverlapPolicy.ALLOW, OverlapPolicy.PER_KEY, OverlapPolicy.IN_ORDER
+    overlaps = definition.overlap_policy in concurrent or "{{param." in definition.concurrency_key
     if definition.max_concurrent_runs > 1 and not overlaps:
         _output.note(
             f"warning: --max-concurrent {definition.max_concurrent_runs} has no effect "
-            "without --overlap allow or per_key: the job runs one run at a time"
+            "without --overlap allow, per_key or in_order: the job runs one run at a time"
         )
     with settings.client() as client:
         definition = Upstreams(client, _warn).of_job(definition)

@@ -283,6 +283,8 @@ def definition_schema(spec: JobSpec) -> int:
 
     Under a lower schema, a member with an older release would ignore the definition's newer fields.
     """
+    if "{{" in spec.concurrency_key:  # `in_order` needs such a key.
+        return max(required_schema(spec), schemas.KEYS_BY_VALUE)
     if spec.is_listed:
         return max(required_schema(spec), schemas.LISTED_PARTS)
     if spec.overlap is Overlap.PER_KEY:

@@ -35,9 +35,11 @@ class Overlap(enum.StrEnum):
     CANCEL_RUNNING = "cancel_running"
     ALLOW = "allow"
     PER_KEY = "per_key"  # needs schema 9; see rules/by_request/turns.py
+    IN_ORDER = "in_order"  # needs schema 12; see rules/policies/order.py
 
 
-CONCURRENT = Overlap.ALLOW, Overlap.PER_KEY  # the policies that let a job have several active runs
+# The policies that let a job have several active runs.
+CONCURRENT = Overlap.ALLOW, Overlap.PER_KEY, Overlap.IN_ORDER
 
 
 class Misfire(enum.StrEnum):
@@ -109,7 +111,7 @@ class JobSpec(Record, frozen=True):
     start_deadline_ms: int | None = None  # how long after its due time a run may still start
     max_runs: int = 0  # limit on `Job.run_count`; 0: none
     max_concurrent_runs: int = 0  # 0: any number
-    concurrency_key: str = ""  # shared by jobs of one namespace
+    concurrency_key: str = ""  # shared by jobs of one namespace; see store/counters.py
     max_concurrent_per_key: int = 0
     after: tuple[After, ...] = ()  # upstream jobs whose ended runs start this one
     must_succeed_within_ms: int = 0  # raise an alert after this long without a success; 0: never

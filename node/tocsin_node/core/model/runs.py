@@ -166,6 +166,8 @@ class Origin(Record, frozen=True):
     # The variables in a command's `payload` that the trigger gave, if the rest is the job's.
     own_env: Annotated[tuple[str, ...], Since(12)] = ()
     upstream_end: Annotated[RunState | None, Since(12)] = None  # how `upstream` ended, if known
+    # For a trigger of a job with parameters, its place in the log; see store/lines.py.
+    position: Annotated[int, Since(12)] = 0
 
     @property
     def input_bytes(self) -> int:

@@ -248,6 +248,8 @@ def _load_runs(state: State, rows: _Runs) -> None:
                 state.families.orphans[child.parent] = None
         if run.state not in FINAL_STATES:
             ENTER[run.stage.state](state, own, run)
+            if run.template.concurrency_key:
+                state.lines.put(run)
 
 
 def _load_requests(state: State, rows: _Requests) -> None:

@@ -6,11 +6,18 @@ Counters are derived from the runs and are not replicated. A job's leases are co
 
 from __future__ import annotations
 
+import contextlib
+import json
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from hashlib import blake2b
 
-from tocsin_node.core.model import JobSpec, Scope, ScopeKind, ScopeLimits, namespace_of
+from tocsin_node.core.model import JobSpec, Run, Scope, ScopeKind, ScopeLimits, namespace_of
+
+PLACEHOLDER = "{{"
+PARAM_PLACEHOLDER = "{{param."
+PART_PLACEHOLDER = "{{part}}"
 
 
 @dataclass(slots=True, eq=False)
@@ -91,11 +98,38 @@ class LeaseCounters(dict[str, LeaseCounter]):
 
 
 def key_scope(job: str, spec: JobSpec) -> Scope | None:
-    """The scope of a job definition's concurrency key; None if it has no key."""
+    """The scope under which a definition declares its key's limit; None if it has no key."""
     if not spec.concurrency_key:
         return None
     return ScopeKind.KEY, key_name(job, spec)
 
 
 def key_name(job: str, spec: JobSpec) -> str:
-    return f"{namespace_of(job)}/{spec.concurrency_key}"
+    """The name of a definition's key. Keys with a placeholder are named after their prefix."""
+    prefix, braces, _ = spec.concurrency_key.partition(PLACEHOLDER)
+    return f"{namespace_of(job)}/{prefix}{braces}"
+
+
+def key_of(run: Run) -> str:
+    """The name of a run's concurrency key: `key_name`, and a digest of any placeholder's value.
+
+    A digest is short, shows viewers no value, and lacks the characters that waiting_keys.py needs.
+    """
+    spec = run.template
+    name = key_name(run.job, spec)
+    if not name.endswith(PLACEHOLDER):
+        return name
+    param = spec.concurrency_key.partition(PARAM_PLACEHOLDER)[2].removesuffix("}}")
+    value = _text_of(run, param) if param else run.part_name
+    return name + blake2b(value.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+
+
+def _text_of(run: Run, name: str) -> str:
+    """A parameter's value. It may have been stored under a definition that gave it another type."""
+    declared = next(param for param in run.template.params if param.name == name)
+    value = json.loads(run.origin.params or b"{}").get(name, declared.default)
+    text = value if isinstance(value, str) else json.dumps(value)
+    if declared.type == "INTEGER":
+        with contextlib.suppress(ValueError):
+            return str(int(text))
+    return text

@@ -42,6 +42,7 @@ from tocsin_node.core.store.extras import Extras
 from tocsin_node.core.store.failed_runs import FailedRuns
 from tocsin_node.core.store.keyed import KeyedRuns
 from tocsin_node.core.store.large_dict import keep_hashes
+from tocsin_node.core.store.lines import Lines
 from tocsin_node.core.store.links import Links
 from tocsin_node.core.store.moves import Moves
 from tocsin_node.core.store.pauses_and_deadlines import EndTimes
@@ -66,9 +67,11 @@ class FeatureState:
         "clocks_start_time_ms", "counters",
         "deadlines", "deleted_schedules",
         "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
-        "entry_events", "extras", "failed", "failed_count", "failed_runs", "failing", "families",
+        "entry_events", "entry_triggers", "extras", "failed", "failed_count", "failed_runs",
+        "failing", "families", "freed_keys",
         "gates", "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed",
-        "last_edits", "last_runs", "limits", "links", "moves", "namespace_leases", "needed_by",
+        "last_edits", "last_runs", "limits", "lines", "links", "moves", "namespace_leases",
+        "needed_by",
         "outages", "owed", "pause_times", "pauses", "queue_leases", "relay", "removed", "reported",
         "reruns", "restored", "retention", "roster", "run_drops_left", "sharding", "snoozed_count",
         "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "undelivered",
@@ -173,6 +176,11 @@ class FeatureState:
         # For each concurrency key, how many jobs declare each value of `max_concurrent_per_key`.
         # The leased runs in `strays` are counted too.
         self.key_limits: dict[Scope, Counter[int]] = {}
+        self.freed_keys: list[
+            Scope
+        ] = []  # the concurrency keys of the leases that this entry ended
+        self.lines = Lines()
+        self.entry_triggers = 0  # how many triggers of this entry have been given a position
         # The log index of the newest grant that was made under a concurrency limit of one, in any
         # scope. resources/limits.py uses it to refuse a second grant in the same entry and scope.
         self.alone_index = 0

@@ -15,12 +15,13 @@ from tocsin_node.core.model import (
     Disposal,
     Dropped,
     Extra,
+    Overlap,
     Run,
     RunState,
 )
 from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.baselines import keep_baseline
-from tocsin_node.core.store.counters import key_name
+from tocsin_node.core.store.counters import key_of
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.failed_runs import is_listed
 from tocsin_node.core.store.history import leave_version
@@ -37,6 +38,7 @@ _BACKFILL = Cause.BACKFILL  # a global is faster than an enum attribute
 _TRIGGER = Cause.TRIGGER
 _SUCCEEDED = RunState.SUCCEEDED
 _FAILED = RunState.FAILED
+_IN_ORDER = Overlap.IN_ORDER
 
 
 def put_run(state: State, run: Run) -> None:
@@ -59,6 +61,8 @@ def put_run(state: State, run: Run) -> None:
     elif run.origin.event:
         state.successes.put(run)
         state.undelivered.put(run)
+    if before is not None and _IN_ORDER in (before.template.overlap, run.template.overlap):
+        state.lines.put(run)
     if before is None:
         own.runs = added(own.runs, name)
         if run.origin.cause is _TRIGGER and not len(state.waiting) % STAGGER_EVERY and own.pending:
@@ -280,6 +284,8 @@ def remove_run(state: State, name: str) -> Run:
         state.undelivered.remove(run)
     if run.stage.hand_retry_count:
         state.failed_runs.remove_retried(run)
+    if not run.stage.end_index:
+        state.lines.remove(name)
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
     state.usage.remove_run(own.namespace, run)
@@ -326,6 +332,8 @@ def enter_pending(state: State, own: RunIndex, run: Run) -> None:
     if run.origin.event:
         state.usage.deliveries.add(own.namespace.scope[1], 1)
     own.pending = added(own.pending, name) if own.pending else alone
+    if run.template.overlap is _IN_ORDER:
+        state.lines.put(run)
     origin = run.origin
     if origin.cause is not _TRIGGER:
         own.untriggered = added(own.untriggered, name) if own.untriggered else alone
@@ -384,7 +392,7 @@ def enter_leased(state: State, own: RunIndex, run: Run) -> None:
         queue.deliveries += 1
         namespace.deliveries += 1
     if spec.concurrency_key:
-        key = state.key_leases[key_name(run.job, spec)]
+        key = state.key_leases[key_of(run)]
         key.leased += 1
         key.granted_index = token
         index_stray(state, run)
@@ -403,7 +411,9 @@ def leave_leased(state: State, own: RunIndex, run: Run) -> None:
         state.queue_leases[spec.queue].deliveries -= 1
         own.namespace.deliveries -= 1
     if spec.concurrency_key:
-        state.key_leases[key_name(run.job, spec)].leased -= 1
+        key = state.key_leases[key_of(run)]
+        key.leased -= 1
+        state.freed_keys.append(key.scope)
         unindex_stray(state, name)
 
 
@@ -473,6 +483,8 @@ def enter_done(state: State, own: RunIndex, run: Run) -> None:
     if counter.has_spared and own.done:
         _release(state, own, next(reversed(own.done)))
     own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
+    if run.template.overlap is _IN_ORDER:
+        state.lines.remove(run.name)
     if run.origin.key_state:  # A success is not stored through `put_run`.
         state.keyed.put(run)
     elif run.origin.event:

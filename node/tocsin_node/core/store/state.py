@@ -275,6 +275,7 @@ class State(FeatureState):
         self.families.ended.clear()
         self.fences.begin_entry()
         self.entry_events, self.beginnings, self.has_edits = 0, {}, False
+        self.entry_triggers, self.freed_keys, self.lines.shortened = 0, [], {}
         for counters in self.counters.values():
             counters.remove_unused()
 

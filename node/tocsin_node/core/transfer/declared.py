@@ -46,6 +46,7 @@ SECTIONS = {
     "fences": MOVED,
     "finished": MOVED,
     # Namespace limits move. Queue limits are copied, and only their token bucket's level moves.
+    "freed_keys": LOCAL,
     "gates": MOVED,
     "halts": MOVED,
     # The hosts of the moved jobs' queues are sent, and the source keeps them too. The home shard's
@@ -146,6 +147,7 @@ FIELDS = {
     "edits": LOCAL,
     "ended": LOCAL,
     "entry_events": LOCAL,
+    "entry_triggers": LOCAL,
     "extras": DERIVED,
     "failed": DERIVED,
     "failed_count": DERIVED,
@@ -169,6 +171,7 @@ FIELDS = {
     "leases": DERIVED,
     "ledger": MOVED,
     "limits": LOCAL,
+    "lines": DERIVED,
     "links": DERIVED,
     "loaded_templates": LOCAL,
     "moves.arrival": LOCAL,

@@ -75,10 +75,12 @@ class Place(enum.Enum):
     DELAYED = enum.auto()  # may not start before a known time
     BLOCKED = enum.auto()  # held back by a rule, such as its job's or concurrency key's limit
     GRANTING = enum.auto()  # its grant has been proposed
+    BEHIND = enum.auto()  # not first in its key's line; it is in no heap
     NOWHERE = enum.auto()
 
 
-READY, DELAYED, BLOCKED, GRANTING, NOWHERE = Place  # globals are faster than enum attributes
+# Globals are faster than enum attributes.
+READY, DELAYED, BLOCKED, GRANTING, BEHIND, NOWHERE = Place
 
 
 def sequence_number(origin: Origin, number: int) -> int:
@@ -113,6 +115,9 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     features: Features = ()  # the features that a worker needs to take the run
     place: Place = NOWHERE
     is_alert: bool = False
+    key: Scope | None = None  # the run's concurrency key
+    # The first value of `due_time_ms`, for a run of a key with a placeholder. See `_unblock`.
+    key_due_ms: int = 0
 
     def rank(self) -> int:
         """The sort key across priorities: the due time, made earlier for a higher priority."""

@@ -5,6 +5,7 @@ of a real scope, and differs from all others of that kind by its shape:
 
     QUEUE   queue                    a real queue
             /polled                  starts with a slash
+            /in-line
             namespace/               ends with a slash
             namespace/queue          two parts
             namespace//earlier       three parts, of which the second is empty
@@ -25,10 +26,11 @@ from __future__ import annotations
 
 import functools
 
-from tocsin_node.core.model import CHILD_MARK, JobSpec, Run, Scope, ScopeKind, namespace_of
+from tocsin_node.core.model import CHILD_MARK, Run, Scope, ScopeKind, namespace_of
 
 _QUEUE, _KEY = ScopeKind.QUEUE, ScopeKind.KEY
 POLLED: Scope = _QUEUE, "/polled"  # the leader tests these runs again every 2 seconds
+IN_LINE: Scope = _QUEUE, "/in-line"  # these runs are not filed until they are first in their line
 
 
 def move_scope(namespace: str) -> Scope:
@@ -49,10 +51,6 @@ def withheld_scope(run: Run) -> Scope:
 def hold_scope(job: str) -> Scope:
     """Where held runs wait, so that a run triggered during the hold is not queued behind them."""
     return _QUEUE, f"{job}/hold"
-
-
-def key_scope(namespace: str, spec: JobSpec) -> Scope:
-    return _KEY, f"{namespace}/{spec.concurrency_key}"
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -1,0 +1,35 @@
+"""The overlap policy `in_order`: only the earliest unfinished run of a concurrency key may start.
+
+The key's limit of one does the rest. It keeps a run that joins at the front, such as one that is
+retried by hand, from starting during another's attempt.
+"""
+
+from __future__ import annotations
+
+from tocsin_node.core.model import Run
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.store.state import State
+
+
+def first(state: State, key: str) -> str | None:
+    """The run whose turn it is. An earlier team's runs may never start, so they have no turn."""
+    for name in state.lines.runs(key):
+        if not (state.access.offboarded and offboarding.is_withheld(state, state.runs[name])):
+            return name
+    return None
+
+
+def waits_for(state: State, run: Run) -> str | None:
+    """The first run of the line that a run is in, unless that is the run itself."""
+    if (key := state.lines.key(run.name)) is None:
+        return None
+    name = first(state, key)
+    return None if name == run.name else name
+
+
+def is_behind(state: State, run: Run) -> bool:
+    return waits_for(state, run) is not None
+
+
+def reason(state: State, run: Run) -> str:
+    return f"waits for run {waits_for(state, run)} to end; runs of one concurrency key go in order"

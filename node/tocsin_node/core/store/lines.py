@@ -1,0 +1,91 @@
+"""Sorts the unfinished runs with `overlap: in_order` into one line for each concurrency key.
+
+The lines are derived from the runs. See rules/policies/order.py for their use.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterator
+from itertools import chain
+from operator import itemgetter
+
+from tocsin_node.core.model import Overlap, Run
+from tocsin_node.core.store.counters import key_of
+
+# A line is stored in lists of up to twice this size, so that a change shifts only a short list.
+CHUNK_SIZE = 512
+_POSITION_BITS = 20  # far more triggers than a log entry can hold
+
+Place = tuple[int, int, str, str]  # a run's due time, position, name and key
+_last = itemgetter(-1)
+
+
+def place_of(run: Run) -> Place:
+    origin = run.origin
+    position = origin.position or origin.create_index << _POSITION_BITS
+    return origin.due_time_ms, position, run.name, key_of(run)
+
+
+def position(index: int, count: int) -> int:
+    """The `Origin.position` of the `count`th trigger in the log entry with this index."""
+    return (index << _POSITION_BITS) + count
+
+
+class Lines:
+    __slots__ = ("_chunks", "places", "shortened")
+
+    def __init__(self) -> None:
+        self._chunks: dict[str, list[list[Place]]] = {}  # by key; no line or chunk is empty
+        self.places: dict[str, Place] = {}  # by run
+        self.shortened: dict[str, None] = {}  # the keys whose lines a run left in this log entry
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._chunks)
+
+    def runs(self, key: str) -> Iterator[str]:
+        """The names of a key's runs, earliest first."""
+        return map(itemgetter(2), chain.from_iterable(self._chunks.get(key, ())))
+
+    def key(self, run: str) -> str | None:
+        """The key of the line that a run is in, if any."""
+        place = self.places.get(run)
+        return place and place[-1]
+
+    def length(self, key: str) -> int:
+        return sum(map(len, self._chunks.get(key, ())))
+
+    def put(self, run: Run) -> None:
+        """Adds, moves or removes a run that is new or has changed."""
+        if run.template.overlap is not Overlap.IN_ORDER or run.stage.end_index:
+            self.remove(run.name)
+            return
+        place = place_of(run)
+        if self.places.get(run.name) != place:
+            self.remove(run.name)
+            self._add(place)
+
+    def _add(self, place: Place) -> None:
+        _, _, name, key = place
+        self.places[name] = place
+        if (chunks := self._chunks.get(key)) is None:
+            self._chunks[key] = [[place]]
+            return
+        at = min(bisect_left(chunks, place, key=_last), len(chunks) - 1)
+        insort(chunk := chunks[at], place)
+        if len(chunk) >= 2 * CHUNK_SIZE:
+            chunks[at : at + 1] = chunk[:CHUNK_SIZE], chunk[CHUNK_SIZE:]
+
+    def remove(self, run: str) -> None:
+        if (place := self.places.pop(run, None)) is None:
+            return
+        key = place[-1]
+        chunks = self._chunks[key]
+        at = bisect_left(chunks, place, key=_last)
+        del chunks[at][bisect_left(chunks[at], place)]
+        if not chunks[at]:
+            del chunks[at]
+        if chunks:
+            self.shortened[key] = None
+        else:
+            del self._chunks[key]
