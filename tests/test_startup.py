@@ -51,7 +51,9 @@ def test_listing_jobs_loads_no_other_command_and_no_file_reader(node):
     assert "default/hello" in output
     assert is_tuned
     commands = {name for name in modules if name.startswith("tocsin.cli.job.")}
-    assert commands == {f"tocsin.cli.job.{name}" for name in ("listing", "dismiss", "_summary")}
+    assert commands == {
+        f"tocsin.cli.job.{name}" for name in ("listing", "dismiss", "undone", "_summary")
+    }
     unused = "tocsin.worker", "tocsin._imports", "tocsin._specs.job_fields", "tocsin_node"
     unused += "rich", "msgspec", "pydantic", "httpcore"
     assert [name for name in modules if name.startswith(unused)] == []

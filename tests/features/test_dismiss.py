@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.billing import BILL, CUSTOMERS, billing, run_of  # noqa: F401
+from tests.support.nights import nights  # noqa: F401
 from tocsin import InvalidArgument, Need
 
 # ruff: noqa: F811
@@ -136,3 +137,19 @@ async def test_a_mistyped_part_fails_and_names_the_listed_ones(billing):
     await billing.until(1)
     assert "did you mean globex?" in billing.tocsin(f"job dismiss {BILL} --part globx", code=3)
     assert await billing.listed() == [("failed", run_of(1), ("globex",))]
+
+
+@pytest.mark.parametrize(
+    "verb", ["job dismiss pay/a --part globex", "job repair pay/a --yes --no-wait"]
+)
+async def test_a_hang_that_a_person_ended_does_not_delay_the_next_report(nights, verb):
+    await nights.job("a", "0 1 1,5 * *", listed=True)
+    nights.hanging.add("a 01T01 globex")
+    await nights.to("03T01:05")
+    nights.hanging.clear()
+    nights.tocsin(verb)
+    await nights.to("03T01:10")
+    assert await nights.listed() == []
+    await nights.job("a", "0 1 1,5 * *", listed=True, queue="unserved")
+    await nights.to("05T02:30")
+    assert await nights.listed() == ["a 05T01: stuck"]

@@ -177,7 +177,9 @@ class History:
             and shown.ready_time_ms != before.ready_time_ms
         ):
             self._tell("hastened", run, "", before)
-        if run.cause in ("TRIGGER", "FIXED_DELAY") and shown.due_time_ms != before.due_time_ms:
+        is_recreated = shown.create_index != before.create_index and not is_same_try
+        has_new_time = shown.due_time_ms != before.due_time_ms and not is_recreated
+        if run.cause in ("TRIGGER", "FIXED_DELAY") and has_new_time:
             self._tell("rescheduled", run)
         if before.awaits_needs and not shown.awaits_needs:
             self._tell("released", run)

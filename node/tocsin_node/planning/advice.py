@@ -143,6 +143,14 @@ def for_skipped_times(state: State, job: str, first_ms: int, last_ms: int) -> st
     return _advice.repair_period(job, time_text(first_ms), time_text(last_ms))
 
 
+def for_unknown_input(upstream: str, run: str) -> str:
+    """For a run that needs work of which Tocsin cannot tell whether it was done."""
+    return (
+        f"check that the work of {upstream} was done or is no longer needed, and then retry {run} "
+        "with --ignore-needs"
+    )
+
+
 def _has_left_list(state: State, job: str, time_ms: int) -> bool:
     """Whether an unlisted time had a run since the upgrade, which was dismissed or outdone."""
     if job not in state.unlisted_until or time_ms <= state.unlisted_until[job]:

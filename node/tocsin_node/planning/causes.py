@@ -152,7 +152,7 @@ class Causes:
         if gap.why in _REPAIRED:
             last_ms = last_ms or self.last_ms(blockage)
             return advice.for_times(self.state, gap.job, gap.time_ms, last_ms)
-        override = f"tocsin run retry {waiter.name} --ignore-needs"
+        override = advice.for_unknown_input(gap.job, waiter.name)
         return {
             Why.DELETED: override,
             Why.UNSCHEDULED: override,
@@ -170,7 +170,7 @@ class Causes:
             fix = self.fix(blockage)
             text = self.describe(blockage) + advice.as_suffix(fix)
             if blockage.gap.why is Why.UNKNOWN:
-                text += " (first check that it ran; if not, backfill it with --again instead)"
+                text += " (if it was not done, backfill it with --again instead)"
         done, total = self.judge.progress(answers)
         return "waits for its needs: " + (f"{done} of {total} done; " if total else "") + text
 

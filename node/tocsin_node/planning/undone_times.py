@@ -148,4 +148,9 @@ class UndoneTimes:
                 found.times.append(each.time_ms)
             elif entry.has(each.time_ms) and each.state not in _NOT_DONE:
                 found.upstream_is_busy = True
+            elif entry.has(each.time_ms) and each.state == "unknown":
+                found.problem = (
+                    f"the results of {upstream.name} for these times are no longer known; do what "
+                    "is still needed by hand, and then dismiss them"
+                )
         return found

@@ -157,6 +157,10 @@ class Needs(Check):
         is_earlier = unknown and ms(datetime.fromisoformat(unknown[1])) < upstream.create_ms
         if is_earlier and backfill and backfill not in history.state.reruns:
             return True
+        # undone.md: a job that returns still owes what it had left undone.
+        owed = re.search(r" at (\S+) (failed|was cancelled|was skipped)$", run.shown.reason)
+        if owed and ms(datetime.fromisoformat(owed[1])) < upstream.returned_ms:
+            return True
         # An input that was old when somebody first asked for it may have been forgotten by then.
         asked_ms = run.life.create_ms if run.is_first else run.queue_ms
         for time in self._inputs(run):

@@ -237,6 +237,7 @@ class History:
             run = self.runs[name] = Run(self._lives[shown.job], shown)
             has_upstream = any(each.shown.name == shown.upstream for each in self.ended)
             run.is_first = has_upstream or str(shown.cause) not in ("BACKFILL", "AFTER")
+            run.is_first &= not shown.hand_retry_count  # A repair rebuilds an evicted run.
             self._queue(run, self._new_times(run))
             return
         before, run.shown = run.shown, shown

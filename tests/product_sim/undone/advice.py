@@ -117,11 +117,19 @@ def _left(sim, team):
     """Yields the work that advice should have finished, with its state."""
     model = sim.model
     for job in model.present(team):
+        if _hangs_within_allowance(sim, job):
+            continue
         for work in job.work.values():
             if work.running:
                 yield work, "hung"
             elif work.entry and work.entry.is_certain and not _needs_a_person(sim, job, work):
                 yield work, work.entry.why
+
+
+def _hangs_within_allowance(sim, job):
+    """Whether an attempt hangs that is not yet stuck, because a success once took that long."""
+    hung = (call for work in job.work.values() if not work.is_stuck for call in work.running)
+    return any(sim.now() - call.start < 3 * job.slowest for call in hung)
 
 
 def _needs_a_person(sim, job, work):
@@ -133,6 +141,8 @@ def _needs_a_person(sim, job, work):
     upstream = sim.model.jobs.get(job.spec.after)
     if work.entry.why == "gap" and upstream and not upstream.at(work.time).is_done:
         return True  # The upstream time is judged by itself.
+    if sim.model.may_lack_result(job, work) and not work.calls:
+        return True  # Its input may be unknown.
     if work.time is None and sim.is_evicted(work.run):
         return True  # Its input is gone.
     return may_lack_names(work, sim.now())

@@ -101,7 +101,7 @@ class _Comparison:
             return False  # A follower that only waits adds nothing.
         calls = [call for each in self._job.work.values() for call in each.running]
         starts = [call.start for call in calls]
-        if calls and work.is_due and work.due_since:
+        if calls and work.due_since:
             starts.append(work.due_since)  # It has waited behind earlier attempts too.
         return not work.is_done and any(self._now - each >= SHORTEST_ALLOWANCE for each in starts)
 

@@ -70,6 +70,7 @@ class Work:
     is_stuck: bool = False  # the list showed it as stuck when it was last read
     is_superseded: bool = False  # its key was cancelled, or got a newer run
     is_written_off: bool = False
+    may_await_repair: bool = False
     request: str = ""  # "cancel", "cancel part" or "dismiss", until the run has ended
     change_number: int = 0  # orders the results that `settle` has yet to see
     due_since: datetime | None = None
@@ -127,6 +128,7 @@ class Model:
         """`cron` is the schedule of all jobs that have one, and `now` returns the time."""
         self.jobs = {}
         self.is_upgraded = True
+        self.forgets_results = False  # With low bounds, an upstream success can become unknown.
         self.clocks_since = now()  # the end of the last outage, before which no time need count
         self.schedule = Times(cron, now())
         self._now = now
@@ -162,10 +164,19 @@ class Model:
         needed = self.jobs[job.spec.needs].work.get(work.time)
         return not (needed and needed.is_done)
 
+    def may_lack_result(self, job, work):
+        """Whether the upstream job has had later results, which can displace the needed one."""
+        upstream = self.jobs.get(job.spec.upstream)
+        if not (self.forgets_results and upstream and work.time):
+            return False
+        return any(each.time and each.time > work.time for each in upstream.work.values())
+
     # Handler calls
 
     def started(self, call):
         spec = self.jobs[call.job].spec
+        if spec.overlap == "cancel_running":
+            self._replace_interrupted(call)
         for work in self.covered_by(call):
             if call.part == LISTING and work.run != call.run:  # A new run has its own list.
                 work.parts, work.finished = set(), set()
@@ -179,6 +190,14 @@ class Model:
                 work.parts = set(FIXED_PARTS) if spec.parts else {""}
             if spec.after_any:
                 work.finished.clear()
+
+    def _replace_interrupted(self, new):
+        """A run that waits for its next attempt gets no call when a newer run cancels it."""
+        for work in self.jobs[new.job].work.values():
+            for call in work.calls.values():
+                if call.result == "interrupted" and call.run != new.run:
+                    call.result = "cancelled"
+                    self.ended(call)
 
     def ended(self, call):
         self._change_count += 1
@@ -194,7 +213,8 @@ class Model:
                 # A replaced run is listed only if it is for a time that matters.
                 may_be_replaced = job.spec.overlap == "cancel_running" and not work.request
                 is_certain = not may_be_replaced or bool(work.time and not self.is_latest_only(job))
-                self._enter(job, work, "cancelled while stuck", is_certain=is_certain)
+                quiet = None if may_be_replaced and self._is_skip_quiet(job) is not False else False
+                self._enter(job, work, "cancelled while stuck", quiet=quiet, is_certain=is_certain)
 
     # Requests
 
@@ -239,6 +259,12 @@ class Model:
             if not job.is_paused:
                 self._catch_up(job)
 
+    def repair_requested(self, team):
+        """A run does not give up on its needs while a repair works on them."""
+        for job in self.present(team):
+            for work in job.work.values():
+                work.may_await_repair |= work.is_due and self.lacks_input(job, work)
+
     def triggered(self, name, run, key=""):
         if key:
             self.key_settled(name, key)
@@ -277,7 +303,7 @@ class Model:
         """`nameless_runs` are those whose rows have lost the names of their parts."""
         job = self.jobs[name]
         for work in job.work.values():
-            is_stopped = work.is_stuck and any(call.part == part for call in work.running)
+            is_stopped = work.is_stuck and part in work.calls  # It hangs, or has failed beside one.
             is_named = work.entry and not (work.entry.before_upgrade or work.run in nameless_runs)
             if part in work.unfinished and (is_named or is_stopped):
                 work.finished.add(part)
@@ -317,14 +343,15 @@ class Model:
                 self._skip(job, work)
 
     def _wait_or_skip(self, job, work):
-        if self.lacks_input(job, work):
+        if self.lacks_input(job, work) or (job.spec.needs and self.may_lack_result(job, work)):
             self._await_input(job, work)
         elif not (job.is_busy and job.spec.overlap in ("queue_one", "queue_all")):
             self._skip(job, work)
 
     def _await_input(self, job, work):
         timeout, now = timedelta(hours=job.spec.needs_timeout_h), self._now()
-        if now >= max(work.due_since, self.clocks_since) + timeout + timedelta(minutes=1):
+        is_over = now >= max(work.due_since, self.clocks_since) + timeout + timedelta(minutes=1)
+        if is_over and not work.may_await_repair:
             work.is_due = False
             self._enter(job, work, "failed")
         elif now >= work.time + timeout and work.entry is None and not work.is_written_off:

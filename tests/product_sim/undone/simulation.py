@@ -35,6 +35,7 @@ MOVE_WITHIN = 5  # seconds
 ORACLES = ("Listed", "Advice", "Paged")
 EVENTS = ("DEAD_LETTER", "RECOVERED", "BLOCKED", "UNBLOCKED")
 ENTRIES_BOUND = "rules.undone_work.undone.ENTRIES_MAX"
+FORGETTING = {"store.ledger.RANGES_MAX", "store.retention.RESULTS_MAX"}
 BOUNDS = {
     "rules.fan_out.children.FAILED_NAMES_MAX": 1,
     "rules.fan_out.parents.STEP": 2,
@@ -109,6 +110,7 @@ class Simulation(simulation.Simulation):
         }
         self.config = site.config(self.limits)
         self.model = Model(self.schedule.cron, self.now)
+        self.model.forgets_results = not FORGETTING.isdisjoint(self.bounds)
         self.files = {
             team: jobs.draw(rng, team, self.schedule, count)
             for team, count in zip(self.teams, (rng.choice((1, 1, 2)), 1), strict=True)

@@ -59,6 +59,8 @@ class Terminal:
         sim = self._sim
         sim.note(f"{self._team}$ {line}")
         words = shlex.split(line.removeprefix("tocsin "))
+        if words[:2] == ["job", "repair"]:
+            sim.model.repair_requested(self._team)
         settings = Settings(open_client=lambda _: self.client)
         with self._virtual_clock():
             result = CliRunner().invoke(cli, words, stdin, obj=settings, catch_exceptions=False)

@@ -110,7 +110,8 @@ def _of_unfinished(state: State, parent: Run, part: str) -> Effect | None:
     """Marks the part, and cancels its child. The parent then ends by the usual rules."""
     if (family := _with_dismissed(state, parent, part)) is None:
         return None
-    put_run(state, changed(parent, family=family, revision=state.index))
+    # As after a retry, the run counts from now, so that a hang does not lengthen its allowance.
+    put_run(state, changed(parent, family=family, due_since_ms=state.time_ms, revision=state.index))
     child = state.runs.get(parent.name + CHILD_MARK + part)
     if child is not None and not checks.ended(child):
         runs.cancel(state, child, REASON)

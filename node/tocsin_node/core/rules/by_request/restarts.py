@@ -8,13 +8,17 @@ from __future__ import annotations
 
 from tocsin_node.core.model import Run, changed
 from tocsin_node.core.rules.by_request import params, requeueing
-from tocsin_node.core.store.runs import put_run
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.store.runs import put_quietly, put_run
 from tocsin_node.core.store.state import State
 
 STOPPING = "a repair is stopping this attempt, and then retries the run"
 
 
 def begin(state: State, run: Run) -> None:
+    if run.origin.child is not None and (parent := children.awaiting(state, run)) is not None:
+        # The parent counts from now too, so that the hang does not lengthen its job's allowance.
+        put_quietly(state, changed(parent, due_since_ms=state.time_ms))
     if run.lease is None:
         retry(state, run)
     else:
