@@ -17,6 +17,7 @@ from tests.product_sim.swarm import (
     busy_workers,
     connections,
     finishing,
+    floods,
     handlers,
     listed_parts,
     long,
@@ -77,12 +78,14 @@ def play(seed, *, verbose=False):
     One in 16 repairs namespaces and jobs, and one in 16 checks the list of undone work.
     In one of 16, the whole cluster restarts without an agreed time.
     In half of the paced seeds, one team makes a crowd. One in 32 plays twins of a larger crowd.
-    One in 32 plays twins with and without a bad deploy.
+    One in 32 plays twins with and without a bad deploy, and one in 32 has a flood of events.
     """
     if seed % 32 == 21:
         return crowds.play(seed, verbose=verbose)
     if seed % 32 == 13:
         return bad_deploys.play(seed // 32, verbose=verbose)
+    if seed % 32 == 5:
+        return floods.play(seed, verbose=verbose)
     if seed % 16 == 8:
         return undone.play(seed, verbose=verbose)
     if seed % 8 == 1:
