@@ -158,7 +158,9 @@ class Needs(Check):
         if is_earlier and backfill and backfill not in history.state.reruns:
             return True
         # undone.md: a job that returns still owes what it had left undone.
-        owed = re.search(r" at (\S+) (failed|was cancelled|was skipped)$", run.shown.reason)
+        owed = re.search(
+            r" at (\S+) (failed|was cancelled|was skipped$|never ran)", run.shown.reason
+        )
         if owed and ms(datetime.fromisoformat(owed[1])) < upstream.returned_ms:
             return True
         # An input that was old when somebody first asked for it may have been forgotten by then.
