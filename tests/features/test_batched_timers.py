@@ -63,10 +63,10 @@ async def test_the_last_setting_wins_although_the_first_batch_is_slow(
 ):
     trigger = Triggers._trigger
 
-    async def slowly(self, triggers, *args):
+    async def slowly(self, triggers, *args, **options):
         for _ in range(200 * (len(triggers) > 1)):
             await asyncio.sleep(0)
-        return await trigger(self, triggers, *args)
+        return await trigger(self, triggers, *args, **options)
 
     monkeypatch.setattr(Triggers, "_trigger", slowly)
     monkeypatch.setattr("tocsin.client._triggered.BATCH_TRIGGERS", 1_000 if is_one_request else 250)

@@ -61,6 +61,7 @@ EXEMPT = {
     "the same report has the failure that an older cluster records instead": """
         Completions.Item.snooze Completions.Item.snooze_message
     """,
+    "an older cluster has no job with in_order": "TriggerJobsRequest.may_overtake",
     "an older cluster counts every expired lease anyway": "Heartbeat.Stopping.interrupted",
     "without it, a sign-in gets only the roles of its ID token": "SignInRequest.access_token",
     "an older cluster keeps the cause in the note": "PauseJobRequest.paused_by",

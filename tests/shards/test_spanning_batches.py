@@ -8,6 +8,7 @@ from tests.support.spanning import AWARE, PLACES, fill, job, move, names, spread
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.core.movement import Step
 from tocsin_node.service import status
+from tocsin_node.service.status import from_status
 from tocsin_node.shards.moving.driver import Driver
 from tocsin_node.shards.spanning import span
 
@@ -169,3 +170,22 @@ async def test_a_batch_with_many_new_namespaces_takes_few_entries(tmp_path):
         triggered = await caller.call("TriggerJobs", triggers=[{"name": e["name"]} for e in jobs])
         runs = [each.run.name for each in triggered.results]
         assert (await caller.call("CancelRuns", names=runs)).changed_count == 1_000
+
+
+async def test_every_shard_leaves_out_ordered_triggers_that_may_overtake(tmp_path):
+    async with spread(tmp_path) as cluster:
+        caller = user(cluster)
+        ordered = {
+            "params": [{"name": "account", "default": "acme"}],
+            "concurrency_key": "account-{{param.account}}",
+            "overlap_policy": job_pb2.OVERLAP_POLICY_IN_ORDER,
+        }
+        jobs = [job("a/post", **ordered), job("b/post", **ordered), job("b/mail")]
+        await caller.call("ApplyJobs", jobs=jobs)
+        triggers = [{"name": each["name"]} for each in jobs]
+        answer = await caller.call("TriggerJobs", triggers=triggers, may_overtake=True)
+        *left_out, mail = answer.results
+        assert [from_status(each.status).reason for each in left_out] == ["OUT_OF_TURN"] * 2
+        assert await names(caller, "ListRuns", "runs") == [mail.run.name]
+        answer = await caller.call("TriggerJobs", triggers=triggers[:2])
+        assert [each.HasField("run") for each in answer.results] == [True, True]

@@ -548,7 +548,8 @@ class JobCalls(RunCalls):
 
         Args:
             triggers: Job names, or `Trigger` values to give input, a time or a key. Triggers with
-                the same job and key take effect in order.
+                the same job and key take effect in order, and so do those of jobs with
+                `overlap: in_order`.
             request_id: Each trigger uses this ID with its number appended, so a repeated call must
                 have the same triggers in the same order. 1 to 56 characters.
 

@@ -201,40 +201,33 @@ def warn_of_refused(runs: Iterable[Run]) -> None:
 
 
 Send = Callable[[job_pb2.TriggerJobsRequest], Awaitable[job_pb2.TriggerJobsResponse]]
+_Result = job_pb2.TriggerJobsResponse.Result
 
 
 async def trigger_all(
     client: _AsyncClient, send: Send, triggers: Sequence[Trigger], request_id: str
 ) -> AsyncTriggeredRuns:
     """See AsyncClient.trigger_many."""
+    parts = [_Batch(each) for each in batches(triggers, request_id)]
+    error: ApiError | None = None
+    try:
+        # Concurrent batches can overtake each other, but the last setting of a key must win.
+        if not repeats_key(each.key for each in triggers):
+            await _send_concurrently(parts, send)
+        for part in parts:
+            await part.send(send)
+    except ApiError as failure:
+        error = failure
     made: list[AsyncTriggeredRun] = []
     refused: list[ItemResult] = []
-    answers: list[job_pb2.TriggerJobsResponse | None] = []
-    parts = list(batches(triggers, request_id))
-    open_: list[ApiError] = []
-    # Concurrent batches can overtake each other, but the last setting of a key must win.
-    turns = asyncio.Semaphore(1 if repeats_key(each.key for each in triggers) else BATCHES_MAX)
-
-    async def work(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse | None:
-        async with turns:
-            if open_:
-                return None  # a batch has failed, so send no more
-            try:
-                return await send(batch)
-            except ApiError as error:
-                open_.append(error)
-                return None
-
-    answers = await asyncio.gather(*(work(batch) for batch in parts))
-    for batch, answer in zip(parts, answers, strict=True):
-        for each, result in zip(batch.triggers, answer.results if answer else (), strict=False):
+    for part in parts:
+        for each, result in part.answered():
             if result.HasField("run"):
                 made.append(AsyncTriggeredRun._read(result.run, client))
             else:
                 item = _convert.from_item_status(each.name, result.status)
                 refused.append(dataclasses.replace(item, key=each.key))
-    if open_:
-        error = open_[0]
+    if error is not None:
         error.request_id = request_id
         error.add_note(
             f"{len(made)} of {len(triggers)} runs are confirmed; retry the whole call with "
@@ -242,6 +235,68 @@ async def trigger_all(
         )
         raise error
     return AsyncTriggeredRuns(made, refused, client)
+
+
+class _Batch:
+    """One request of a `trigger_many`, and the results that it has so far."""
+
+    def __init__(self, request: job_pb2.TriggerJobsRequest) -> None:
+        self._request = request
+        self._results: list[_Result | None] = [None] * len(request.triggers)
+        self.unanswered = list(range(len(request.triggers)))
+
+    async def send(self, send: Send, *, may_overtake: bool = False) -> None:
+        """Sends the unanswered triggers. Those that must not overtake others stay unanswered."""
+        if not self.unanswered:
+            return
+        request = self._request
+        if len(self.unanswered) < len(request.triggers):
+            triggers = [request.triggers[at] for at in self.unanswered]
+            request = job_pb2.TriggerJobsRequest(request_id=request.request_id, triggers=triggers)
+        request.may_overtake = may_overtake
+        response = await send(request)
+        out_of_turn = []
+        for at, result in zip(self.unanswered, response.results, strict=False):
+            if may_overtake and result.status.code and _is_out_of_turn(result):
+                out_of_turn.append(at)
+            else:
+                self._results[at] = result
+        self.unanswered = out_of_turn
+
+    def answered(self) -> Iterator[tuple[job_pb2.TriggerJobsRequest.Trigger, _Result]]:
+        pairs = zip(self._request.triggers, self._results, strict=True)
+        return ((trigger, result) for trigger, result in pairs if result is not None)
+
+
+def _is_out_of_turn(result: _Result) -> bool:
+    return _convert.from_item_status("", result.status).reason == "OUT_OF_TURN"
+
+
+async def _send_concurrently(parts: Sequence[_Batch], send: Send) -> None:
+    """Sends batches side by side, until the cluster reports triggers that need their order.
+
+    Only the cluster knows which jobs have `in_order`. It leaves their triggers undone in every
+    batch but the first, so that the caller can send the rest one batch at a time.
+    """
+    turns = asyncio.Semaphore(BATCHES_MAX)
+    errors: list[ApiError] = []
+    needs_order = False
+
+    async def work(part: _Batch) -> None:
+        nonlocal needs_order
+        async with turns:
+            if errors or needs_order:
+                return
+            try:
+                await part.send(send, may_overtake=part is not parts[0])
+            except ApiError as error:
+                errors.append(error)
+            if part.unanswered:
+                needs_order = True
+
+    await asyncio.gather(*map(work, parts))
+    if errors:
+        raise errors[0]
 
 
 def batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.TriggerJobsRequest]:

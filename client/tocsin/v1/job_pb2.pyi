@@ -4695,12 +4695,18 @@ class TriggerJobsRequest(_message.Message):
 
     TRIGGERS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    MAY_OVERTAKE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. Use the same ID for retries."""
+    may_overtake: _builtins.bool
+    """The caller has not waited for the answers to its earlier batches. Each trigger of a job with
+    IN_ORDER is then rejected as OUT_OF_TURN, and can be sent again after them. Default: false.
+    """
     @_builtins.property
     def triggers(self) -> _containers.RepeatedCompositeFieldContainer[Global___TriggerJobsRequest.Trigger]:
         """1 to 1,000 triggers, at most 4 MiB including payloads. If the call's outcome is unknown, some
-        runs may exist; repeating the call creates the rest.
+        runs may exist; repeating the call creates the rest. Triggers of jobs with IN_ORDER take effect
+        in the order of this list.
         """
 
     def __init__(
@@ -4708,10 +4714,11 @@ class TriggerJobsRequest(_message.Message):
         *,
         triggers: _abc.Iterable[Global___TriggerJobsRequest.Trigger] | None = ...,
         request_id: _builtins.str = ...,
+        may_overtake: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "triggers", b"triggers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["may_overtake", b"may_overtake", "request_id", b"request_id", "triggers", b"triggers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

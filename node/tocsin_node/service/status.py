@@ -168,6 +168,7 @@ ANSWERS: Mapping[str, Answer] = {
     "RUN_LAPSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "KEY_USED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "KEY_UNKNOWN": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "OUT_OF_TURN": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_SUPERSEDED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_ERASED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_STARTED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),

@@ -242,7 +242,9 @@ def _trigger_names(request: job_pb2.TriggerJobsRequest) -> Sequence[str]:
 
 def _select_triggers(request: job_pb2.TriggerJobsRequest, places: list[int]) -> Message:
     triggers = (request.triggers[place] for place in places)
-    part = job_pb2.TriggerJobsRequest(request_id=request.request_id, triggers=triggers)
+    part = job_pb2.TriggerJobsRequest(
+        request_id=request.request_id, triggers=triggers, may_overtake=request.may_overtake
+    )
     for place, trigger in zip(places, part.triggers, strict=True):
         trigger.request_id = trigger.request_id or f"{request.request_id}-{place}"
     return part
