@@ -125,7 +125,7 @@ async def test_a_triggers_variables_keep_the_interpreter(team):
         ("#!/bin/bash\nset -u -o errexit\ncd /data\nrm -r old", None, None),
         ("cd /data\nrm -r old", "/bin/bash -euo pipefail", None),
         ("# tidy\ncd /data &&\n  rm -r \\\n  old\n", None, None),
-        ("psql <<EOF\nselect 1;\nEOF", None, None),
+        ("psql -v ON_ERROR_STOP=1 <<EOF\nselect 1;\nEOF", None, None),
         ("#!/usr/bin/env python3\nimport os\nos.sync()", None, None),
         ("#!/bin/bash -e\ntrue", "/bin/bash", "#! line is ignored"),
         ("#!/bin/bash\ntrue", "/bin/sh", "#! line is ignored"),
