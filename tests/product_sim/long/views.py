@@ -172,11 +172,19 @@ class LastResults(View):
             if not life.last_runs or not all(run.shown.end_index for run in life.last_runs):
                 continue  # it has never ended a run, or that run is being retried
             states = {run.state for run in life.last_runs}
+            if _has_newer_failure(life):
+                states.add("FAILED")  # undone.md: repairing an older time does not hide it.
             if job := listed.get(life.name):
                 shown = job.last_run_state
                 assert shown in states, f"{life.last_runs} ended as {states}, not {shown}"
             else:
                 assert states != {"FAILED"}, f"{life.name} is not listed as failed"
+
+
+def _has_newer_failure(life):
+    times_ms = [time.ms for run in life.last_runs for time in run.times]
+    later = (time for time in life.times.values() if times_ms and time.ms > max(times_ms))
+    return any(time.result == "failed" for time in later)
 
 
 VIEWS = (Grid, Audit, Plans, LastResults)

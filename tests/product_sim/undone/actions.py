@@ -197,8 +197,7 @@ def dismiss_part(sim, job):
     parts = {part for row in sim.rows_of(job) for part in row.parts} - {LISTING}
     if parts:
         part = sim.rng.choice(sorted(parts))
-        nameless_runs = {row.run for row in sim.rows_of(job) if row.part_count and not row.parts}
-        sim.model.part_dismissed(job.spec.name, part, nameless_runs)
+        sim.model.part_dismissed(job.spec.name, part, sim.rows_of(job))
         sim.terminals[job.spec.team].run(f"job dismiss {job.spec.name} --part {part}")
 
 

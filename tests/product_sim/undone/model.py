@@ -299,14 +299,18 @@ class Model:
         if stops and work.is_stuck:
             work.request, work.is_due, work.is_written_off = "dismiss", False, True
 
-    def part_dismissed(self, name, part, nameless_runs):
-        """`nameless_runs` are those whose rows have lost the names of their parts."""
+    def part_dismissed(self, name, part, rows):
+        """`rows` show which runs have lost the names of their parts, and which await a retry."""
         job = self.jobs[name]
+        nameless_runs = {row.run for row in rows if row.part_count and not row.parts}
+        retried_runs = {row.run for row in rows if row.running}
         for work in job.work.values():
             is_stopped = work.is_stuck and part in work.calls  # It hangs, or has failed beside one.
             is_named = work.entry and not (work.entry.before_upgrade or work.run in nameless_runs)
             if part in work.unfinished and (is_named or is_stopped):
                 work.finished.add(part)
+                if work.unfinished and work.run in retried_runs and not work.is_active:
+                    continue  # Its retry has yet to start.
                 self._change_count += 1
                 work.change_number = self._change_count
 
@@ -475,6 +479,8 @@ class Model:
         is_remembered = now - deleted_at < KEPT_AFTER_PRUNE
         for work in job.entered:
             work.entry.is_certain &= is_remembered
+        if not is_remembered:
+            job.counts = {}
         upstream = self.jobs.get(job.spec.after)
         if self.is_latest_only(job) or not (job.spec.cron or upstream):
             return
