@@ -1,4 +1,4 @@
-"""Two drills with real processes; `make chaos` holds all of them, with three seeds each."""
+"""A few drills with real processes; `make chaos` holds all of them, with three seeds each."""
 
 from __future__ import annotations
 

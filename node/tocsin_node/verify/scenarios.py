@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 from tocsin import ApiError, AsyncClient, Job, OverlapPolicy
 from tocsin.types import OccurrenceOutcome
-from tocsin_node.verify import busy_workers, faulty_worker, host_faults, shard_scenarios
+from tocsin_node.verify import busy_workers, faulty_worker, host_faults, postings, shard_scenarios
 from tocsin_node.verify.checker import lateness_ms, nominal_times, outcome_at
 from tocsin_node.verify.cluster import api_addresses
 from tocsin_node.verify.drill import DONE_MS, Drill, Planned, Scenario
@@ -637,6 +637,14 @@ SCENARIOS: Mapping[str, Scenario] = {
             load=False,
             check=busy_workers.each_ran_once,
             seconds=80,
+        ),
+        Scenario(
+            "in-order",
+            "200 accounts get 20 postings each, while leaders and a worker are killed",
+            postings.post_through_kills,
+            [],
+            load=False,
+            check=postings.each_posted_once_in_order,
         ),
         Scenario(
             "flood",

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tocsin._platform.clock import boottime_ns
@@ -22,6 +24,7 @@ CREATE TABLE IF NOT EXISTS effects (key TEXT PRIMARY KEY, run TEXT, token INTEGE
 CREATE TABLE IF NOT EXISTS fences (resource TEXT PRIMARY KEY, token INTEGER);
 CREATE TABLE IF NOT EXISTS writes (
     id INTEGER PRIMARY KEY, resource TEXT, run TEXT, token INTEGER, accepted INTEGER);
+CREATE TABLE IF NOT EXISTS postings (id INTEGER PRIMARY KEY, account TEXT, number INTEGER);
 """
 
 
@@ -60,22 +63,38 @@ class Target:
 
     def write(self, resource: str, *, run: str, token: int) -> bool:
         """Writes under a token; False if the target has seen a newer one."""
+        with self._transaction():
+            return self._fenced(resource, run=run, token=token)
+
+    def post(self, account: str, number: int, *, key: str, run: str, token: int) -> bool:
+        """Appends to an account, once for each key. False if the account has seen a newer token."""
+        with self._transaction():
+            accepted = self._fenced(account, run=run, token=token)
+            if accepted and self.effect(key, run=run, token=token):
+                self._db.execute("INSERT INTO postings VALUES (NULL, ?, ?)", (account, number))
+            return accepted
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
         self._db.execute("BEGIN IMMEDIATE")
         try:
-            changed = self._db.execute(
-                "INSERT INTO fences VALUES (?, ?) ON CONFLICT (resource)"
-                " DO UPDATE SET token = excluded.token WHERE token <= excluded.token",
-                (resource, token),
-            )
-            accepted = changed.rowcount == 1
-            self._db.execute(
-                "INSERT INTO writes (resource, run, token, accepted) VALUES (?, ?, ?, ?)",
-                (resource, run, token, accepted),
-            )
+            yield
         except BaseException:
             self._db.execute("ROLLBACK")
             raise
         self._db.execute("COMMIT")
+
+    def _fenced(self, resource: str, *, run: str, token: int) -> bool:
+        changed = self._db.execute(
+            "INSERT INTO fences VALUES (?, ?) ON CONFLICT (resource)"
+            " DO UPDATE SET token = excluded.token WHERE token <= excluded.token",
+            (resource, token),
+        )
+        accepted = changed.rowcount == 1
+        self._db.execute(
+            "INSERT INTO writes (resource, run, token, accepted) VALUES (?, ?, ?, ?)",
+            (resource, run, token, accepted),
+        )
         return accepted
 
     def effect(self, key: str, *, run: str, token: int) -> bool:
@@ -102,3 +121,7 @@ class Target:
 
     def effects(self) -> list[Effect]:
         return [Effect(*row) for row in self._db.execute("SELECT key, run, token FROM effects")]
+
+    def postings(self) -> list[tuple[str, int]]:
+        """The account and number of each posting, in the order in which they were written."""
+        return self._db.execute("SELECT account, number FROM postings ORDER BY id").fetchall()

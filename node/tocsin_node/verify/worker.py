@@ -9,6 +9,8 @@ The payload of a run says what to do:
     fail          attempts that fail before one succeeds
     exclusive     the job does not overlap: the fence is the job's, not the run's
     stubborn      go on and write although the lease is lost, as code that asks nobody does
+
+A second handler appends a posting to an account; see postings.py.
 """
 
 from __future__ import annotations
@@ -26,7 +28,9 @@ from tocsin_node.verify.balancer import Balancer
 from tocsin_node.verify.target import Target
 
 HANDLER = "drill"
+POST_HANDLER = "post"
 STEP_S = 0.02
+POST_MS = 50  # a posting works this long before its write, and as long after it
 
 
 def main(  # noqa: PLR0917  # the command line
@@ -81,7 +85,24 @@ def main(  # noqa: PLR0917  # the command line
         store.end(noted)
         return {"accepted": accepted, "fresh": fresh}
 
+    def post(context: Context, *, account: str, number: int, fail: int) -> None:
+        run, token, key = context.run, context.fencing_token, context.idempotency_key
+        store = target()
+        noted = store.begin(
+            run=run, attempt=context.attempt, token=token, key=key, worker=worker_id
+        )
+        try:
+            _work(None, POST_MS)
+            if context.attempt <= fail:
+                raise RuntimeError(f"planned failure {context.attempt} of {fail}")
+            if not store.post(account, number, key=key, run=run, token=token):
+                raise RuntimeError(f"{account} has seen a newer token than {token}")
+            _work(None, POST_MS)
+        finally:
+            store.end(noted)
+
     worker.add_handler(HANDLER, drill)
+    worker.add_handler(POST_HANDLER, post)
     worker.run()
 
 
