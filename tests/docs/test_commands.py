@@ -122,6 +122,21 @@ def test_shell_page(page):
     page.finish()
 
 
+@follows("docs/guide/limits.md")
+def test_limits_page(page):
+    page.through("tocsin run get quotes/manual-ibm")
+
+    def leased():
+        names = run("tocsin run list quotes --filter state=LEASED -o name").split()
+        return {name.rpartition("-")[2] for name in names}
+
+    until(lambda: leased() == {"ge", "ko", "bp"}, "three of the four quotes are being fetched")
+    printed = run("tocsin run get quotes/manual-ibm")
+    assert is_excerpt(block("guide/limits.md", "is at its concurrency limit"), printed), printed
+    assert page.through("python3 try_ledger.py") == block("guide/limits.md", "globex +70")
+    page.finish()
+
+
 @follows("docs/guide/applications.md")
 def test_applications_page(page):
     assert page.through("tocsin job sync shop:worker").endswith("shop: 2 created\n")
