@@ -50,7 +50,7 @@ def serve(s):
     runs, reports = s.state.runs, []
     for run in map(runs.get, s.some(s.state.leases, s.pick(1, 8, 8))):
         key = runs.get(run.name.partition("@")[0], run).origin.key
-        reports.append(s.cluster.handlers[key](s, run))
+        reports.append(s.cluster.handlers.get(key, s.cluster.handlers[""])(s, run))
     s.apply(*reports)
 
 

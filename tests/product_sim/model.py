@@ -116,6 +116,11 @@ class Run:
         return sorted(getattr(self.request, "only", None) or ())
 
     @property
+    def is_unwanted(self):
+        """An update has cancelled it. `Cancellations` checks that it had a reason."""
+        return self.shown.stage.disposal.name == "WITHDRAW"
+
+    @property
     def is_running(self):
         """Whether a worker holds it, or one of its children."""
         return any(run.shown.lease is not None for run in (self, *self.children))

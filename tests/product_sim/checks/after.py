@@ -22,7 +22,7 @@ class After(Check):
     def ended(self, run):
         if run.parent or run.life.deleted or run.only:
             return
-        if run.is_superseded and run.state == "CANCELLED":
+        if run.state == "CANCELLED" and (run.is_superseded or run.is_unwanted):
             return
         for life in self.history.jobs.values():
             for after in life.definition.after:

@@ -6,6 +6,7 @@ from tests.product_sim.checks.executions import part_names, period_of
 from tests.product_sim.checks.repairs import dismissed_parts, verbs_for
 from tests.product_sim.checks.requests import names_job
 from tests.product_sim.checks.timers import cancels
+from tests.product_sim.definitions import is_left_out
 from tests.product_sim.model import ms
 
 
@@ -125,6 +126,7 @@ class Cancellations(Check):
             return
         reasons = self._is_asked, self._is_skipped, self._is_backfill_over, self._is_replaced
         reasons += (self._is_redone, self._is_reconciled, self._is_stopped_as_stuck)
+        reasons += (self._is_unwanted,)
         is_inherited = run.life.deleted or (run.parent and run.parent.shown.cancel_requested)
         is_inherited = is_inherited or (run.parent and run.parent.is_stopped and not run.is_running)
         assert is_inherited or any(each(run, before) for each in reasons), f"nobody cancelled {run}"
@@ -173,6 +175,17 @@ class Cancellations(Check):
         is_removed = run.life.paused and run.life.name in self._pruned
         is_spared = run.root.shown.origin.is_deferred or run.is_running
         return is_removed and not is_spared and self.history.asked(run.name, "reconcile_runs")
+
+    def _is_unwanted(self, run, before):
+        """undo.md, "What is decided again"."""
+        if before.lease or not self.history.asked(run.name, "reconcile_runs", "update_runs"):
+            return False
+        old, new = run.definition, run.life.definition
+        if run.cause == "AFTER":
+            return not set(old.after) <= set(new.after)
+        if run.cause == "EVENT":
+            return old.notify != new.notify
+        return bool(run.times) and all(is_left_out(new, time_ms) for time_ms in run.times)
 
     def _is_backfill_over(self, run, before):
         if run.root.cause != "BACKFILL" or run.is_running:

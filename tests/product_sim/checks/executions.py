@@ -26,7 +26,9 @@ class Executions(Check):
     def created(self, run):
         if run.cause == "TRIGGER":
             given = getattr(run.request, "params", None) or {}
-            self._values[run] = _defaults(run.definition) | given
+            origin = run.shown.origin
+            keeps_defaults = origin.params and not origin.has_own_params  # before schema 12
+            self._values[run] = (_defaults(run.definition) if keeps_defaults else {}) | given
 
     def replaced(self, run):
         self.created(run)
@@ -70,7 +72,7 @@ class Executions(Check):
         assert owner is root, f"{run} has the idempotency key of an earlier run"
 
     def _expected_values(self, run, job):
-        """parameters.md: a triggered run keeps the values that are still declared."""
+        """parameters.md: a triggered run keeps the given values that are still declared."""
         values = _defaults(job) | self._values.get(run, {})
         for param in job.params:
             assert param.name in values, f"{run} ran without the required {param.name}"

@@ -2,6 +2,7 @@
 
 from tests.product_sim import site
 from tests.product_sim.checks.check import Check
+from tests.product_sim.definitions import is_left_out
 from tests.product_sim.model import ms
 
 
@@ -87,5 +88,11 @@ class Repairs(Check):
         return [
             f"{request.request_id} has not repaired {life.name} for {sorted(times)}"
             for (request, life), times in self._owed.items()
-            if times
+            if any(not _is_unwanted(life, time_ms) for time_ms in times)
         ]
+
+
+def _is_unwanted(life, time_ms):
+    """A repair leaves out a cancelled time that the job's calendars have come to exclude."""
+    is_excluded = any(is_left_out(each, time_ms) for each in life.definitions)
+    return is_excluded and life.result_at(time_ms) == "CANCELLED"
