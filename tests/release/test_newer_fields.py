@@ -26,6 +26,7 @@ EXEMPT = {
         Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
         Job.due_allowance Job.run_allowance Job.idle_allowance GetJobRequest.with_allowances
         Token.reinstate_until_time Job.catchup_run_count Job.warnings Job.silent Queue.silent
+        Job.listing_warning Job.listing_warning_run
     """,
     "it only shapes the answer to a read": """
         GetStatusRequest.own_shard_only GetRunRequest.with_payload ListWorkersRequest.page_size
@@ -45,7 +46,7 @@ EXEMPT = {
     "it does not change what runs": """
         Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate
         TriggerJobsRequest.Trigger.traceparent TriggerJobsRequest.Trigger.tracestate
-        Completions.Item.details Heartbeat.stopping Heartbeat.stuck
+        Completions.Item.details Heartbeat.stopping Heartbeat.stuck AttemptDetails.signalled_by
     """,
     "it offers a feature, or is sent only after the leader has offered one": """
         Hello.reads_groups Hello.reads_columns Hello.reads_confirmations Hello.forgotten_token
@@ -53,6 +54,7 @@ EXEMPT = {
         Credit.prefetch_handlers Hello.reads_standbys Hello.reads_ready_in
         Hello.features Hello.host Hello.reads_shards Completions.successes Completions.credit
         Completions.Item.withdrawn ApplyJobsRequest.columns Completions.logs Completions.Item.parts
+        Hello.listing_handlers
     """,
     "only a retry at schema 7 reads it": """
         TriggerJobRequest.default_args TriggerJobsRequest.Trigger.default_args
