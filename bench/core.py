@@ -26,6 +26,7 @@ figures from one sitting.
 from __future__ import annotations
 
 import argparse
+import asyncio
 import gc
 import hashlib
 import json
@@ -39,6 +40,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from msgspec.structs import replace
@@ -65,6 +67,7 @@ from tocsin_node.leader.ticker import fire_groups
 from tocsin_node.planning import planner
 from tocsin_node.replica import apply_payloads
 from tocsin_node.runtime.gc_tuning import set_thresholds
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import use_packaged_zones
 from tocsin_node.service.jobs._creating import Shapes, Wanted
 
@@ -358,7 +361,8 @@ class _Node:
         """Creates the jobs gathered so far under one request, as the leader does for ApplyJobs."""
         if self.wanted:
             key = c.RequestKey(f"r{self.state.index}", b"0" * 16)
-            command = self.shapes.create(key, self.wanted, self.now_ms)
+            unlimited = TimeSlice(SimpleNamespace(elapsed_ms=lambda: 0))
+            command = asyncio.run(self.shapes.create(key, self.wanted, self.now_ms, unlimited))
             assert command is not None, "there is more to say of these jobs"
             self.propose([command])
             self.wanted = []

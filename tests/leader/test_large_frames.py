@@ -1,17 +1,16 @@
 """The leader examines a large frame in steps, and only the reports that the worker may make."""
 
-import asyncio
-from collections import Counter
-
 import pytest
 
 from tests.support.leader import FakeContext, Node, virtual
+from tests.support.turns import calls_by_turn
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import RunState
+from tocsin_node.leader.leases import Leases
 from tocsin_node.runtime import slicing
 from tocsin_node.service.access.caller import Caller
-from tocsin_node.service.workers import _reports
+from tocsin_node.service.workers import _heartbeats, _reports
 
 Item = worker_pb2.Completions.Item
 UNKNOWN = worker_pb2.Lease(run="default/none/manual-1@_list", fencing_token=1)
@@ -23,24 +22,12 @@ COSTLY = {
 
 def count_by_turn(node, monkeypatch, function):
     """Makes each call of the function take a whole slice. Returns its calls by turn of the loop."""
-    calls, loop = Counter(), asyncio.get_running_loop()
-    real, elapsed_ms = getattr(_reports, function), node.replica.clock.elapsed_ms
-    turn = 0
-
-    def next_turn():
-        nonlocal turn
-        turn += 1
-
-    def counted(*args):
-        if not calls[turn]:
-            loop.call_soon(next_turn)
-        calls[turn] += 1
-        return real(*args)
+    calls = calls_by_turn(monkeypatch, _reports, function)
+    elapsed_ms = node.replica.clock.elapsed_ms
 
     def slow_clock():
         return elapsed_ms() + calls.total() * slicing.SHARED_SLICE_MS
 
-    monkeypatch.setattr(_reports, function, counted)
     monkeypatch.setattr(node.replica.clock, "elapsed_ms", slow_clock)
     monkeypatch.setattr(node.service.time_slice, "_elapsed_ms", slow_clock)
     return calls
@@ -87,3 +74,14 @@ async def test_a_report_for_a_lease_of_someone_else_is_not_examined(function, mo
         (ack,) = await worker.report(COSTLY[function])
         assert ack.outcome == worker_pb2.COMPLETION_OUTCOME_RUN_NOT_FOUND
         assert calls.total() == 0
+
+
+@virtual
+async def test_many_leases_are_renewed_in_steps(monkeypatch):
+    async with Node() as node:
+        count = 2 * _heartbeats.RENEWED_AT_ONCE + 1
+        calls = calls_by_turn(monkeypatch, Leases, "renew")
+        worker = node.worker(held=[UNKNOWN] * count)
+        assert len((await worker.greet()).lost) == count
+        assert len((await worker.heartbeat(*[UNKNOWN] * count)).lost) == count
+        assert (calls.total(), max(calls.values())) == (6, 1)

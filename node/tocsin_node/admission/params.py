@@ -6,6 +6,7 @@ import contextlib
 import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -212,6 +213,7 @@ def _defaults(params: tuple[Param, ...]) -> dict[str, Any]:
     }
 
 
+@lru_cache(maxsize=1_024)  # Building one checks all its choices.
 def _public(param: Param) -> rules.Param:
     return rules.Param(
         param.name, param.type, choices=param.choices, minimum=param.minimum, maximum=param.maximum

@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
-    AsyncIterator,
     Awaitable,
     Callable,
     Iterable,
@@ -19,9 +18,10 @@ from contextlib import aclosing
 from typing import Any, NoReturn
 
 import grpc
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from tocsin_node.admission import RequestError
+from tocsin_node.api.decoding import Decoder, Parse
 from tocsin_node.api.fitting import serialize_fitted
 from tocsin_node.api.forwarder import ForwardedError, serialize
 from tocsin_node.api.metadata import (
@@ -47,8 +47,6 @@ from tocsin_node.service.status import to_status
 from tocsin_node.shards.routing.errors import for_caller
 from tocsin_node.shards.routing.routing import Routing
 
-Parse = Callable[[bytes], Message]
-
 _HINT_KEYS = (SHARD_KEY, LEADER_ID_KEY, LEADER_ADDRESS_KEY, TERM_KEY)
 _GRPC_CODES = {code.value[0]: code for code in grpc.StatusCode}
 
@@ -69,6 +67,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         self._relay = relay
         self._queue = queue
         self._guard = guard
+        self._decoder = Decoder()
         self._router = router
         self._wrapped: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
 
@@ -115,7 +114,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                 context = await self._admit(method, call, streaming=False)
                 if method.permission.public:
                     self._guard.limit_public(len(data), context)
-                request = _decode(parse, data)
+                request = await self._decoder.decode(parse, data, context.caller)
                 if self._shards is not None and self._shards.applies(context):
                     response = await self._shards.route(method, request, context)
                 else:
@@ -139,7 +138,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
             await call.send_initial_metadata(self._leader_metadata())
             try:
                 context = await self._admit(method, call, streaming=True)
-                request = _decode(parse, data)
+                request = await self._decoder.decode(parse, data, context.caller)
                 self._guard.authorize(method, request, context)
                 responses: AsyncGenerator[Message | bytes, None]
                 if self._shards is None:
@@ -170,7 +169,9 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                 async with self._guard.stream(method, context):
                     relay = self._relay
                     if relay is None or not await relay.serve(method, frames, call.write, context):
-                        await handler(_decode_each(parse, frames), context)
+                        await handler(
+                            self._decoder.decode_each(parse, frames, context.caller), context
+                        )
             except Exception as error:
                 await self._fail(call, error, method)
             call.set_trailing_metadata(self._leader_metadata(hinted=hinted))
@@ -245,15 +246,3 @@ async def _abort(call: Any, code: grpc.StatusCode, message: str, trailing: Metad
 def _drop_frames(error: BaseException) -> None:
     """gRPC stores the error in its call, which the error's frames would keep alive in a cycle."""
     error.__traceback__ = error.__context__ = None
-
-
-async def _decode_each(parse: Parse, frames: AsyncIterable[bytes]) -> AsyncIterator[Message]:
-    async for data in frames:
-        yield _decode(parse, data)
-
-
-def _decode(parse: Parse, data: bytes) -> Message:
-    try:
-        return parse(data)
-    except DecodeError as error:
-        raise RequestError("FIELD_INVALID", f"the request cannot be read: {error}") from None

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
 from itertools import islice
+from typing import NamedTuple
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, JobSpec, namespace_of
@@ -18,17 +21,87 @@ CREATED_MAX = 5
 REASON = "the job was deleted at the time"
 
 
+class _Creation(NamedTuple):
+    """What the jobs that one log entry created have in common."""
+
+    time_ms: int
+    uid: int
+    earlier_deletion_ms: int  # of a job of the same name, if they only returned; otherwise 0
+
+
+@dataclass(slots=True)
+class _Survey:
+    """When a namespace's scheduled and `after` jobs were created and deleted.
+
+    Attributes:
+        created: some names for each creation, by its time in units of `DEPLOY_MS`.
+        followers: for each job, when the deleted jobs that used its output were created or removed.
+    """
+
+    index: int
+    time_ms: int
+    created: dict[int, dict[_Creation, list[str]]] = field(default_factory=dict)
+    followers: dict[str, set[int]] = field(default_factory=dict)
+
+    def add(self, state: State, name: str, uid: int, create_time_ms: int) -> None:
+        earlier = deletions.latest(state, name)
+        earlier_ms = earlier.time_ms if earlier and earlier.time_ms <= create_time_ms else 0
+        creation = _Creation(create_time_ms, uid, earlier_ms)
+        names = self.created.setdefault(create_time_ms // DEPLOY_MS, {}).setdefault(creation, [])
+        if len(names) < CREATED_MAX:
+            names.append(name)
+
+    def new_names(self, deletion: Removed) -> Iterator[str]:
+        """Jobs that the deploy which removed one job created, and which did not just return."""
+        removal_ms = _removal_ms(deletion)
+        unit = removal_ms // DEPLOY_MS
+        for near in unit - 1, unit, unit + 1:
+            for creation, names in self.created.get(near, {}).items():
+                if creation.uid <= deletion.uid or abs(creation.time_ms - removal_ms) > DEPLOY_MS:
+                    continue
+                if creation.earlier_deletion_ms < removal_ms - DEPLOY_MS:
+                    yield from names
+
+    def had_followers(self, deletion: Removed) -> bool:
+        times = self.followers.get(deletion.name, ())
+        return any(abs(time_ms - _removal_ms(deletion)) <= DEPLOY_MS for time_ms in times)
+
+
 class Returns:
-    """Serves any number of new jobs. It caches a namespace's recent deploy, which takes a scan.
+    """Serves any number of new jobs, from a survey of each one's namespace.
+
+    A survey takes a scan, so a node must exhaust `survey`, with pauses, before the other methods.
 
     Args:
-        names: lists the jobs of a namespace.
+        names: lists the jobs of a namespace, and must tolerate those pauses.
     """
 
     def __init__(self, names: Callable[[str], Iterable[str]]) -> None:
         self._names = names
-        self._key, self._removal_ms = ("", 0), 0
-        self._found: list[Removed] = []
+        self._surveys: dict[str, _Survey] = {}
+
+    def survey(self, state: State, names: Iterable[str]) -> Iterator[None]:
+        """Surveys the namespaces in which any of these jobs would return. Yields at each step."""
+        has_deletions = state.deleted_schedules.count or state.removed.count
+        if state.schema < schemas.UNDONE_WORK or not has_deletions:
+            return
+        removals: dict[str, int] = {}  # the latest in each namespace
+        for name in names:
+            if state.job(name) is None and (deletion := deletions.with_gap(state, name)):
+                namespace = namespace_of(name)
+                removals[namespace] = max(removals.get(namespace, 0), _removal_ms(deletion))
+        if removals:
+            oldest_ms = state.time_ms - DEPLOY_MS
+            self._surveys = {
+                namespace: each
+                for namespace, each in self._surveys.items()
+                if each.time_ms > oldest_ms
+            }
+        for namespace, removal_ms in removals.items():
+            known = self._surveys.get(namespace)
+            if known and (known.index == state.index or known.time_ms > removal_ms + DEPLOY_MS):
+                continue
+            yield from self._scan(state, namespace)
 
     def gap(
         self, state: State, name: str, spec: JobSpec, anchor_ms: int, now_ms: int
@@ -40,9 +113,8 @@ class Returns:
         gap = gaps.of_new_job(state, name, spec, anchor_ms=anchor_ms, now_ms=now_ms)
         if gap is None or not (stretches := list(islice(gap.stretches(), undone.ENTRIES_MAX))):
             return ()
-        deploy = self._deploy(state, deletion)
         # A pipeline that was deleted whole returns from the top, before anything follows this job.
-        had_followers = any(name in each.inputs for each in deploy)
+        had_followers = self._survey_of(state, deletion).had_followers(deletion)
         if undone.is_latest_only(state, _unstored(name, spec)) and not had_followers:
             return ()
         created = self.created(state, name)
@@ -64,48 +136,34 @@ class Returns:
         deletion = deletions.with_gap(state, name)
         if deletion is None or state.schema < schemas.UNDONE_WORK:
             return ()
-        new = (
-            each.name for each in self._deploy(state, deletion) if _is_new(state, each, deletion)
-        )
+        new = self._survey_of(state, deletion).new_names(deletion)
         return tuple(sorted(set(islice(new, CREATED_MAX))))
 
-    def _deploy(self, state: State, deletion: Removed) -> list[Removed]:
-        """The namespace's scheduled and `after` jobs that were created or deleted around then."""
-        namespace, removal_ms = namespace_of(deletion.name), _removal_ms(deletion)
-        is_over = state.time_ms > removal_ms + DEPLOY_MS
-        key = namespace, 0 if is_over else state.index
-        if key == self._key and abs(self._removal_ms - removal_ms) < DEPLOY_MS // 10:
-            return self._found
-        jobs = filter(None, map(state.job, self._names(namespace)))
-        found = [
-            Removed(job.name, job.uid, 0, create_time_ms=job.create_time_ms)
-            for job in jobs
-            if abs(job.create_time_ms - removal_ms) <= DEPLOY_MS
-            if job.template.schedules or job.template.after
-        ]
-        found += [
-            each
-            for each in state.deleted_schedules.rows([namespace])
-            if min(abs(each.create_time_ms - removal_ms), abs(_removal_ms(each) - removal_ms))
-            <= DEPLOY_MS
-        ]
-        self._key, self._removal_ms, self._found = key, removal_ms, found
-        return found
+    def _survey_of(self, state: State, deletion: Removed) -> _Survey:
+        namespace = namespace_of(deletion.name)
+        known = self._surveys.get(namespace)
+        if known is None or known.time_ms < deletion.time_ms:  # It was deleted during the request.
+            deque(self._scan(state, namespace), maxlen=0)
+        return self._surveys[namespace]
+
+    def _scan(self, state: State, namespace: str) -> Iterator[None]:
+        survey = _Survey(state.index, state.time_ms)
+        for name in self._names(namespace):
+            job = state.job(name)
+            if job is not None and (job.template.schedules or job.template.after):
+                survey.add(state, name, job.uid, job.create_time_ms)
+            yield
+        for each in state.deleted_schedules.rows([namespace]):
+            survey.add(state, each.name, each.uid, each.create_time_ms)
+            for upstream in each.inputs:
+                times = survey.followers.setdefault(upstream, set())
+                times.update((each.create_time_ms, _removal_ms(each)))
+            yield
+        self._surveys[namespace] = survey
 
 
 def _removal_ms(deletion: Removed) -> int:
     return deletion.removal_time_ms or deletion.time_ms
-
-
-def _is_new(state: State, other: Removed, deletion: Removed) -> bool:
-    """Whether the deploy that removed one job created another, which did not just return."""
-    if abs(other.create_time_ms - _removal_ms(deletion)) > DEPLOY_MS or other.uid <= deletion.uid:
-        return False
-    earlier = deletions.latest(state, other.name)
-    return (
-        earlier is None
-        or not _removal_ms(deletion) - DEPLOY_MS <= earlier.time_ms <= other.create_time_ms
-    )
 
 
 def _unstored(name: str, spec: JobSpec) -> Job:

@@ -14,6 +14,7 @@ from operator import itemgetter
 from typing import Protocol, TypeVar
 
 SLICE_MS = 4  # of work between two turns of the event loop
+LONG_STEP_MS = 10  # a slice that runs over by this much is followed by a longer pause
 SHARED_SLICE_MS = 20  # the same for all tasks of a `SharedSlice` together
 RESUMED_MAX = 100  # of its tasks in one turn; waking more than fit would only cost time
 HEAD_START = 5_000  # earlier arrivals that an urgent task passes; finite, so that none starves
@@ -24,6 +25,12 @@ _T = TypeVar("_T")
 
 class ElapsedClock(Protocol):
     def elapsed_ms(self) -> int: ...
+
+
+async def serve_others() -> None:
+    """Pauses for two turns of the loop. After one, a task resumes ahead of timers and sockets."""
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
 
 
 class TimeSlice:
@@ -39,6 +46,8 @@ class TimeSlice:
 
     async def pause(self) -> None:
         """Lets other tasks run, then starts the next slice."""
+        if self._elapsed_ms() >= self._end_ms + LONG_STEP_MS:
+            await asyncio.sleep(0)  # See `serve_others`.
         await self._yield()
         self._end_ms = self._elapsed_ms() + self._length_ms
 
@@ -127,4 +136,5 @@ class TurnOf(TimeSlice):
         self._shared = shared
 
     async def _yield(self) -> None:
+        await asyncio.sleep(0)
         await self._shared.admit()

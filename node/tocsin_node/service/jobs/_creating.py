@@ -18,6 +18,7 @@ from tocsin_node.core.model import JobSpec, Schedule
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.zones import zones_of
 from tocsin_node.planning import deletions, planner
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.schedule import jitter_ms, needs_anchor
 
 SHAPES_MAX = 10_000  # most entries in a cache of shapes (definitions without their payload)
@@ -81,7 +82,9 @@ class Shapes:
         """
         return replace(shape, schedules=self._resolved(shape).planned)
 
-    def create(self, key: RequestKey, wanted: Sequence[Wanted], now_ms: int) -> CreateJobs | None:
+    async def create(
+        self, key: RequestKey, wanted: Sequence[Wanted], now_ms: int, time_slice: TimeSlice
+    ) -> CreateJobs | None:
         """The command that creates all these jobs; None if they must be created one by one."""
         state = self._state()
         names = [one.name for one in wanted]
@@ -102,6 +105,8 @@ class Shapes:
                 number = places[id(one.shape)] = len(found)
                 found.append(timing)
                 definitions.append(encode_definition(replace(one.shape, schedules=timing.planned)))
+                if time_slice.expired():
+                    await time_slice.pause()
             numbers.append(number)
         if any(one.etag for one in wanted):
             return None

@@ -12,6 +12,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations
 from tocsin_node.config import Config, parse
+from tocsin_node.core.model import JobSpec
 from tocsin_node.core.store.state import State
 from tocsin_node.schedule import Fire, describe, preview, surprises
 from tocsin_node.service import _convert
@@ -42,7 +43,9 @@ def warnings(
     members = _scripts.read(job.payload) if job.handler == _scripts.HANDLER else None
     if members and (wanted := _scripts.wanted_shebang(members, is_edit=False)):  # as a client would
         job.payload = json.dumps(members | {"shebang": wanted}).encode()
-    others = read_related(related, faults, config)
+    others: dict[str, JobSpec] = {}
+    for parsed in read_related(related, faults, config):
+        others |= parsed
     review = Review(State(), others, lambda _: True, now_ms, knows_stored=False)
     return review.warnings(name, job, admission.job_spec(job, faults, config))
 

@@ -58,21 +58,18 @@ _COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
 
 def read_related(
     jobs: Sequence[job_pb2.Job], faults: Violations, config: Config
-) -> dict[str, JobSpec]:
-    """Parses the other definitions that the caller is about to store, and returns them by name.
+) -> Iterator[dict[str, JobSpec]]:
+    """Parses the other definitions that the caller is about to store, and yields each by name.
 
-    Invalid ones are left out. Their errors are reported when the caller stores them.
+    An invalid one yields an empty dict. Its errors are reported when the caller stores it.
     """
     if len(jobs) > RELATED_MAX:
         faults.expected("related", f"{len(jobs)} jobs", f"at most {RELATED_MAX}")
-        return {}
-    found = {}
+        return
     for job in jobs:
         own = Violations()
         name, spec = admission.job_name(job.name, "name", own), admission.job_spec(job, own, config)
-        if not own.found:
-            found[name] = spec
-    return found
+        yield {} if own.found else {name: spec}
 
 
 @dataclass(frozen=True, slots=True)

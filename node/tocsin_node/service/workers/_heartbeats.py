@@ -17,13 +17,14 @@ from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import Wake
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
-from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice
+from tocsin_node.runtime.slicing import SHARED_SLICE_MS, TimeSlice, serve_others
 from tocsin_node.runtime.tasks import cancel_and_wait, keep_running
 
 # After answering a batch of heartbeats, the leader pauses 1 ms per this many connected workers.
 # More heartbeats then collect, and share the next round of confirming leadership.
 SESSIONS_PER_PAUSE_MS = 10
 PAUSE_MS_MAX = 40
+RENEWED_AT_ONCE = 2_000  # leases, which takes up to 10 ms
 STOPPING_MAX = 32  # attempts that one heartbeat may describe
 MESSAGE_BYTES_MAX = 1024
 STACK_BYTES_MAX = 8 * 1024
@@ -60,7 +61,7 @@ class Heartbeats:
         self._task: asyncio.Task[None] | None = None
         self._hurried = Wake()
 
-    def take(self, sender: Sender, instance_id: str, heartbeat: worker_pb2.Heartbeat) -> None:
+    async def take(self, sender: Sender, instance_id: str, heartbeat: worker_pb2.Heartbeat) -> None:
         """Renews the heartbeat's leases now, and replies once leadership is confirmed.
 
         It is safe to renew before the confirmation, because a renewal can only delay an expiry.
@@ -68,7 +69,7 @@ class Heartbeats:
         items, progress = heartbeat.items[:], self._dispatcher.progress
         leases = [item.lease for item in items]
         named = [(lease.run, lease.fencing_token) for lease in leases]
-        renewed = self._leases.renew(named, instance_id) if named else []
+        renewed = await self.renew(named, instance_id) if named else []
         for item, (run, _), kept in zip(items, named, renewed, strict=True):
             if kept and (item.progress or progress) and math.isfinite(item.progress):
                 self._dispatcher.holders.note_progress(run, min(max(item.progress, 0.0), 1.0))
@@ -87,6 +88,14 @@ class Heartbeats:
         )
         if self._task is None or self._task.done():
             self._task = keep_running(self._run, "answering heartbeats")
+
+    async def renew(self, named: list[tuple[str, int]], instance_id: str) -> list[bool]:
+        """As `Leases.renew`, with pauses if there are many."""
+        renewed = self._leases.renew(named[:RENEWED_AT_ONCE], instance_id)
+        for first in range(RENEWED_AT_ONCE, len(named), RENEWED_AT_ONCE):
+            await serve_others()
+            renewed += self._leases.renew(named[first : first + RENEWED_AT_ONCE], instance_id)
+        return renewed
 
     def hurry(self) -> None:
         """Skips the pause before the next batch, because a run waits for one of its replies."""
