@@ -9,6 +9,8 @@ from tocsin_node.core import schemas
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.store.counters import key_of
+from tocsin_node.core.store.lines import place_of
 from tocsin_node.planning import undone as undone_rows
 
 
@@ -27,6 +29,7 @@ class Checks:
     def check(self, state, first_schema):
         """Judges the jobs that an entry has touched, unless it has moved a part of them."""
         _check_withheld(state)
+        _check_lines(state)
         successes.check_entry(state)
         is_released = 9 in (first_schema, state.schema)
         self._check_ends(state, is_released)
@@ -58,6 +61,18 @@ class Checks:
         _check_families(runs, children)
         _check_active(runs)
         _check_turns(state, runs + children)
+
+
+def _check_lines(state):
+    """The lines hold exactly the unfinished runs with `in_order`, and a key has one lease."""
+    if state.transfers.is_installing:
+        return
+    unfinished = map(state.runs.__getitem__, (*state.waiting, *state.leases))
+    ordered = [run for run in unfinished if run.template.overlap is m.Overlap.IN_ORDER]
+    assert state.lines.places == {run.name: place_of(run) for run in ordered}
+    for run in ordered:
+        if run.lease and run.last_token == state.index:
+            assert state.key_leases[key_of(run)].leased == 1, f"{run.name} shares its key"
 
 
 def _unfinished(state, own):

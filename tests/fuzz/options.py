@@ -17,6 +17,7 @@ from tocsin_node.service._convert import definition
 
 UPSTREAM, CALENDAR = "default/j0", "default/c0"
 LABELS = (("zone", "a"),)
+BY_P, BY_A, BY_PART = "k{{param.p}}", "k{{param.a}}", "k{{part}}"
 # By field, its values other than the default.
 VALUES = {
     "handler": ["kubernetes"],
@@ -45,7 +46,7 @@ VALUES = {
     "start_deadline_ms": [2 * MINUTE_MS],
     "max_runs": [2],
     "max_concurrent_runs": [1, 2],
-    "concurrency_key": ["k"],
+    "concurrency_key": ["k", BY_P, BY_A, BY_PART],
     "max_concurrent_per_key": [2],
     "after.condition": list(m.Condition),
     "must_succeed_within_ms": [2 * MINUTE_MS],
@@ -111,7 +112,11 @@ _NEEDS = [
     for prefixes, names in (
         ("schedules.dst schedules.time_zone", "schedules.cron"),
         ("schedules needs exclusions jitter_ms misfire catchup_limit", _SCHEDULES),
-        ("max_concurrent_per_key", "concurrency_key"),
+        ("overlap=in_order", f"concurrency_key={BY_P} concurrency_key={BY_A}"),
+        (f"concurrency_key={BY_P}", "params=0"),
+        (f"concurrency_key={BY_A}", "params=1"),
+        (f"concurrency_key={BY_PART}", "fan_out.count fan_out.names fan_out.host_wait_ms"),
+        ("max_concurrent_per_key", " ".join(n for n in OPTIONS if n.startswith("concurrency_key"))),
         ("on_excluded", "exclusions"),
         ("needs", "needs.job"),
         ("needs", "overlap=queue_all overlap=allow"),

@@ -164,7 +164,7 @@ def _trigger(s, job):
         job.name,
         payload,
         delay_ms=s.maybe(0.3, s.pick(1, 2, 3) * MINUTE_MS, 0),
-        params=b'{"%s":3}' % spec.params[0].name.encode() if spec.params else b"",
+        params=_params(s, spec),
         version=job.version if spec.params or only else 0,
         default_args=s.maybe(0.5 * bool(payload), ("a",), ()),
         only=only,
@@ -174,6 +174,13 @@ def _trigger(s, job):
         is_restored=s.state.schema >= schemas.MARKS_KEYS and s.chance(0.15),
         if_unknown=s.state.index % 2 == 0,
     )
+
+
+def _params(s, spec):
+    if not spec.params:
+        return b""
+    value = s.pick(2, 3, 3) if "{{" in spec.concurrency_key else 3
+    return b'{"%s":%d}' % (spec.params[0].name.encode(), value)
 
 
 def cancel_key(s):

@@ -74,6 +74,7 @@ def indexes(state: State) -> dict[str, object]:
         "undelivered": state.undelivered.subjects,
         "waiting": waiting,
         "held": held_in(state),
+        "lines": {key: list(state.lines.runs(key)) for key in state.lines},
         "uses": {key: past.uses for key, past in state.versions.items()},
         **{
             name: getattr(state, name)

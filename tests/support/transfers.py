@@ -248,6 +248,7 @@ def derived(state):
         "successes": (vars(state.successes), state.relay.success_count),
         "undelivered": (state.undelivered.subjects, state.relay.subjects),
         "waiting": sorted(state.waiting),
+        "lines": {key: list(state.lines.runs(key)) for key in state.lines},
         "failed": {job: list(names) for job, names in state.failed.items()},
         "links": (state.links.queue_jobs, state.links.pairs, state.links.deadline_queues),
         **{

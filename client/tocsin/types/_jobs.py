@@ -265,7 +265,8 @@ class Job:
         max_concurrent_runs: The most runs that can be leased at once. 0 means no limit.
             `overlap_policy` also applies, and by default allows only one.
         concurrency_key: Jobs in a namespace that have the same key share the limit
-            `max_concurrent_per_key`.
+            `max_concurrent_per_key`. A key that ends in `{{param.NAME}}` or `{{part}}` has that
+            limit for each value.
         max_concurrent_per_key: The most runs with this key that can be leased at once. 0 means 1.
         exclusions: Calendars in the job's namespace that exclude times from its schedules. At most
             8.

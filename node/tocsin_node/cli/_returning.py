@@ -9,7 +9,7 @@ import hashlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 
 from tocsin import _advice
@@ -30,11 +30,13 @@ from tocsin.errors import (
 from tocsin.schedule import At
 from tocsin.types import After, ItemResult, Job, PauseCause, Trigger
 from tocsin_node.core.model import manual_run_name
+from tocsin_node.core.store.lines import Place
 from tocsin_node.shards.backup.namespace import SavedJob, SavedNamespace
 
 NAMES_SHOWN = 10
 _UNTIL_FINAL = "until the upgrade to 0.6.0 is final"
 TIMERS_AT_ONCE = 250
+_SENDING_TIME = timedelta(seconds=5)  # far longer than one request takes
 # These concern one item, so the others continue.
 REFUSALS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotAllowed, NotFound, Overloaded)
 
@@ -78,6 +80,7 @@ class Returning:
         self.missing = [each for each in saved.jobs if each.job.name not in self.live]
         # A job that was never deleted still has its runs, and knows which were cancelled.
         self._deleted = [each for each in saved.jobs if not self._has_survived(each.job)]
+        self._places: dict[str | None, Place] = {}  # by request ID; see `SavedJob.places`
 
     def _has_survived(self, old: Job) -> bool:
         job = self.live.get(old.name)
@@ -225,6 +228,7 @@ class Returning:
 
     def timers(self, *, include_unknown: bool) -> Plan:
         plan = Plan()
+        lines: dict[str, list[Trigger]] = defaultdict(list)  # by the prefix of a concurrency key
         for each in self._deleted:
             name = each.job.name
             if not (timers := self._future_timers(each)):
@@ -248,11 +252,13 @@ class Returning:
                 )
             keys = (one.key or one.request_id or "" for one in unknown)
             plan.warn(f"these keys of {name} may have been used or cancelled since", keys)
-            if triggers:
-                first = shown_instant(min(one.at or self._now for one in triggers))
-                detail = f"{len(triggers):,}, the first due {first}"
-                apply = partial(self._set, triggers, include_unknown)
-                plan.changes.append(Change("set timers of", name, apply, detail))
+            if triggers and each.places:
+                lines[each.job.concurrency_key.partition("{{")[0]] += triggers
+            elif triggers:
+                plan.changes.append(self._setting(triggers, include_unknown))
+        for line in lines.values():
+            line.sort(key=lambda one: self._places[one.request_id])
+            plan.changes.append(self._setting(line, include_unknown))
         if plan.changes:
             plan.warnings += [
                 "later cancellations are unknown: a timer that was cancelled or moved between the "
@@ -267,6 +273,12 @@ class Returning:
         self._warn_of_runs(plan)
         return plan
 
+    def _setting(self, triggers: Sequence[Trigger], include_unknown: bool) -> Change:
+        first = shown_instant(min(one.at or self._now for one in triggers))
+        jobs = " ".join(sorted({one.job for one in triggers}))
+        apply = partial(self._set, triggers, include_unknown)
+        return Change("set timers of", jobs, apply, f"{len(triggers):,}, the first due {first}")
+
     def _unset(self, saved: SavedJob, names: Iterable[str]) -> dict[str, list[Trigger]]:
         """The timers that the job has no run for, by the reason against setting them, or ""."""
         job = self._client.get_job(saved.job.name)
@@ -278,6 +290,8 @@ class Returning:
                 each = replace(each, at=None, delay="1s")
             # The cluster may remember the first request ID, and would take it for a repeat.
             id_ = "restored-" + hashlib.sha256(f"{name} {job.uid}".encode()).hexdigest()[:32]
+            if name in saved.places:
+                self._places[id_] = saved.places[name]
             if not (each.key in used or name in keys or manual_run_name(job.name, id_) in keys):
                 found.append(replace(each, request_id=id_, keep_existing=each.key is not None))
         if self._is_older:
@@ -302,6 +316,8 @@ class Returning:
         refused: list[ItemResult] = []
         for at in range(0, len(triggers), TIMERS_AT_ONCE):
             part = triggers[at : at + TIMERS_AT_ONCE]
+            if part[0].request_id in self._places:
+                part = self._with_rising_times(part)
             if self._is_older:
                 refused += self._client.trigger_many(part).refused
             else:
@@ -310,6 +326,11 @@ class Returning:
         if refused:
             message = f"{len(refused):,} of {len(triggers):,} timers were refused, the first with"
             raise FailedPrecondition(f"{message}: {refused[0].message}")
+
+    def _with_rising_times(self, triggers: Sequence[Trigger]) -> list[Trigger]:
+        """Gives all past times one future time. With a delay, they would follow a near timer."""
+        soon = (self._client.cluster_status().cluster_time or self._now) + _SENDING_TIME
+        return [replace(each, at=max(each.at or soon, soon), delay=None) for each in triggers]
 
     def resumes(self) -> Plan:
         plan, retired = Plan(), {job.name for job in self._retired()}

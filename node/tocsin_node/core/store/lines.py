@@ -52,9 +52,6 @@ class Lines:
         place = self.places.get(run)
         return place and place[-1]
 
-    def length(self, key: str) -> int:
-        return sum(map(len, self._chunks.get(key, ())))
-
     def put(self, run: Run) -> None:
         """Adds, moves or removes a run that is new or has changed."""
         if run.template.overlap is not Overlap.IN_ORDER or run.stage.end_index:

@@ -11,6 +11,7 @@ from tocsin_node.core.model import Job, Run
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import outcomes
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.policies import order
 from tocsin_node.core.store.baselines import due_since_ms, is_shut
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
@@ -44,6 +45,8 @@ def of(state: State, job: Job, watch: Stopwatch) -> DueWork:
     parts = []
     if (own := state.run_indexes.get(job.name)) is not None and (own.active or own.pending):
         runs = _due(state, _oldest_names(own), watch)
+        if state.lines.places:
+            runs = _one_for_each_line(state, runs)
         if own.children is not None:
             parts = _due(state, list(islice(own.children.active, RUNS_MAX)), watch)
     if _awaits_resume(state, job):
@@ -73,6 +76,20 @@ def _due(state: State, names: list[str], watch: Stopwatch) -> list[Run]:
         if watch.has_passed(due_ms := due_since_ms(run)) and not _is_excused(state, run):
             due.append((due_ms, run.name))
     return [state.runs[name] for _, name in sorted(due)]
+
+
+def _one_for_each_line(state: State, due: list[Run]) -> list[Run]:
+    """Lets a line's first run stand for those behind it, under `in_order`.
+
+    If that run is excused or belongs to another job, the job's oldest run in the line does so.
+    """
+    kept: dict[str, Run] = {}
+    for run in due:
+        name = order.waits_for(state, run)
+        first = run if name is None else state.runs[name]
+        stands_in = first.job == run.job and not _is_excused(state, first)
+        kept.setdefault(first.name, first if stands_in else run)
+    return sorted(kept.values(), key=lambda run: (due_since_ms(run), run.name))
 
 
 def _is_excused(state: State, run: Run) -> bool:

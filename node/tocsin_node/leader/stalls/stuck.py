@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from tocsin_node.core import allowances
-from tocsin_node.core.model import CONCURRENT, Job, Run, RunState
+from tocsin_node.core.model import CONCURRENT, Job, Overlap, Run, RunState
+from tocsin_node.core.rules.policies import order
 from tocsin_node.core.store.baselines import (
     assigned_ms,
     due_since_ms,
@@ -101,7 +102,7 @@ class StuckRuns:
         has_running_parts = run.state is RunState.LEASED and bool(children and children.leased)
         if run.lease is not None or has_running_parts:
             return True
-        if run.template.overlap in CONCURRENT:
+        if run.template.overlap in CONCURRENT and run.template.overlap is not Overlap.IN_ORDER:
             return False  # It has not waited for the job's other runs.
         return self._now_ms < last_success_ms(self._state, run.job) + NEXT_START_MS
 
@@ -153,8 +154,15 @@ class StuckRuns:
     def _waiting(self, reported: list[Expiry]) -> Iterator[Stuck]:
         for run in {each.run.name: each.run for each in reported if each.run}.values():
             # A run that waits for its needs continues once the upstream job's work is done.
-            if not run.awaits_needs and (run.is_parent or assigned_ms(run) is None):
+            if run.awaits_needs or self._is_behind_started_run(run):
+                continue
+            if run.is_parent or assigned_ms(run) is None:
                 yield Stuck(run, due_since_ms(run), Why.WAITING)
+
+    def _is_behind_started_run(self, run: Run) -> bool:
+        """Whether a run waits in line for another job's run, which gets the row if it is stuck."""
+        first = order.waits_for(self._state, run)
+        return first is not None and assigned_ms(self._state.runs[first]) is not None
 
     def _why(self, run: Run) -> Why:
         if self.is_moving(run):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Generator, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import NamedTuple
 
@@ -27,6 +27,7 @@ from tocsin_node.leader.stalls.stuck import Stuck, StuckRuns, Why
 from tocsin_node.planning import advice, undone
 from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.downstream import RUNS_MAX
+from tocsin_node.planning.overtaken import Overtaken
 from tocsin_node.planning.undone import Row
 from tocsin_node.planning.undone_times import UndoneTimes
 from tocsin_node.service.access.caller import Caller
@@ -103,6 +104,7 @@ class JobPlanner:
         self._busy = finishing.Busy(state, job)
         self._times = UndoneTimes(state, job)
         self._causes = Causes(state)
+        self._overtaken = Overtaken(state, job)
         self._is_catching_up = stuck.is_catching_up
         self._stuck: dict[str, list[Stuck]] = {}
         for each in stuck.of(job):
@@ -194,7 +196,11 @@ class JobPlanner:
             return Step(row, Action.REFUSE, _REMOVED)
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
-        return self._of_run(row)
+        step = self._of_run(row)
+        if step.action is not Action.RETRY:
+            return step
+        out_of_order = yield from self._overtaken.warnings(row.run)
+        return replace(step, warnings=(*out_of_order, *step.warnings))
 
     def _first_counted_retry(self) -> Run | None:
         retries = self._state.failed_runs.retries.get(self._job.name)

@@ -45,7 +45,7 @@ from tocsin_node.planning.pairing import Pairing, Timeline
 from tocsin_node.planning.returning import Returns
 from tocsin_node.planning.windows import decided_before, shifted_ms, zone_of
 from tocsin_node.schedule import BadSchedule
-from tocsin_node.service.jobs import rollback_review, script_review
+from tocsin_node.service.jobs import key_review, rollback_review, script_review
 
 RELATED_MAX = 32
 _DEPENDANTS_MAX = 100  # most jobs examined among those that need the reviewed job
@@ -117,6 +117,7 @@ class Review:
             found += self._of_lifted_limit(name, spec, stored.template.max_concurrent_runs)
             if not stopped:
                 found += self._of_waiting_runs(name, spec)
+        found += key_review.warnings(self.state, name, spec, before)
         if spec.overlap is Overlap.PER_KEY:
             found += self._of_old_inputs(name)
         if spec.notify is not None and self.knows_stored:

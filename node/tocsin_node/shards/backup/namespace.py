@@ -16,12 +16,14 @@ from tocsin.calendar import Calendar
 from tocsin.types import Job, Trigger
 from tocsin.workers import shell_payload
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
-from tocsin_node.core.model import Cause, JobSpec, Origin, Run, RunState, namespace_of
+from tocsin_node.core.model import Cause, JobSpec, Origin, Overlap, Run, RunState, namespace_of
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.policies import order
 from tocsin_node.core.sharding import HOME
+from tocsin_node.core.store.lines import Place, place_of
 from tocsin_node.core.store.state import State
 from tocsin_node.recovery.backups import BackupError
 from tocsin_node.service import _convert as messages
@@ -43,6 +45,7 @@ class SavedJob:
         overrides: the timers' runs that have their own payload, each with its definition.
         held: the names of the runs that its pause held.
         foreign_count: the unfinished runs of an earlier team, which are otherwise left out.
+        places: for a job with `overlap: in_order`, each timer's place among those of all jobs.
     """
 
     job: Job
@@ -53,6 +56,7 @@ class SavedJob:
     held: Collection[str]
     foreign_count: int
     delay_start_time: datetime | None
+    places: Mapping[str, Place]
 
     def timer_for(self, name: str, job: Job) -> Trigger:
         """A timer with the input that its trigger gave, and otherwise the payload of `job`."""
@@ -119,7 +123,7 @@ def _job(state: State, name: str) -> SavedJob:
     for each in sorted((*state.pending.get(name, ()), *state.active.get(name, ()))):
         if (run := state.runs[each]) is following:
             continue
-        start_ms = run.ready_time_ms if run.is_snoozed else run.due_time_ms
+        start_ms = _wake_ms(state, run) if run.is_snoozed else run.due_time_ms
         is_pending = run.state is RunState.PENDING or run.is_unassigned
         waits = run.cause is Cause.TRIGGER and (is_pending or run.is_snoozed)
         if holds.is_held(state, run):
@@ -137,7 +141,17 @@ def _job(state: State, name: str) -> SavedJob:
     if following is not None:  # It may have been rescheduled.
         end_ms = following.due_time_ms - stored.template.fixed_delay_ms
     anchor, start = _instant(stored.anchor_time_ms), _instant(end_ms) if end_ms else None
-    return SavedJob(job, anchor, timers, others, overrides, held, foreign_count, start)
+    is_ordered = stored.template.overlap is Overlap.IN_ORDER
+    places = {each: place_of(state.runs[each]) for each in timers} if is_ordered else {}
+    return SavedJob(job, anchor, timers, others, overrides, held, foreign_count, start, places)
+
+
+def _wake_ms(state: State, run: Run) -> int:
+    """When a snoozed run comes back. That is no later than any timer that waits behind it."""
+    for later in map(state.runs.__getitem__, order.behind(state, run)):
+        if later.due_time_ms > state.time_ms or holds.is_held(state, later):
+            return min(run.ready_time_ms, later.due_time_ms)
+    return run.ready_time_ms
 
 
 def _with_required(run: Run, spec: JobSpec) -> Origin:

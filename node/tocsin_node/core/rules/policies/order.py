@@ -6,17 +6,29 @@ retried by hand, from starting during another's attempt.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from tocsin_node.core.model import Run
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.store.state import State
 
 
+def line(state: State, key: str) -> Iterator[str]:
+    """A key's runs in order, without those of an earlier team, which may never start."""
+    names = state.lines.runs(key)
+    if not state.access.offboarded:
+        return names
+    return (name for name in names if not offboarding.is_withheld(state, state.runs[name]))
+
+
 def first(state: State, key: str) -> str | None:
-    """The run whose turn it is. An earlier team's runs may never start, so they have no turn."""
-    for name in state.lines.runs(key):
-        if not (state.access.offboarded and offboarding.is_withheld(state, state.runs[name])):
-            return name
-    return None
+    return next(line(state, key), None)
+
+
+def behind(state: State, run: Run) -> Iterator[str]:
+    """The runs that wait for a run, if it is first in its line."""
+    names = line(state, state.lines.key(run.name) or "")
+    return names if next(names, None) == run.name else iter(())
 
 
 def waits_for(state: State, run: Run) -> str | None:

@@ -83,7 +83,7 @@ def is_latest_only(state: State, job: Job) -> bool:
 
 def _wants_each_time(job: Job) -> bool:
     spec = job.template
-    runs_all = spec.misfire is Misfire.ALL or spec.overlap is Overlap.QUEUE_ALL
+    runs_all = spec.misfire is Misfire.ALL or spec.overlap in (Overlap.QUEUE_ALL, Overlap.IN_ORDER)
     return runs_all or spec.is_listed or spec.latest_only is False
 
 

@@ -1,0 +1,55 @@
+"""Tells whether a repair would run a dead letter after later runs of its key, under `in_order`."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+from tocsin_node.core.model import Job, Overlap, Run, namespace_of
+from tocsin_node.core.store.counters import key_scope
+from tocsin_node.core.store.lines import Place, place_of
+from tocsin_node.core.store.state import State
+
+_ADVICE = "if their order matters, do its work by hand and dismiss it instead"
+
+
+class Overtaken:
+    """Reads one job's runs at most once. Its generators yield where the caller can pause."""
+
+    def __init__(self, state: State, job: Job) -> None:
+        self._state, self._job = state, job
+        self._last: dict[str, Place] | None = None  # by key, of the runs that have started
+
+    def warnings(self, name: str) -> Generator[None, None, tuple[str, ...]]:
+        """What a repair's plan says about the ended run with this name, which may be evicted."""
+        run = self._state.runs.get(name)
+        if (run or self._job).template.overlap is not Overlap.IN_ORDER:
+            return ()
+        if run is not None:
+            if self._last is None:
+                self._last = yield from self._last_started()
+            own = place_of(run)
+            _, _, last, _ = max(own, self._last.get(own[-1], own))
+            if last != name:
+                later = f"later runs of its concurrency key have already run, such as {last}"
+                return (f"{name}: {later}; {_ADVICE}",)
+            if self._knows_all_since(run):
+                return ()
+        return (f"{name}: later runs of its concurrency key may have already run; {_ADVICE}",)
+
+    def _last_started(self) -> Generator[None, None, dict[str, Place]]:
+        last: dict[str, Place] = {}
+        for name in list(self._state.run_indexes[self._job.name].runs):
+            run = self._state.runs.get(name)
+            if run is not None and run.last_token and run.template.concurrency_key:
+                place = place_of(run)
+                last[place[-1]] = max(place, last.get(place[-1], place))
+            yield
+        return last
+
+    def _knows_all_since(self, run: Run) -> bool:
+        """Whether no later run can have been evicted, or belong to another job."""
+        state = self._state
+        scope = key_scope(run.job, run.template)
+        job_count = sum(state.key_limits[scope].values()) if scope in state.key_limits else 0
+        is_own_key = job_count == 1 and scope == key_scope(run.job, self._job.template)
+        return is_own_key and state.retention.evicted.get(namespace_of(run.job), 0) < run.end_index
