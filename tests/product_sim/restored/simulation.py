@@ -74,6 +74,9 @@ class Simulation(simulation.Simulation):
         )
         self.client._portal = SimpleNamespace(run=self._complete, iterate=self._iterate)
         self.run_until(lambda: self.cluster.home.state.schema == SCHEMA)
+        self.start_workers()
+
+    def start_workers(self):
         Worker(self, QUEUES, slots=64, token=self.token)
 
     def recover(self):

@@ -11,6 +11,7 @@ from unittest import mock
 from tests.product_sim import actions, checks, definitions, simulation, site, snoozes
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.crowds import simulation as crowds
+from tests.product_sim.keys import simulation as keys
 from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
 from tests.product_sim.swarm import (
@@ -79,7 +80,10 @@ def play(seed, *, verbose=False):
     In one of 16, the whole cluster restarts without an agreed time.
     In half of the paced seeds, one team makes a crowd. One in 32 plays twins of a larger crowd.
     One in 32 plays twins with and without a bad deploy, and one in 32 has a flood of events.
+    One in 32 checks the limit and order of each key.
     """
+    if seed % 32 == 22:
+        return keys.play(seed, verbose=verbose)
     if seed % 32 == 21:
         return crowds.play(seed, verbose=verbose)
     if seed % 32 == 13:
