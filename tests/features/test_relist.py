@@ -19,13 +19,15 @@ class Billing:
         self.shop = shop
         self.billed, self.keys, self.failing = [], {}, set()
 
-    def customers(self, names):
+    async def customers(self, names):
+        await self.shop.cluster.sleep(1)  # No attempt ends while a command runs.
         if "_list" in self.failing:
             raise ConnectionError
         return list(names)
 
     async def bill(self, ctx, names):
         assert self.keys.setdefault((ctx.run, ctx.part), ctx.idempotency_key) == ctx.idempotency_key
+        await self.shop.cluster.sleep(1)
         if ctx.part in self.failing:
             raise ConnectionError
         self.billed.append(ctx.part)
@@ -52,7 +54,7 @@ class Billing:
     async def evict(self):
         self.failing = {"_list"}
         other = await self.shop.client.trigger("shop/bill")
-        await self.shop.cluster.advance(1)
+        await self.shop.cluster.advance(5)
         self.shop.tocsin(f"job dismiss shop/bill --run {other.name}")
         self.failing = set()
         assert NIGHT not in [run.name for run in await self.shop.cluster.runs("shop/bill")]
