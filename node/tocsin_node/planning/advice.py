@@ -124,12 +124,18 @@ def for_unlisted_run(state: State, run: str) -> str:
     return f"tocsin run retry {run}"
 
 
-def for_times(state: State, job: str, first_ms: int, last_ms: int) -> str:
-    """Gets unsuccessful scheduled times done."""
+def for_times(state: State, job: str, first_ms: int, last_ms: int, *, alike_ms: int) -> str:
+    """Gets unsuccessful scheduled times done.
+
+    Args:
+        alike_ms: the last of the consecutive times that have the same result as the first.
+    """
     if (entry := undone.entry_at(state, job, first_ms)) is None:
         if _has_left_list(state, job, first_ms):
             # A repair of the period would give each evicted run new keys, and all its parts.
             return for_unlisted_run(state, f"{job}/{utc_name(first_ms)}")
+        # The period must not reach the listed times, some of which may have been dismissed.
+        last_ms = min(last_ms, max(alike_ms, state.unlisted_until.get(job, last_ms)))
         return _advice.repair_period(job, time_text(first_ms), time_text(last_ms))
     own = for_entry(state, state.jobs[job], entry)
     is_one_run = entry.has(last_ms) or not own.startswith("tocsin ")

@@ -151,7 +151,8 @@ class Causes:
         gap, waiter = blockage.gap, blockage.waiter
         if gap.why in _REPAIRED:
             last_ms = last_ms or self.last_ms(blockage)
-            return advice.for_times(self.state, gap.job, gap.time_ms, last_ms)
+            alike_ms = gap.last_ms or gap.time_ms
+            return advice.for_times(self.state, gap.job, gap.time_ms, last_ms, alike_ms=alike_ms)
         override = advice.for_unknown_input(gap.job, waiter.name)
         return {
             Why.DELETED: override,

@@ -184,7 +184,8 @@ class LastResults(View):
 def _has_newer_failure(life):
     times_ms = [time.ms for run in life.last_runs for time in run.times]
     later = (time for time in life.times.values() if times_ms and time.ms > max(times_ms))
-    return any(time.result == "failed" for time in later)
+    # A failure stays listed if its repair is cancelled.
+    return any(time.result in ("failed", "cancelled") for time in later)
 
 
 VIEWS = (Grid, Audit, Plans, LastResults)

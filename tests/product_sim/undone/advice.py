@@ -141,7 +141,7 @@ def _needs_a_person(sim, job, work):
     upstream = sim.model.jobs.get(job.spec.after)
     if work.entry.why == "gap" and upstream and not upstream.at(work.time).is_done:
         return True  # The upstream time is judged by itself.
-    if sim.model.may_lack_result(job, work) and not work.calls:
+    if sim.model.may_lack_result(job, work) and (job.spec.needs or not work.calls):
         return True  # Its input may be unknown.
     if work.time is None and sim.is_evicted(work.run):
         return True  # Its input is gone.

@@ -180,6 +180,8 @@ class Model:
         for work in self.covered_by(call):
             if call.part == LISTING and work.run != call.run:  # A new run has its own list.
                 work.parts, work.finished = set(), set()
+            if work.entry and not (work.entry.is_certain or work.calls) and spec.needs:
+                work.entry = None  # It has not given up on its needs after all.
             work.first_start = work.first_start or call.start
             work.run, work.is_due, work.is_written_off = call.run, False, False
             work.calls[call.part] = call
@@ -207,7 +209,8 @@ class Model:
                 work.finished.add(call.part)
                 work.parts.update(call.names)
             is_dismissed = work.request == "dismiss" or call.part in work.finished
-            if call.result == "cancelled" and work.is_stuck and not is_dismissed:
+            goes_on = work.request == "cancel part" and work.running
+            if call.result == "cancelled" and work.is_stuck and not (is_dismissed or goes_on):
                 # A repair may start the run again before `settle` sees that it has ended.
                 job = self.jobs[call.job]
                 # A replaced run is listed only if it is for a time that matters.
@@ -347,15 +350,17 @@ class Model:
                 self._skip(job, work)
 
     def _wait_or_skip(self, job, work):
-        if self.lacks_input(job, work) or (job.spec.needs and self.may_lack_result(job, work)):
-            self._await_input(job, work)
+        if self.lacks_input(job, work):
+            self._await_input(job, work, is_certain=not work.may_await_repair)
+        elif job.spec.needs and self.may_lack_result(job, work):
+            self._await_input(job, work, is_certain=False)
         elif not (job.is_busy and job.spec.overlap in ("queue_one", "queue_all")):
             self._skip(job, work)
 
-    def _await_input(self, job, work):
+    def _await_input(self, job, work, *, is_certain):
         timeout, now = timedelta(hours=job.spec.needs_timeout_h), self._now()
         is_over = now >= max(work.due_since, self.clocks_since) + timeout + timedelta(minutes=1)
-        if is_over and not work.may_await_repair:
+        if is_over and is_certain:
             work.is_due = False
             self._enter(job, work, "failed")
         elif now >= work.time + timeout and work.entry is None and not work.is_written_off:
