@@ -404,3 +404,33 @@ def test_timers_that_come_due_between_the_steps_are_not_lost(site, tmp_path):
     site.advance(5)
     assert not site.json(f"{restore} --timers")["changes"]
     assert sorted(str(arguments["timer"]) for _, arguments in site.calls) == ["None", "a"]
+
+
+ORDERED = """
+job: alpha/{name}
+handler: work
+params: {{account: {{}}, number: {{type: integer}}}}
+concurrency_key: account-{{{{param.account}}}}
+overlap: in_order
+"""
+
+
+def test_the_timers_of_a_concurrency_key_return_in_their_order(site, tmp_path):
+    jobs = "alpha/post", "alpha/refund"
+    file = "---".join(ORDERED.format(name=job.removeprefix("alpha/")) for job in jobs)
+    site("job apply -f - --yes", stdin=file)
+    site("job diff -f -", stdin=site("job export alpha/post").stdout)
+    for job in jobs:
+        site.client.pause_job(job, hold=True)
+    for number in range(24):  # The first half is due, but held, at the backup.
+        params = {"account": "acme", "number": number}
+        site.client.trigger(jobs[number % 2], params=params, at=at(1 if number < 12 else 5))
+    site.advance(at(2))
+    restore = back_up(site, tmp_path)
+    delete_all(site)
+    for step in "", "--timers", "--resume":
+        site(f"{restore} {step}")
+    for job in reversed(jobs):
+        site(f"job resume {job}")
+    site.advance(at(6))
+    assert [ctx.params["number"] for ctx, _ in site.calls] == list(range(24))

@@ -269,3 +269,19 @@ async def test_a_wrong_definition_is_refused_with_its_remedy(bank, fields, words
     with pytest.raises(InvalidArgument) as refusal:
         await bank.define(**fields)
     assert words in str(refusal.value)
+
+
+async def test_a_declared_function_takes_its_key_from_an_argument(bank):
+    worker, calls = Worker(app="bank"), []
+
+    @worker.job(params=["account"], concurrency_key=KEY, overlap="in_order")
+    async def post(account: str, cents: int):
+        await bank.c.sleep(cents)
+        calls.append((account, cents))
+
+    await bank.c.serve(worker)
+    await worker.sync_async()
+    for account, cents in ("acme", 500), ("acme", 200), ("globex", 70):
+        await post.trigger_async(account, cents)
+    await bank.c.advance(20 * MINUTE)
+    assert calls == [("globex", 70), ("acme", 500), ("acme", 200)]

@@ -1,5 +1,6 @@
 """Runs that are triggered for a later time."""
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -10,6 +11,7 @@ from tocsin import (
     InvalidArgument,
     Job,
     OverlapPolicy,
+    Param,
     RunCause,
     RunState,
     Worker,
@@ -63,11 +65,13 @@ async def test_a_run_starts_on_time_despite_failover_pause_edit_and_start_deadli
 async def test_waiting_runs_and_the_schedule_ignore_each_other(policy):
     async with Cluster.embedded(now=NOW) as c:
         job = Job(name=JOB, handler="h", schedules=[Cron("* * * * *")], overlap_policy=policy)
+        if policy == "IN_ORDER":
+            job = replace(job, params=[Param("p", default="x")], concurrency_key="k{{param.p}}")
         await c.client.apply_job(job)
         later = [await c.client.trigger(JOB, delay=HOUR) for _ in range(100)]
         await c.advance("2m")
         runs = await c.runs(JOB)
-        expected = 2 if policy in ("ALLOW", "QUEUE_ALL", "PER_KEY") else 1
+        expected = 2 if policy in ("ALLOW", "QUEUE_ALL", "PER_KEY", "IN_ORDER") else 1
         assert sum(run.cause is RunCause.SCHEDULE for run in runs) == expected
         starts = await serve(c)
         await c.advance("1m")

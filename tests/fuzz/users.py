@@ -51,7 +51,7 @@ def edit(s):
         values = {
             "queue": QUEUES,
             "payload": PAYLOADS,
-            "overlap": list(m.Overlap)[: 5 if job.template.fan_out or job.template.needs else None],
+            "overlap": list(m.Overlap)[: 5 if job.template.fan_out or job.template.needs else 6],
             "keep_runs": (0, 1, 3),
         }
         changes = {name: s.pick(*values[name]) for name in s.some(values, 2)}

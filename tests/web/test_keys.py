@@ -21,3 +21,22 @@ async def test_a_timer_is_set_shown_and_cancelled(web):
         web, "/v1/JobService/CancelByKey", {"name": "red/extract", "keys": ["order-7"]}
     )
     assert json.loads(answer) == {"cancelledCount": "1"}
+
+
+async def test_runs_in_order_are_defined_triggered_and_explained(web):
+    job = {
+        "name": "red/post",
+        "handler": "nobody",
+        "queue": "red",
+        "params": [{"name": "account", "type": "PARAM_TYPE_STRING"}],
+        "concurrencyKey": "account-{{param.account}}",
+        "overlapPolicy": "OVERLAP_POLICY_IN_ORDER",
+    }
+    await page(web, "/v1/JobService/CreateJob", {"job": job})
+    trigger = {"name": "red/post", "params": {"account": "acme"}}
+    answers = [await page(web, "/v1/JobService/TriggerJob", trigger) for _ in range(2)]
+    first, second = (json.loads(answer)["run"]["name"] for answer in answers)
+    shown = await page(web, "/jobs/red/post")
+    assert "account-{{param.account}}" in shown
+    assert "in_order" in shown
+    assert f"waits for run {first} to end" in await page(web, f"/runs/{second}")
