@@ -29,7 +29,7 @@ async def serve(c, seconds=0):
     """Starts a worker, and returns the list to which it adds each run's name and start."""
     starts = []
 
-    async def handler(ctx):
+    async def handler(ctx, **_):
         starts.append((ctx.run, c.now))
         if seconds:
             await c.sleep(seconds)

@@ -90,9 +90,9 @@ MUTATIONS = (
     ),
     Mutation(
         "an earlier team's runs hold up the next team's",
-        order.line,
-        "if not state.access.offboarded:",
-        "if True:",
+        order.first,
+        "if state.access.offboarded",
+        "if False",
         noticed_by=_by("Lost"),
     ),
     Mutation(

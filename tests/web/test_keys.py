@@ -39,4 +39,4 @@ async def test_runs_in_order_are_defined_triggered_and_explained(web):
     shown = await page(web, "/jobs/red/post")
     assert "account-{{param.account}}" in shown
     assert "in_order" in shown
-    assert f"waits for run {first} to end" in await page(web, f"/runs/{second}")
+    assert f'for run <a href="/runs/{first}">' in await page(web, f"/runs/{second}")

@@ -126,8 +126,12 @@ def key_of(run: Run) -> str:
 
 def _text_of(run: Run, name: str) -> str:
     """A parameter's value. It may have been stored under a definition that gave it another type."""
+    value = json.loads(run.origin.params.decode() or "{}").get(name)
+    if type(value) is int:
+        return str(value)
     declared = next(param for param in run.template.params if param.name == name)
-    value = json.loads(run.origin.params or b"{}").get(name, declared.default)
+    if value is None:
+        value = declared.default
     text = value if isinstance(value, str) else json.dumps(value)
     if declared.type == "INTEGER":
         with contextlib.suppress(ValueError):

@@ -47,10 +47,19 @@ class Lines:
         """The names of a key's runs, earliest first."""
         return map(itemgetter(2), chain.from_iterable(self._chunks.get(key, ())))
 
+    def first(self, key: str) -> str | None:
+        chunks = self._chunks.get(key)
+        return chunks[0][0][2] if chunks else None
+
     def key(self, run: str) -> str | None:
         """The key of the line that a run is in, if any."""
         place = self.places.get(run)
         return place and place[-1]
+
+    def key_of(self, run: Run) -> str:
+        """The concurrency key of any stored run. A line saves the cost of deriving it."""
+        place = self.places.get(run.name)
+        return place[-1] if place else key_of(run)
 
     def put(self, run: Run) -> None:
         """Adds, moves or removes a run that is new or has changed."""

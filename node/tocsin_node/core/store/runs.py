@@ -392,7 +392,7 @@ def enter_leased(state: State, own: RunIndex, run: Run) -> None:
         queue.deliveries += 1
         namespace.deliveries += 1
     if spec.concurrency_key:
-        key = state.key_leases[key_of(run)]
+        key = state.key_leases[state.lines.key_of(run)]
         key.leased += 1
         key.granted_index = token
         index_stray(state, run)

@@ -22,7 +22,7 @@ def line(state: State, key: str) -> Iterator[str]:
 
 
 def first(state: State, key: str) -> str | None:
-    return next(line(state, key), None)
+    return next(line(state, key), None) if state.access.offboarded else state.lines.first(key)
 
 
 def behind(state: State, run: Run) -> Iterator[str]:
