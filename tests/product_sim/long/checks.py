@@ -157,11 +157,7 @@ class Needs(Check):
         is_earlier = unknown and ms(datetime.fromisoformat(unknown[1])) < upstream.create_ms
         if is_earlier and backfill and backfill not in history.state.reruns:
             return True
-        # undone.md: a job that returns still owes what it had left undone.
-        owed = re.search(
-            r" at (\S+) (failed|was cancelled|was skipped$|never ran)", run.shown.reason
-        )
-        if owed and ms(datetime.fromisoformat(owed[1])) < upstream.returned_ms:
+        if any(map(history.may_need_earlier_job, run.times)):
             return True
         # An input that was old when somebody first asked for it may have been forgotten by then.
         asked_ms = run.life.create_ms if run.is_first else run.queue_ms

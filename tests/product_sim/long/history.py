@@ -70,7 +70,9 @@ class Life:
     is_after: bool = False
     paused: bool = False
     first_ms: int = 0  # its first creation, if it came back from a backup
+    deleted_ms: int = 0  # up to when a deleted job of its name had fired
     returned_ms: int = 0  # its creation, if a job of its name was deleted before
+    owed_ms: set = field(default_factory=set)  # the times that such a job had left undone
     times: dict = field(default_factory=dict)
     versions: dict = field(default_factory=dict)  # when each was stored
     triggers_ms: list = field(default_factory=list)  # due times of runs with no scheduled time
@@ -133,6 +135,16 @@ class History:
                     yield (
                         time if time and time.state != "skipped" else Time(need.job, ms, "unknown")
                     )
+
+    def may_need_earlier_job(self, time):
+        """undone.md: a job that returns still owes its gap, and what it had left undone."""
+        job = self._sim.jobs[time.job]
+        for need in job.needs:
+            life, every = self.jobs[need.job], schedules.times_of(self._sim.jobs[need.job])
+            for ms in schedules.needed(job, time.ms, need, every):
+                if ms in life.owed_ms or life.deleted_ms < ms <= life.returned_ms:
+                    return True
+        return False
 
     def upstream_uid(self, name):
         """The log index at which the job that this one needs was last created; 0 without one."""
@@ -211,7 +223,11 @@ class History:
         if name not in self.jobs:
             life = Life(name, job.uid, job.mark_time_ms, job.mark_time_ms, bool(job.template.after))
             if name in self._lives:
+                earlier = self._lives[name]
                 life.returned_ms = life.create_ms
+                undone = (ms for ms, time in earlier.times.items() if time.state != "succeeded")
+                life.owed_ms = earlier.owed_ms.union(undone)
+                life.deleted_ms = earlier.mark_ms
             self.jobs[name] = self._lives[name] = life
             if request := self.asked("restore_job"):
                 life.first_ms = schedules.ms(request.anchor_time)

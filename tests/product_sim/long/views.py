@@ -183,6 +183,8 @@ class LastResults(View):
 
 def _has_newer_failure(life):
     times_ms = [time.ms for run in life.last_runs for time in run.times]
+    if times_ms and max(life.owed_ms, default=0) > max(times_ms):
+        return True
     later = (time for time in life.times.values() if times_ms and time.ms > max(times_ms))
     # A failure stays listed if its repair is cancelled.
     return any(time.result in ("failed", "cancelled") for time in later)

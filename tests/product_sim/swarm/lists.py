@@ -132,7 +132,7 @@ class Lists:
     def _parent_stored(self, shown):
         parent = self.parents.get(shown.name)
         if parent is None or parent.shown.create_index != shown.create_index:
-            parent = self.parents[shown.name] = Parent(shown)
+            parent = self.parents[shown.name] = _replacing(parent, shown)
         before, parent.shown = parent.shown, shown
         if before.state == "LEASED" and shown.state in ENDS:
             _judge_end(parent)
@@ -147,6 +147,14 @@ class Lists:
         used = state.usage.payloads.total
         counted = snapshot.restore(snapshot.snapshot(state)).usage.payloads.total
         assert used == counted, f"{used} bytes of payloads count, but {counted} are stored"
+
+
+def _replacing(evicted, shown):
+    """repair.md: a run that is created again has the old keys, and only the unfinished parts."""
+    if evicted is None or not (shown.hand_retry_count and shown.origin.parts):
+        return Parent(shown)
+    names = [name for name in evicted.wanted if name not in evicted.success_tokens]
+    return Parent(shown, names, keys=evicted.keys)
 
 
 def _judge_end(parent):

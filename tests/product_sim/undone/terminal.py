@@ -76,7 +76,9 @@ class Terminal:
     def _virtual_clock(self):
         sim, stdout, polls = self._sim, sys.stdout, iter(range(POLLS_MAX))
 
-        def sleep(_):
+        def sleep(seconds):
+            if seconds < 0.1:
+                return  # A node in this process only lets its other threads run.
             if next(polls, None) is None:
                 raise KeyboardInterrupt
             with contextlib.redirect_stdout(stdout):
