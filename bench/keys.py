@@ -1,6 +1,6 @@
 """What a run costs among many keys, and how long a new key waits behind another key's backlog.
 
-Each job has a timer for each key. In alternating rounds, some keys of each job are triggered for
+Each job that has keys has a timer for each. In alternating rounds, some keys of each job are triggered for
 now and run. `per_key` is compared with `allow` on triggers that have a key, and `in_order` with
 `allow` on triggers that have a parameter. The rounds are played among a tenth of the keys, and then
 among all. Each cost is the CPU time of the nodes and the worker.
@@ -47,17 +47,19 @@ def main() -> None:
 async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
     policies = options.policy or list(BASELINES)
     jobs = [job for policy in policies for job in (BASELINES[policy], policy)]
+    with_keys = [job for job in jobs if job != "allow"]
     few = options.keys // 10
     async with cluster.client() as client:
         cluster.start_worker(1_000)
         await cluster.until_workers(client, 1)
         for job in jobs:
             await client.apply_job(job, handler="noop", **JOBS[job])
+        for job in with_keys:
             await _trigger(client, job, range(few), "30d")
-        among_few = await _rounds(cluster, client, jobs, few, options)
-        for job in jobs:
+        among_few = await _rounds(cluster, client, jobs, few * len(with_keys), options)
+        for job in with_keys:
             await _trigger(client, job, range(few, options.keys), "30d")
-        among_all = await _rounds(cluster, client, jobs, options.keys, options)
+        among_all = await _rounds(cluster, client, jobs, options.keys * len(with_keys), options)
         found: dict[str, Any] = {}
         for policy in policies:
             found |= _compared(policy, among_few, among_all)
@@ -67,7 +69,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
 
 
 async def _rounds(
-    cluster: Cluster, client: AsyncClient, jobs: list[str], keys: int, options: argparse.Namespace
+    cluster: Cluster, client: AsyncClient, jobs: list[str], timers: int, options: argparse.Namespace
 ) -> dict[str, list[float]]:
     """The CPU microseconds of a run in each round, by job."""
     costs: dict[str, list[float]] = {job: [] for job in jobs}
@@ -76,7 +78,7 @@ async def _rounds(
         for job in jobs[:: -1 if number % 2 else 1]:
             # A trigger with a key uses up that key's timer. One with a parameter runs before it.
             uses_timers = "params" not in JOBS[job]
-            left = len(jobs) * keys - (len(chosen) if uses_timers else 0)
+            left = timers - (len(chosen) if uses_timers else 0)
 
             before = cluster.cpu_s()
             await _run(cluster, client, job, chosen, left)
