@@ -1,9 +1,9 @@
 """What a run costs among many keys, and how long a new key waits behind another key's backlog.
 
-Each job that has keys has a timer for each. In alternating rounds, some keys of each job are triggered for
-now and run. `per_key` is compared with `allow` on triggers that have a key, and `in_order` with
-`allow` on triggers that have a parameter. The rounds are played among a tenth of the keys, and then
-among all. Each cost is the CPU time of the nodes and the worker.
+Each job that has keys has a timer for each. In alternating rounds, some keys of each job are
+triggered for now and run. `per_key` is compared with `allow` on triggers that have a key, and
+`in_order` with `allow` on triggers that have a parameter. The rounds are played among a tenth of
+the keys, and then among all. Each cost is the CPU time of the nodes and the worker.
 
     python -m bench.keys [--keys 100000] [--runs 10000] [--rounds 5] [--backlog 800]
 """
