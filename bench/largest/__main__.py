@@ -27,6 +27,8 @@ from bench.largest.calls import CALLS, Call
 from bench.largest.team import Team
 from tocsin.v1.worker_pb2 import SessionRequest
 
+# The leader must outlast a long stall or a busy machine, so that every row is measured.
+SETTINGS = "raft: {election_timeout: [4s, 6s]}\n"
 TARGET_MS = 50
 DELAY_TARGET_MS = 1_000
 FRAME_WITHIN_S = 40
@@ -52,7 +54,7 @@ def main() -> None:
     parser.add_argument("--only", default="", help="words, of which a row's name must have one")
     parser.add_argument("--floods", action="store_true", help="also overfill each list")
     options = parser.parse_args()
-    found = _cluster.run("largest", options, measure, probed=True, secured=True, web=True)
+    found = _cluster.run("largest", options, measure, SETTINGS, probed=True, secured=True, web=True)
     sys.exit(bool(found["unexpected"]))
 
 
