@@ -1,12 +1,14 @@
 """Oracle 2: the printed commands finish the work, repeat no success, and change no key."""
 
 from collections import defaultdict
+from datetime import timedelta
 
 from tests.product_sim.undone.jobs import RENAMED
 from tests.product_sim.undone.listed import may_lack_names
 from tests.product_sim.undone.model import LISTING
 
 HOUR_MS = 3_600_000
+RESULTS_KEPT = timedelta(days=30)
 ROUNDS_MAX = 5  # A repair can release work that hangs behind it, or that is reported later.
 # A refusal is no harm. A usage error means that the command cannot be pasted.
 EXIT_CODES = [code for code in range(131) if code != 2]
@@ -141,6 +143,8 @@ def _needs_a_person(sim, job, work):
     upstream = sim.model.jobs.get(job.spec.after)
     if work.entry.why == "gap" and upstream and not upstream.at(work.time).is_done:
         return True  # The upstream time is judged by itself.
+    if work.entry.why == "gap" and upstream and sim.now() - work.time > RESULTS_KEPT:
+        return True  # The upstream job's result may be unknown.
     if sim.model.may_lack_result(job, work) and (job.spec.needs or not work.calls):
         return True  # Its input may be unknown.
     if work.time is None and sim.is_evicted(work.run):

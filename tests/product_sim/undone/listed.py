@@ -65,7 +65,7 @@ class _Comparison:
         for work in self._job.entered:
             if work in shown:
                 yield from self._compare(work, shown[work])
-            elif work.time is None and work.is_active and self._retried_count:
+            elif work.time is None and self._retried_count:
                 self._retried_count -= 1
             elif not work.is_stuck:
                 yield from self._missing(work)
@@ -101,8 +101,8 @@ class _Comparison:
             return False  # A follower that only waits adds nothing.
         calls = [call for each in self._job.work.values() for call in each.running]
         starts = [call.start for call in calls]
-        if calls and work.due_since:
-            starts.append(work.due_since)  # It has waited behind earlier attempts too.
+        if calls:
+            starts.append(work.due_since or work.time)  # It has waited behind earlier attempts too.
         return not work.is_done and any(self._now - each >= SHORTEST_ALLOWANCE for each in starts)
 
     def _age(self, call):

@@ -354,8 +354,14 @@ class Model:
             self._await_input(job, work, is_certain=not work.may_await_repair)
         elif job.spec.needs and self.may_lack_result(job, work):
             self._await_input(job, work, is_certain=False)
-        elif not (job.is_busy and job.spec.overlap in ("queue_one", "queue_all")):
+        elif not self._queues(job):
             self._skip(job, work)
+
+    def _queues(self, job):
+        """Whether a due time waits for the job's active run. No policy cancels a triggered run."""
+        if job.spec.overlap == "cancel_running":
+            return any(work.is_active and work.time is None for work in job.work.values())
+        return job.is_busy and job.spec.overlap in ("queue_one", "queue_all")
 
     def _await_input(self, job, work, *, is_certain):
         timeout, now = timedelta(hours=job.spec.needs_timeout_h), self._now()
