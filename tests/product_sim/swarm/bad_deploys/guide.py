@@ -117,7 +117,10 @@ class Undoing:
     def _repair(self):
         # A run from before the upgrade does not show which end of its upstream run started it.
         is_unknown = self._plan.upgrades and self._plan.edit.field == "after"
-        if is_unknown or self._plan.edit.undo in (Undo.DISMISS, Undo.BY_HAND):
+        # Nor does an evicted run show its definition, so the plan asks the team to decide.
+        notes = self._client.repair_undone(JOB, validate_only=True).notes
+        is_asked = any("no longer follows" in note for note in notes)
+        if is_unknown or is_asked or self._plan.edit.undo in (Undo.DISMISS, Undo.BY_HAND):
             self._dismiss_extra_times()
         is_refused = self._run(f"job repair {TEAM}/ --relist {UNATTENDED}", INCOMPLETE)
         self._sim.rest()

@@ -148,6 +148,8 @@ def _stays_listed(state: State, run: Run) -> bool:
     """Whether a cancelled triggered run was stuck, or was on the list during its retry."""
     if run.stage.disposal is Disposal.LIST or failed_runs.is_retried(state, run):
         return True
+    if run.is_unassigned and not run.hand_retry_count:
+        return False  # A deletion cancels thousands of timers, so this must not scan the entries.
     return _entry_for(state, run) is not None
 
 
