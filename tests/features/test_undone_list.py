@@ -335,3 +335,16 @@ async def test_no_repair_of_a_period_is_advised_for_a_dismissed_cancellation(nig
     report = nights.tocsin("job get pay/report")
     assert "was cancelled" in report
     assert "--from" not in report
+
+
+async def test_a_row_of_skips_leaves_out_a_time_at_which_the_job_was_latest_only(nights):
+    nights.hanging.add("a 01T01")
+    await nights.job("a", HOURLY, overlap="skip")
+    await nights.job("b", after="pay/a")
+    await nights.to("01T02:30")
+    await nights.client.delete_job("pay/b")
+    await nights.to("01T03:30")
+    await nights.job("b", after="pay/a")
+    await nights.to("01T04:30")
+    skips = [row for row in await nights.listed("pay/a") if "skipped" in row]
+    assert skips == ["a 01T02: skipped (quiet)", "a 01T04: skipped (quiet)"]

@@ -63,6 +63,7 @@ class Entry(Record, frozen=True):
     created: tuple[str, ...] = ()  # for a gap, some jobs that the deleting deploy created
     listed_by: str = ""  # see `listing_of`; empty if it is not known
     upstream_end: RunState | None = None  # as in `Origin`
+    is_closed: bool = False  # a later skipped time was not listed, so no other may join it
 
     @property
     def part_names(self) -> tuple[str, ...]:

@@ -106,6 +106,8 @@ class Needs(Check):
     """A run starts if its inputs have succeeded, however long ago, and only then."""
 
     def released(self, run):
+        if run.state == "CANCELLED":
+            return  # The same entry has skipped it as handled, so it never starts.
         backfill = run.shown.origin.rerun
         for time in self._unmet(run):
             is_own = backfill and time.by_backfill.get(backfill) == "succeeded"

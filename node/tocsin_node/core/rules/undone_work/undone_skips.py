@@ -40,6 +40,7 @@ _SKIPS = {
 def times_dropped(state: State, job: Job, decision: Decision, reason: str) -> None:
     """Lists the times before a decision's occurrence, which the ledger is about to drop."""
     if not _lists_skips(state, job, reason):
+        _close_last(state, job.name, reason)
         return
     if decision.behind_count:
         times = Behind(decision.behind_from_ms, decision.behind_to_ms, decision.behind_count)
@@ -70,6 +71,15 @@ def job_edited(state: State, job: Job, decisions: Iterable[Decision]) -> None:
 def time_skipped(state: State, job: Job, time_ms: int, reason: str) -> None:
     if _lists_skips(state, job, reason):
         add_times(state, job, Behind(time_ms, time_ms, 1), reason)
+    else:
+        _close_last(state, job.name, reason)
+
+
+def _close_last(state: State, job: str, reason: str) -> None:
+    """Follows a skip that is not listed. The ledger may keep it in one range with listed ones."""
+    stored = undone.all_entries(state, job) if job in state.undone and reason in _SKIPS else ()
+    if stored and stored[-1].kind is Kind.SKIPPED and not stored[-1].is_closed:
+        undone.put(state, job, [*stored[:-1], replace(stored[-1], is_closed=True)])
 
 
 def _lists_skips(state: State, job: Job, reason: str) -> bool:
