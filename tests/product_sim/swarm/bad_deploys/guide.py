@@ -155,7 +155,7 @@ class Undoing:
             self._run(f"job repair {JOB} --from {at(-2):%FT%TZ} {UNATTENDED}", INCOMPLETE)
         if undo is Undo.LAPSED:
             for run in self._client.list_runs(JOB, "state=CANCELLED"):
-                if run.nominal_time is None and "start deadline" in run.reason:
+                if run.nominal_time is None and "start deadline" in run.state_reason:
                     self._run(f"run retry {run.name} --current")
 
     def _kept(self):

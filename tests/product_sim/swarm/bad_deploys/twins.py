@@ -35,10 +35,17 @@ def extra_calls(plain, bad):
     if _follows_any_end(bad):
         ended |= bad.undoing.held | bad.undoing.undone
     for call in bad.calls:
-        for work in call.work if call.phase == "stopped" else ():
+        for work in _own_work(call) if call.phase == "stopped" else ():
             job, label, _ = work
             if (work, call.given) not in expected and not (job == FOLLOWER and label in ended):
                 yield work, call.given
+
+
+def _own_work(call):
+    """A run from before the bad deploy is still one call if later times were merged into it."""
+    first = call.labels[0]
+    is_earlier = isinstance(first, datetime) and first <= at(1)
+    return call.work[:1] if is_earlier else call.work
 
 
 def lost_work(plain, bad):
