@@ -13,6 +13,10 @@ STOPPED_ATTEMPT = (
     "a stopped attempt may already have had its effect; unless its handler checks the idempotency "
     "key, find out first, and dismiss the work if it was done"
 )
+CANCELLED_MANY = (
+    "the work of a cancelled scheduled run stays undone until you repair its job, with --relist if "
+    "its list of parts is wrong"
+)
 
 
 class Plan(Protocol):
@@ -33,14 +37,26 @@ def listing(scope: str) -> str:
     return f"tocsin job list {scope} --undone"
 
 
-def repair(scope: str, run: str = "", *, gap: bool = False) -> str:
+def repair(scope: str, run: str = "", *, gap: bool = False, relist: bool = False) -> str:
     """The command that finishes the undone work of a job, of `NAMESPACE/`, or of one run."""
     words = ["tocsin job repair", scope]
     if run:
         words += "--run", run
     if gap:
         words.append("--gap")
+    if relist:
+        words.append("--relist")
     return " ".join(words)
+
+
+def is_repair(job: str, fix: str) -> bool:
+    """Whether advice is just the repair of a job's listed work, or of one of its runs."""
+    return fix == repair(job) or fix.startswith(f"{repair(job)} --run ")
+
+
+def repair_of_all(job: str, repairs: Sequence[str]) -> str:
+    """One command in place of several for which `is_repair` holds."""
+    return repair(job, relist=any(each.endswith(" --relist") for each in repairs))
 
 
 def repair_period(job: str, first: str, last: str) -> str:
@@ -60,19 +76,9 @@ def dismiss(job: str, run: str = "", part: str = "") -> str:
 
 def trigger_repeats_parts(job: str) -> str:
     return (
-        f"a trigger runs every part of {job} again, with new idempotency keys; "
-        f"to finish only what is undone: {repair(job)}"
+        f"a trigger runs every part of {job}, with new idempotency keys; "
+        f"to finish only what an earlier run left undone: {repair(job)}"
     )
-
-
-def stays_undone(runs: Sequence[str]) -> str:
-    """What a cancellation leaves behind. `runs` is empty if their names are not known."""
-    wholes = {run.partition("@")[0] for run in runs}
-    if len(wholes) != 1:
-        return "cancelled work stays undone; a repair of its job finishes what is listed"
-    (run,) = wholes
-    command = repair(run.rpartition("/")[0], run)
-    return f"cancelled work stays undone; to finish it once the run has ended: {command}"
 
 
 def plan_summary(plan: Plan) -> str:

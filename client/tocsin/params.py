@@ -137,6 +137,8 @@ def typed(kind: ParamType, text: str) -> Value:
         if _INTEGER.fullmatch(text) and abs(int(text)) <= INTEGER_MAX:
             return int(text)
         expected = "an integer of magnitude below 2**53"
+        if re.fullmatch(r"[+-]?[0-9]+", text):
+            expected += "; for a larger one, such as an ID, declare the parameter with type: string"
     elif kind is ParamType.NUMBER:
         if len(text) <= 100 and _NUMBER.fullmatch(text) and math.isfinite(float(text)):
             return int(text) if _INTEGER.fullmatch(text) else float(text)

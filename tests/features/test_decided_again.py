@@ -260,3 +260,38 @@ async def test_until_the_upgrade_reconcile_holds_a_run_for_an_excluded_time(held
     assert "calendars exclude its time" in shop.tocsin(UNDO["reconcile"], code=1)
     await shop.resume()
     assert shop.seen() == []
+
+
+@pytest.mark.parametrize("keep_runs", [1, 9])
+async def test_a_repair_of_a_delayed_time_is_repeated_after_the_delay(shop, keep_runs):
+    job = EVERY_TIME | {"keep_runs": keep_runs}
+    await exclude_hours(shop, "1-5")
+    shop.deploy("bad", remind=job)
+    shop.stop()
+    await shop.cluster.advance("2h")
+    shop.deploy("good", remind=job | OFF | {"on_excluded": "next"})
+    shop.follow(shop.tocsin("job reconcile shop/", code=1), "run cancel")
+    await shop.resume()
+    await shop.cluster.advance("2h")
+    assert "starting now" not in shop.tocsin("job resume shop/remind")
+    refusal = shop.tocsin("job repair shop/ --no-wait", code=10)
+    assert refusal.count("until 2027-01-01T06:00:00Z; repeat the repair after that") == 2
+    await shop.cluster.advance("1h")
+    assert shop.seen() == []
+    await shop.cluster.advance("40m")
+    shop.tocsin("job repair shop/ --no-wait")
+    await shop.cluster.advance(60)
+    assert shop.hours("remind") == [1, 2, 3, 4, 5, 6]
+
+
+async def test_a_resume_does_not_announce_runs_that_the_calendars_delay(shop):
+    await exclude_hours(shop, "1-5")
+    shop.deploy("good", remind=EVERY_TIME | OFF | {"on_excluded": "next", "misfire": "all"})
+    await shop.cluster.advance("2h")
+    shop.tocsin("job pause shop/remind --hold")
+    await shop.cluster.advance("1h")
+    assert "starting now" not in shop.tocsin("job resume shop/remind")
+    await shop.cluster.advance("2h")
+    assert shop.seen() == []
+    await shop.cluster.advance("40m")
+    assert shop.hours("remind") == [1, 2, 3, 4, 5, 6]

@@ -71,6 +71,7 @@ async def test_the_warning_about_a_window_predicts_the_alerts(team, window, aler
         ("--cron '*/5 6-23 * * *' --must-succeed-within 20m", WINDOW),
         ("--command 'psql -f close.sql'", "ON_ERROR_STOP"),
         ("--parts-command 'psql -XqAt -f customers.sql'", "ON_ERROR_STOP"),
+        ("""--parts-command 'psql -At -c "SET ROLE app; SELECT 1"'""", "add -q"),
     ],
 )
 async def test_create_and_update_warn(team, options, warning):

@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from tocsin import Cron, InvalidArgument, Job, Notify, Param, Permanent, Trigger, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
+from tocsin.params import ParamType, typed
 from tocsin.testing import Cluster, run_handler
 from tocsin.worker import _identity
 from tocsin_node.service.jobs._triggers import Triggers
@@ -327,3 +328,11 @@ async def test_a_variable_that_a_parameter_would_replace_is_refused(cluster):
     await cluster.tocsin("job create j --command true --param zip=a")
     result = await cluster.tocsin("job trigger j --env TOCSIN_PARAM_ZIP=b", exit_code=2)
     assert "set zip as a parameter" in result.stderr
+
+
+@pytest.mark.parametrize("number", [2**53, -1234567890123456789])
+def test_the_error_for_a_large_integer_suggests_a_string(number):
+    with pytest.raises(ValueError, match="type: string"):
+        typed(ParamType.INTEGER, str(number))
+    with pytest.raises(ValueError, match=r"below 2\*\*53$"):
+        typed(ParamType.INTEGER, "many")

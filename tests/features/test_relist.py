@@ -1,5 +1,7 @@
 """`job repair --relist`, and what a repair says about a list that it keeps."""
 
+import re
+
 import pytest
 
 from tests.support.deploys import shop  # noqa: F401
@@ -18,12 +20,13 @@ class Billing:
     def __init__(self, shop):
         self.shop = shop
         self.billed, self.keys, self.failing = [], {}, set()
+        self.listed_by_code = ""
 
     async def customers(self, names):
         await self.shop.cluster.sleep(1)  # No attempt ends while a command runs.
         if "_list" in self.failing:
             raise ConnectionError
-        return list(names)
+        return list(self.listed_by_code or names)
 
     async def bill(self, ctx, names):
         assert self.keys.setdefault((ctx.run, ctx.part), ctx.idempotency_key) == ctx.idempotency_key
@@ -68,8 +71,7 @@ async def billing(shop):
     return billing
 
 
-@pytest.mark.parametrize("is_triggered", [False, True])
-async def test_the_advice_of_reconcile_bills_only_the_right_customers(shop, billing, is_triggered):
+async def stop_after_two_parts(shop, billing, is_triggered):
     billing.deploy("axyz", cron="0 9 * * *" if is_triggered else "31 0 * * *")
     await shop.cluster.advance(60)
     if is_triggered:
@@ -78,6 +80,13 @@ async def test_the_advice_of_reconcile_bills_only_the_right_customers(shop, bill
     shop.stop()
     await shop.cluster.advance(60)
     assert billing.billed == ["a", "x"]
+    (run,) = await shop.cluster.runs("shop/bill")
+    return run.name
+
+
+@pytest.mark.parametrize("is_triggered", [False, True])
+async def test_the_advice_of_reconcile_bills_only_the_right_customers(shop, billing, is_triggered):
+    await stop_after_two_parts(shop, billing, is_triggered)
     billing.deploy("abc", cron="0 9 * * *" if is_triggered else "31 0 * * *")
     advice = shop.tocsin("job reconcile shop/", code=1).splitlines()
     await shop.resume()
@@ -157,3 +166,68 @@ async def test_it_refuses_a_run_that_has_not_ended(shop, billing):
 
 def test_it_cannot_be_used_with_a_period(shop):
     assert "leave out --from" in shop.tocsin(f"{RELIST} --from 2027-01-01", code=2)
+
+
+@pytest.mark.parametrize("is_triggered", [False, True])
+@pytest.mark.parametrize("is_right", [False, True])
+async def test_reconcile_names_a_list_that_bad_code_may_have_made(
+    shop, billing, is_triggered, is_right
+):
+    run = await stop_after_two_parts(shop, billing, is_triggered)
+    assert run in shop.tocsin("job reconcile shop/ --dry-run")
+    advice = shop.tocsin("job reconcile shop/")
+    assert run in advice
+    assert "--relist" in advice
+    assert not (await shop.client.get_job("shop/bill")).paused
+    assert {"y", "z"} <= set(re.findall(r"\w+", shop.follow(advice.replace("RUN", run))))
+    if not is_right:
+        billing.listed_by_code = "abc"
+        assert "--relist" in shop.tocsin(f"run cancel {run}")
+        assert run not in shop.tocsin("job reconcile shop/")
+    await shop.resume()
+    if not is_right:
+        shop.tocsin(f"job repair shop/bill --run {run} --relist --no-wait")
+        await shop.cluster.advance(60)
+    assert billing.billed == list("axyz" if is_right else "axbc")
+
+
+@pytest.mark.parametrize("is_triggered", [False, True])
+@pytest.mark.parametrize("source", ["cancel", "repair"])
+async def test_each_hint_for_an_outdated_list_lists_again(shop, billing, is_triggered, source):
+    run = await stop_after_two_parts(shop, billing, is_triggered)
+    billing.deploy("abc", cron="0 9 * * *" if is_triggered else "31 0 * * *")
+    assert "after you resume" in shop.tocsin("job reconcile shop/", code=1)
+    hint = shop.tocsin(f"run cancel {run} {run}@y")
+    await shop.cluster.advance(5)
+    shop.tocsin("job resume shop/bill")
+    await shop.resume()
+    is_undone = bool(list(await shop.client.list_undone("shop")))
+    assert ("stays undone" in hint) == is_undone
+    if source == "repair":
+        plain = f"job repair shop/bill --run {run} --no-wait"
+        hint = shop.tocsin(plain if is_triggered else "job list shop/ --undone")
+    shop.follow(hint)
+    await shop.cluster.advance(60)
+    assert billing.billed == ["a", "x", "b", "c"]
+
+
+async def test_the_hint_for_several_outdated_lists_lists_them_again(shop, billing):
+    await billing.fail("ax", failing="x")
+    billing.failing = {"x"}
+    await shop.cluster.advance("1d")
+    billing.deploy("ab")
+    billing.failing = set()
+    billing.billed.clear()
+    shop.follow(shop.tocsin("job list shop/ --undone"))
+    await shop.cluster.advance("5m")
+    assert billing.billed == ["b", "b"]
+
+
+async def test_it_says_how_to_run_what_a_succeeded_run_has_missed(shop, billing):
+    await billing.fail("a", failing="")
+    billing.deploy("ab")
+    output = await billing.run(f"job repair shop/bill --run {NIGHT} --relist --no-wait")
+    assert "has succeeded" in output
+    assert billing.billed == []
+    await billing.run(re.search("job trigger .* --only NAME", output)[0].replace("NAME", "b"))
+    assert billing.billed == ["b"]

@@ -64,6 +64,8 @@ async def test_a_cancellation_says_how_to_finish_the_work(billing, suffix):
     ("parts", "options", "warns"),
     [("listed", "", True), ("fixed", "", True), ("fixed", "--only acme", False), (None, "", False)],
 )
-async def test_a_trigger_says_that_it_runs_every_part_again(billing, parts, options, warns):
+async def test_a_trigger_says_that_it_runs_every_part(billing, parts, options, warns):
     await billing.start(parts=parts)
-    assert ("every part" in billing.tocsin(f"job trigger {BILL} {options}")) == warns
+    output = billing.tocsin(f"job trigger {BILL} {options}")
+    assert ("every part" in output) == warns
+    assert "again" not in output  # The job has never run.

@@ -71,6 +71,7 @@ module.exports = {
   async finishes(_, { signal, finished }) { while (!signal.aborted) await sleep(10); finished(); },
   async unaware(_, { signal }) { if (!signal.aborted) await aborted(signal); },
   async catches(_, { signal }) { await aborted(signal); try { signal.throwIfAborted(); } catch {} },
+  async cleans(_, context) { await module.exports.catches(_, context); context.finished(); },
   ids(input, { log }) { log('%j', input); return [typeof input.id, input]; },
 };
 """
@@ -239,19 +240,22 @@ async def test_an_application_can_handle_stray_errors_itself(tmp_path, handler):
 
 
 async def test_in_a_drain_only_a_handler_that_saw_the_signal_and_gave_up_fails(tmp_path):
-    async with serving(tmp_path, "--drain-timeout=100ms", web=True) as site:
-        gave_up, *others = [
-            await site.start(each) for each in ("polls", "finishes", "unaware", "catches")
-        ]
+    async with serving(tmp_path, "--drain-timeout=100ms", "--slots=5", web=True) as site:
+        gave_up = [await site.start(each) for each in ("polls", "catches")]
+        others = [await site.start(each) for each in ("finishes", "unaware", "cleans")]
         site.process.terminate()
         assert await site.process.wait() == 0
-        error = (await site.attempt(gave_up)).error
-        assert (error.kind, "finished()" in error.message) == ("draining", True)
+        for run in gave_up:
+            attempt = await site.attempt(run)
+            assert attempt.outcome != "SUCCEEDED"
+            assert (attempt.error.kind, "finished()" in attempt.error.message) == ("draining", True)
         for run in others:
             attempt = await site.attempt(run)
             assert (attempt.outcome, attempt.details.signalled_by) == ("SUCCEEDED", "drain")
         _, shown, _ = await site.cluster.shell(f"tocsin run get {run.name}")
         assert re.search(rb"(?m)^signalled_by:? +drain$", shown)
+        _, shown, _ = await site.cluster.shell(f"tocsin run list {run.job}")
+        assert b"asked to stop (drain)" in shown
         page = f"{site.cluster.config.node('n1').web_url}/runs/{run.name}"
         _, shown, _ = await site.cluster.shell(f"curl -fsS {page}")
         assert b"asked to stop (drain)" in shown

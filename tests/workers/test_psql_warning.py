@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from tests.support.postgres import running_postgres
-from tocsin.workers.shell_mistakes import hides_sql_errors
+from tocsin.workers.shell_mistakes import hides_sql_errors, prints_set_tag
 
 HIDDEN = [
     "psql -XqAt -f bad.sql",
@@ -75,3 +75,36 @@ def test_the_real_psql_agrees(tmp_path):
             )
             assert "ERROR" in done.stdout + done.stderr, command
             assert (done.returncode == 0) == (command in HIDDEN), command
+
+
+TAGGED = [
+    "psql -XAt -c 'SET search_path = app; SELECT 1'",
+    'psql -XAt -c "set statement_timeout to 5000" -c "SELECT 1 -- -q"',
+    "psql -XAt <<'SQL'\nSET TIME ZONE 'UTC';\nSELECT 1;\nSQL",
+    "echo 'SELECT 1; SET ROLE tocsin' | psql -XAt",
+]
+UNTAGGED = [
+    "psql -XqAt -c 'SET search_path = app; SELECT 1'",
+    "psql -XAt --quiet -c 'SET search_path = app; SELECT 1'",
+    "psql -XAt -v QUIET=1 -c 'SET search_path = app; SELECT 1'",
+    "set -e\nset pipefail\npsql -XAt --set A=1 -c 'SELECT 1 OFFSET 0'",
+    "psql -XAt <<'SQL'\n\\set A 1\nSELECT 1;\nSQL",
+    "psql -XAt -c 'SELECT 1 /* UPDATE t\nSET a = 1 */'",
+]
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("command", TAGGED + UNTAGGED)
+def test_a_set_statement_without_quiet_gets_a_warning(command):
+    assert prints_set_tag({"command": command}) == (command in TAGGED)
+
+
+@pytest.mark.slow
+def test_the_real_psql_prints_the_tag():
+    with running_postgres() as server:
+        login = {"PGHOST": str(server.folder), "PGUSER": "tocsin", "PGDATABASE": "postgres"}
+        for command in TAGGED + UNTAGGED:
+            output = subprocess.check_output(
+                ["/bin/bash", "-c", command], env=os.environ | login, text=True, timeout=60
+            )
+            assert ("SET" in output.split()) == (command in TAGGED), command

@@ -118,12 +118,18 @@ def from_changes(message: run_pb2.WatchRunsResponse) -> RunChanges:
 
 
 def from_item_results(messages: Iterable[run_pb2.ItemResult]) -> list[ItemResult]:
-    return [from_item_status(item.name, item.status, item.warning) for item in messages]
+    return [
+        from_item_status(item.name, item.status, item.warning, item.advice) for item in messages
+    ]
 
 
-def from_item_status(name: str, status: status_pb2.Status, warning: str = "") -> ItemResult:
+def from_item_status(
+    name: str, status: status_pb2.Status, warning: str = "", advice: str = ""
+) -> ItemResult:
     reason = status_reason(status)
-    return ItemResult(name=name, reason=reason, message=status.message, warning=warning)
+    return ItemResult(
+        name=name, reason=reason, message=status.message, warning=warning, advice=advice
+    )
 
 
 def status_reason(status: status_pb2.Status) -> str:

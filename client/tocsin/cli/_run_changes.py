@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 POSTPONED_MAX = 100  # jobs that a cancellation names
+ADVICE_SHOWN = 20  # as many runs of a job as `job reconcile` names
 BACKOFF_HINT = (
     "hint: only finished runs are retried; to end a backoff, use tocsin run reschedule RUN --now"
 )
@@ -107,7 +108,7 @@ def sweep(
         if not result.matched_count:
             check_exists(client, parent)
     if cancelled and result.changed_count > (result.timer_count or 0):
-        _output.note(_advice.stays_undone(()))
+        _output.note(_advice.CANCELLED_MANY)
     left = result.matched_count - result.changed_count
     show(
         result,
@@ -173,8 +174,8 @@ def show_results(
     if lost and (gone := str(total(lost[item.name] for item in results if item.ok))):
         _output.note(f"this cancelled {gone}")
     # Nobody who cancels a timer expects its work to be done.
-    if lost and (names := [e.name for e in results if e.ok and not lost[e.name].timer_count]):
-        _output.note(_advice.stays_undone(names))
+    if lost:
+        _advise_on_cancelled([item for item in results if not lost[item.name].timer_count])
     for warning in filter(None, (item.warning for item in results)):
         _output.note(f"warning: {warning}")
     refusals = Counter(item.reason for item in results if not item.ok)
@@ -187,6 +188,12 @@ def show_results(
         _output.note(BACKOFF_HINT)
     if refusals:
         ctx.exit(3 if set(refusals) == {"RUN_NOT_FOUND"} else 4)
+
+
+def _advise_on_cancelled(results: Sequence[ItemResult]) -> None:
+    notes = dict.fromkeys(item.advice for item in results if item.advice)
+    for note in notes if len(notes) <= ADVICE_SHOWN else [_advice.CANCELLED_MANY]:
+        _output.note(note)
 
 
 def _item_json(item: ItemResult) -> dict[str, Any]:

@@ -256,8 +256,15 @@ def _attempts(run: Run) -> str:
 
 def _why(run: Run) -> str:
     error = shorten(last_error(run), 120) if run.state is RunState.RETRY_WAIT else ""
-    parts = run.state_reason, snoozes(run), error and f"last error: {error}"
+    parts = run.state_reason, snoozes(run), error and f"last error: {error}", _stop_mark(run)
     return "; ".join(filter(None, parts)) or "-"
+
+
+def _stop_mark(run: Run) -> str:
+    details = run.attempts[-1].details if run.attempts else None
+    if details is None or not details.signalled_by or run.state is not RunState.SUCCEEDED:
+        return ""
+    return f"it was asked to stop ({shorten(details.signalled_by, 20)})"
 
 
 def _key(run: Run) -> str:
@@ -552,7 +559,7 @@ def cancel(
 ) -> None:
     """Cancel runs. A pending run ends immediately; a leased run ends when its worker stops it.
 
-    Their work stays undone. To stop a stuck attempt and finish its work, use `tocsin job repair`.
+    Their work is not done. To stop a stuck attempt and finish its work, use `tocsin job repair`.
 
     With --filter, cancels all unfinished runs that match. The cluster does this in batches and
     continues if this command is interrupted.

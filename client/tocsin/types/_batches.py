@@ -20,6 +20,7 @@ class ItemResult:
         message: A description of the error.
         key: For a trigger, its key.
         warning: What to check about an item that was accepted.
+        advice: For a cancelled run, how to get its work done after all.
     """
 
     name: str
@@ -27,6 +28,7 @@ class ItemResult:
     message: str
     key: str = field(default="", repr=False)
     warning: str = field(default="", repr=False)
+    advice: str = field(default="", compare=False, repr=False)
 
     @property
     def ok(self) -> bool:

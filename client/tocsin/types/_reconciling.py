@@ -46,7 +46,13 @@ class Reconciliation:
     Attributes:
         jobs: Up to 200 of the jobs that had such runs, by name. Those with held runs are preferred.
         job_count: The number of jobs that had such runs.
+        kept_lists: Up to 1,000 other unfinished runs that have listed their parts, or are listing
+            them. Each keeps its list, which is wrong if the deploy changed the listing's code or
+            data.
+        kept_list_count: The number of such runs.
     """
 
     jobs: tuple[ReconciledJob, ...] = ()
     job_count: int = 0
+    kept_lists: tuple[str, ...] = ()
+    kept_list_count: int = 0

@@ -1801,15 +1801,25 @@ class ReconcileRunsResponse(_message.Message):
     IN_PROGRESS_FIELD_NUMBER: _builtins.int
     JOBS_FIELD_NUMBER: _builtins.int
     JOB_COUNT_FIELD_NUMBER: _builtins.int
+    KEPT_LISTS_FIELD_NUMBER: _builtins.int
+    KEPT_LIST_COUNT_FIELD_NUMBER: _builtins.int
     in_progress: _builtins.bool
     """The leader is still working. Repeat the request with the same ID until this is false, which also
     continues the work after a leader change. The fields below are then set.
     """
     job_count: _builtins.int
     """The number of jobs that had such runs."""
+    kept_list_count: _builtins.int
+    """The number of such runs."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReconciledJob]:
         """Up to 200 of the jobs that had such runs, by name. Those with held runs are preferred."""
+
+    @_builtins.property
+    def kept_lists(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 1,000 other unfinished runs that have listed their parts, or are listing them. Each keeps
+        its list, which is wrong if the deploy changed the listing's code or data.
+        """
 
     def __init__(
         self,
@@ -1817,10 +1827,12 @@ class ReconcileRunsResponse(_message.Message):
         in_progress: _builtins.bool = ...,
         jobs: _abc.Iterable[Global___ReconciledJob] | None = ...,
         job_count: _builtins.int = ...,
+        kept_lists: _abc.Iterable[_builtins.str] | None = ...,
+        kept_list_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_progress", b"in_progress", "job_count", b"job_count", "jobs", b"jobs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_progress", b"in_progress", "job_count", b"job_count", "jobs", b"jobs", "kept_list_count", b"kept_list_count", "kept_lists", b"kept_lists"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

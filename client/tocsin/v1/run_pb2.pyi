@@ -1681,10 +1681,13 @@ class ItemResult(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The name as given in the request."""
     warning: _builtins.str
     """What to check about an item that was accepted."""
+    advice: _builtins.str
+    """For a run that CancelRuns has accepted, how to get its work done after all."""
     @_builtins.property
     def status(self) -> _status_pb2.Status:
         """OK, or why the item was rejected, such as RUN_NOT_FOUND or RUN_FINISHED."""
@@ -1695,10 +1698,11 @@ class ItemResult(_message.Message):
         name: _builtins.str = ...,
         status: _status_pb2.Status | None = ...,
         warning: _builtins.str = ...,
+        advice: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "status", b"status", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "name", b"name", "status", b"status", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

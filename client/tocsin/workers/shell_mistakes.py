@@ -73,6 +73,11 @@ _PSQL = (
 )
 _PSQL_FLAGS = "-[01AEHSWXabelnqstwxz]*"  # the options without a value
 _STOP_VARIABLE = "ON_ERROR_STOP"
+# In lower case, the shell has a `set` too, so that needs an assignment.
+_SET_STATEMENT = (
+    r"""(?:['";]|<<[^\n]{1,80}\n)\s{0,40}"""
+    r"(?:SET \w|(?i:set (?:role |time zone |(?:local |session )?[\w.]{1,80}(?: ?=| to ))))"
+)
 
 
 class Mistake(NamedTuple):
@@ -143,13 +148,28 @@ def hides_sql_errors(members: dict[str, Any]) -> bool:
     text = members["command"][: _scripts.EXAMINED_CHARS_MAX]
     if "psql" not in text or not _scripts.SHELLS.fullmatch(_scripts.runner(members)):
         return False
-    scripts = text, *_inner_scripts(text)
-    calls = [call for script in scripts for call in re.finditer(_PSQL, _code(script), re.M)]
+    calls = _psql_calls(text)
     unguarded = [call for call in calls if _STOP_VARIABLE not in call["arguments"]]
     mention_count = f"{text} {members.get('env')}".count(_STOP_VARIABLE)
     if mention_count > len(calls) - len(unguarded):
         return False  # It is also set in quotes, a variable or SQL text, perhaps for every call.
     return any(map(_is_psql_script, unguarded))
+
+
+def prints_set_tag(members: dict[str, Any]) -> bool:
+    """Whether psql runs a SET statement without -q, and so prints a line `SET`."""
+    text = members["command"][: _scripts.EXAMINED_CHARS_MAX]
+    if "psql" not in text or not _scripts.SHELLS.fullmatch(_scripts.runner(members)):
+        return False
+    if "QUIET" in text or not re.search(_SET_STATEMENT, text):
+        return False
+    quiet = rf" (?:{_PSQL_FLAGS}q|--quiet\b)"
+    return any(not re.search(quiet, call["arguments"]) for call in _psql_calls(text))
+
+
+def _psql_calls(text: str) -> list[re.Match[str]]:
+    scripts = text, *_inner_scripts(text)
+    return [call for script in scripts for call in re.finditer(_PSQL, _code(script), re.M)]
 
 
 def _is_psql_script(call: re.Match[str]) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 
 from tocsin import _advice
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Job, Run, utc_name
+from tocsin_node.core.model import Cause, Job, Run, utc_name
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import cancel_retry, finishing, relisting
 from tocsin_node.core.rules.events import failed_runs
@@ -74,7 +74,13 @@ def for_stuck(state: State, run: Run, *others: Run) -> str:
     whole = _whole(run)
     if has_list(state):
         is_alone = all(_whole(other) == whole for other in others if other.job == run.job)
-        return _advice.repair(run.job, whole if is_alone else "")
+        repair = _advice.repair(run.job, whole if is_alone else "")
+        if not _needs_new_list(state, state.jobs[run.job], state.runs.get(whole), None):
+            return repair
+        return (
+            f"an earlier definition has listed the parts of {whole}; if they are wrong, cancel it "
+            f"and repair it with --relist, and otherwise run: {repair}"
+        )
     return (
         f"cancel it with tocsin run cancel {run.name}, and once {whole} has ended, finish its "
         f"work with tocsin run retry {whole}"
@@ -83,6 +89,36 @@ def for_stuck(state: State, run: Run, *others: Run) -> str:
 
 def _whole(run: Run) -> str:
     return run.name if run.origin.child is None else run.origin.child.parent
+
+
+def _needs_new_list(state: State, job: Job, run: Run | None, entry: Entry | None) -> bool:
+    """Whether a run's list is outdated, and a repair can replace it."""
+    is_outdated = has_list(state) and relisting.is_outdated(state, job, run, entry)
+    return is_outdated and relisting.is_possible(run, entry)
+
+
+def for_cancelled(state: State, run: Run) -> str:
+    """Gets the work of a run or part done after all, once its cancellation has ended it."""
+    whole, job = state.runs.get(_whole(run)), state.job(run.job)
+    if whole is None or job is None:
+        return ""
+    relist = _needs_new_list(state, job, whole, None)
+    command = _advice.repair(job.name, whole.name, relist=relist)
+    # Most other cancelled runs do not enter the list of undone work.
+    is_owed = whole.origin.period is not None or whole.cause is Cause.FIXED_DELAY
+    text = "cancelled work stays undone; to finish it" if is_owed else "to do this work after all"
+    text += " once the run has ended"
+    if not relist and relisting.has_list(job, whole, None):
+        text += " (add --relist if its list of parts is wrong)"
+    return f"{text}: {command}"
+
+
+def for_succeeded_list(job: str) -> str:
+    return (
+        "it has succeeded, and a success is final, so it cannot list again; find the missing names "
+        f"in your own records, and run each with tocsin job trigger {job} --only NAME, which has "
+        "new keys and no scheduled time"
+    )
 
 
 def for_waiting(job: str) -> str:
@@ -118,6 +154,8 @@ def for_unlisted_run(state: State, run: str) -> str:
         return f"check what run {run} has done; it cannot be retried, and a new run has new keys"
     if (objection := outdated.bar(state, stored)) is not None:
         return f"check whether run {run} is still needed, because {objection.reason}"
+    if _needs_new_list(state, state.jobs[stored.job], stored, None):
+        return _advice.repair(stored.job, run, relist=True)
     is_outdated = stored.version != state.jobs[stored.job].version
     if is_outdated and cancel_retry.cannot_retry(state, run, current_definition=True) is None:
         return f"tocsin run retry {run} --current"
@@ -195,9 +233,10 @@ def for_entry(state: State, job: Job, entry: Entry) -> str:
 def for_listed_run(state: State, job: Job, run: Run | None, entry: Entry | None) -> str:
     if (reason := finishing.refusal(state, job, run, entry)) in _LASTING:
         return why_refused(reason)
-    return why_outdated(state, job, run, entry) or _advice.repair(
-        job.name, run.name if run else entry.run if entry else ""
-    )
+    if why := why_outdated(state, job, run, entry):
+        return why
+    name = run.name if run else entry.run if entry else ""
+    return _advice.repair(job.name, name, relist=_needs_new_list(state, job, run, entry))
 
 
 def why_outdated(state: State, job: Job, run: Run | None, entry: Entry | None) -> str:
@@ -205,6 +244,8 @@ def why_outdated(state: State, job: Job, run: Run | None, entry: Entry | None) -
     objection = outdated.to_repair(state, job, run, entry)
     if objection is None or objection.verdict not in (Verdict.UNWANTED, Verdict.UNFIT):
         return ""
+    if objection.is_delay:
+        return f"{objection.reason}; repeat the repair after that"
     return f"{objection.reason}; {_THEN_DISMISS}"
 
 

@@ -14,7 +14,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._values import check_silent, silent_option, until_option
 from tocsin.cli.job._summary import summary
-from tocsin.types import After, Job
+from tocsin.types import After, Job, OnExcluded
 
 _names = click.argument(
     "names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs
@@ -157,8 +157,10 @@ def _after_resume(before: Job, after: Job, *, skip: bool) -> Iterator[str]:
         parts.append(f"{covering(before.catchup_run_count, before.catchup_count)} from the pause")
     elif before.catchup_count:
         parts.append(f"{_counted(before.catchup_count, 'occurrence')} from the pause")
+    may_delay = before.exclusions and before.on_excluded is OnExcluded.NEXT
+    starting = "starting when its calendars allow" if may_delay else "starting now"
     if parts:
-        yield f"{'skipped' if skip else 'starting now'}: {' and '.join(parts)}"
+        yield f"{'skipped' if skip else starting}: {' and '.join(parts)}"
     elif not before.paused:
         yield "was not paused"
     if (released := before.held_run_count - count) > 0:

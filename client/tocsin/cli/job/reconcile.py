@@ -28,6 +28,9 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
     No timer is cancelled: a removed job is held with its timers. A changed job is held too if one
     of its runs is running or cannot be updated, and the exit code is then 1.
 
+    It also names the runs that keep a list of parts. Check those if the deploy changed the code or
+    data of a listing.
+
     \b
     Examples:
       tocsin job reconcile shop/ --dry-run
@@ -49,6 +52,8 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
                 "dryRun": dry_run,
                 "jobs": [as_json(job) for job in found.jobs],
                 "jobCount": found.job_count,
+                "keptLists": list(found.kept_lists),
+                "keptListCount": found.kept_list_count,
             },
             name=name,
             text=lambda: _print(found, dry_run=dry_run),
@@ -70,6 +75,19 @@ def _print(found: Reconciliation, *, dry_run: bool) -> None:
         click.echo(f"and {more:,} more jobs")
     if not found.job_count:
         click.echo("no unfinished run belongs to a removed job or has an earlier definition")
+    for line in _kept_lists(found):
+        click.echo(line)
+
+
+def _kept_lists(found: Reconciliation) -> Iterator[str]:
+    if not found.kept_lists:
+        return
+    yield "these runs keep their list of parts, and Tocsin cannot see a change in a listing's code:"
+    yield from (f"  {run}" for run in found.kept_lists)
+    if more := found.kept_list_count - len(found.kept_lists):
+        yield f"  and {more:,} more"
+    yield "  if the deploy changed that code or its data, check each: tocsin run list --parent RUN"
+    yield "  cancel each run whose list is wrong; after you resume, repair it with --run and --relist"
 
 
 def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
@@ -102,7 +120,10 @@ def _advice(job: ReconciledJob) -> Iterator[str]:
     if job.job_held:
         yield f"the job stays held until you run: tocsin job resume {job.job}"
     for run in job.listed:
-        yield f"once it is cancelled, list again: tocsin job repair {job.job} --run {run} --relist"
+        yield (
+            "after you resume the job and its namespace, list again: "
+            f"tocsin job repair {job.job} --run {run} --relist"
+        )
 
 
 def _runs(count: int) -> str:

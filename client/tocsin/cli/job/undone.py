@@ -56,10 +56,10 @@ def _notes(rows: Sequence[UndoneWork]) -> Iterator[str]:
         if row.fix and not row.running:
             fixes.setdefault(row.job, {})[row.fix] = None
     for job, own in fixes.items():
-        plain = _advice.repair(job)
-        repairs = [fix for fix in own if fix == plain or fix.startswith(f"{plain} --run ")]
+        repairs = [fix for fix in own if _advice.is_repair(job, fix)]
         if repairs:
-            yield f"to finish it: {repairs[0] if len(repairs) == 1 else plain}"
+            command = repairs[0] if len(repairs) == 1 else _advice.repair_of_all(job, repairs)
+            yield f"to finish it: {command}"
         for fix in (fix for fix in own if fix not in repairs):
             yield f"to finish it: {fix}" if fix.startswith("tocsin ") else f"{job}: {fix}"
 

@@ -16,7 +16,7 @@ const { describe, failure, success } = require('./outcomes.js');
 /** @type {Record<string, string>} The value of `signalled_by`, by the kind of a stop's error. */
 const STOP_NAMES = { draining: 'drain', 'timed-out': 'timeout', 'lease-lost': 'lost lease' };
 const UNFINISHED =
-  'the handler returned after it read signal.aborted in a drain; if it had done all its work, it must call finished()';
+  'the handler returned after it saw its signal aborted in a drain; if it had done all its work, it must call finished()';
 
 /**
  * The attempt whose handler started the calling code.
@@ -153,7 +153,7 @@ class Attempt {
     };
     // That of Node.js 18 reads `aborted`, and later ones do not.
     const throwIfAborted = () => {
-      if (this.stopped) throw signal.reason;
+      if (aborted()) throw signal.reason;
     };
     return Object.defineProperties(signal, {
       aborted: { get: aborted, configurable: true },

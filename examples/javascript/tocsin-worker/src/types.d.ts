@@ -47,7 +47,8 @@ export type Handler<Input = Record<string, unknown>> = (input: Input, context: C
 export interface Context {
   /**
    * Aborted by a cancellation, a timeout, a lost lease or a drain's deadline. Stop by throwing, because a
-   * return is a success. Only in a drain does a handler fail if it reads `aborted` as true and returns.
+   * return is a success. Only in a drain does a handler fail if it returns after it has read `aborted`
+   * as true, or has caught the error of `throwIfAborted()`.
    *
    * @example
    * for (const item of items) {

@@ -121,6 +121,9 @@ class JobPlanner:
             if is_hidden or (only is not None and row.run not in only):
                 yield None
                 continue
+            is_named_earlier = row.is_earlier and only is not None
+            if is_named_earlier and self._relist and relisting.has_list(self._job, run, None):
+                continue  # It lists again like a run without a row.
             without_row.discard(row.run)
             stuck = unlisted.pop(row.run, [])
             if any(each.can_restart for each in stuck):

@@ -88,7 +88,7 @@ class UndoneRepairs(ServiceBase):
             plan = await self._plan(parent, run, options, context.caller)
             response = job_pb2.RepairUndoneResponse(plan=plan.message(request.parent))
             if run and not response.plan.step_count:
-                response.plan.notes.append(self._not_listed(run, context))
+                response.plan.notes.append(self._not_listed(run, context, relist=request.relist))
             response.plan.repeated = not request.validate_only and self._repeated(key) is not None
             # The plan has missed jobs if the namespace has left this shard meanwhile.
             probe = commands.RepairRuns(replace(key, id=""), parent.job or f"{parent.namespace}/")
@@ -101,9 +101,13 @@ class UndoneRepairs(ServiceBase):
                 return response
         raise RequestError("STALE_PLAN", "the repair conflicted with concurrent changes; retry")
 
-    def _not_listed(self, name: str, context: CallContext) -> str:
+    def _not_listed(self, name: str, context: CallContext, *, relist: bool) -> str:
         state, note = self._replica.state, f"run {name} is not listed as undone"
-        if self._is_hidden(name, context) or cancel_retry.cannot_retry(state, name) is not None:
+        is_hidden = self._is_hidden(name, context)
+        refusal = Reason.RUN_NOT_FOUND if is_hidden else cancel_retry.cannot_retry(state, name)
+        if relist and refusal is Reason.RUN_SUCCEEDED and state.runs[name].template.is_listed:
+            return f"{note}; {advice.for_succeeded_list(state.runs[name].job)}"
+        if refusal is not None:
             return f"{note}, so it is left alone"
         return f"{note}; if you still need its work: {advice.for_unlisted_run(state, name)}"
 

@@ -7,7 +7,12 @@ from collections.abc import Iterator
 from typing import Any
 
 from tocsin import _scripts
-from tocsin.workers.shell_mistakes import compresses_failures, hides_sql_errors, mistakes
+from tocsin.workers.shell_mistakes import (
+    compresses_failures,
+    hides_sql_errors,
+    mistakes,
+    prints_set_tag,
+)
 from tocsin_node.core.model import JobSpec, ScheduleKind
 
 _CALLS_DATE = re.compile(r"(?:^|[(`;&|])[ \t]{0,8}(?:/usr)?(?:/bin/)?date\b(?! +(-u|--utc))", re.M)
@@ -85,4 +90,9 @@ def _of_psql(members: dict[str, Any]) -> Iterator[str]:
             yield (
                 f"its {key} gives psql a script, and psql exits with 0 even if a statement fails; "
                 "add -v ON_ERROR_STOP=1"
+            )
+        if key == "parts_command" and prints_set_tag(script):
+            yield (
+                "its parts_command has a SET statement, for which psql prints a line that becomes "
+                "a part named SET; add -q"
             )

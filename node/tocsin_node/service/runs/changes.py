@@ -69,7 +69,7 @@ class RunChanges(ServiceBase):
                 return run_pb2.CancelRunsResponse(
                     **await self._would_change(names, cancel_retry.cannot_cancel, context)
                 )
-            return run_pb2.CancelRunsResponse(
+            response = run_pb2.CancelRunsResponse(
                 **await self._change_named(
                     request.request_id,
                     names,
@@ -80,8 +80,21 @@ class RunChanges(ServiceBase):
                     context,
                 )
             )
+            return await self._advised(response, context)
         sweep = _sweep_request(request, context.caller, faults, retry=False, reason=reason)
         return run_pb2.CancelRunsResponse(**await self._sweep(request, sweep, faults, context))
+
+    async def _advised(
+        self, response: run_pb2.CancelRunsResponse, context: CallContext
+    ) -> run_pb2.CancelRunsResponse:
+        state = self._replica.state
+        accepted = [item for item in response.results if not item.status.code]
+        async for part in self._slices.begin().parts(accepted if advice.has_list(state) else []):
+            for item in part:
+                run = state.runs.get(item.name)
+                if run is not None and not self._is_hidden(item.name, context):
+                    item.advice = advice.for_cancelled(state, run)
+        return response
 
     async def RetryRuns(  # noqa: N802
         self, request: run_pb2.RetryRunsRequest, context: CallContext

@@ -105,10 +105,9 @@ def _fix(state: State, job: Job, rows: list[Row]) -> str:
     """The advice for a job's only row. Several can need different advice, which the list has."""
     if len(rows) == 1:
         return advice.for_row(state, rows[0])
-    repair = _advice.repair(job.name)
     fixes = [advice.for_row(state, row) for row in rows[:SAMPLE_MAX] if not row.is_earlier]
-    is_repairable = any(fix == repair or fix.startswith(f"{repair} --run ") for fix in fixes)
-    return repair if is_repairable else _advice.listing(job.name)
+    repairs = [fix for fix in fixes if _advice.is_repair(job.name, fix)]
+    return _advice.repair_of_all(job.name, repairs) if repairs else _advice.listing(job.name)
 
 
 async def _still_failed(

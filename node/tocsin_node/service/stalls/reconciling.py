@@ -34,6 +34,7 @@ from tocsin_node.service.stalls.updates import BATCH_BYTES, BATCH_RUNS, with_unw
 
 JOBS_NAMED = 200
 RUNS_NAMED = 20  # of each job, in each list
+LISTS_NAMED = 1_000
 _CHANGED_MEANWHILE = "it changed during this request"
 
 
@@ -86,6 +87,10 @@ class Reconciling(ServiceBase):
             own_key = replace(key, id=f"{key.id}.{name.partition('/')[2]}")
             one = _JobPass(self._replica, own_key, name, caller, pace)
             found = await (one.plan() if dry_run else one.apply())
+            async for run in one.kept_lists(found):
+                response.kept_list_count += 1
+                if len(response.kept_lists) < LISTS_NAMED:
+                    response.kept_lists.append(run)
             if found.changed_count or found.held_count:
                 response.job_count += 1
                 named = held if found.held_count else others
@@ -149,6 +154,24 @@ class _JobPass:
             await self._propose((), last=True, hold=needs_hold and not has_hold)
         found.job_held = holds.is_holding(state, self.job)
         return found
+
+    async def kept_lists(self, found: job_pb2.ReconciledJob) -> AsyncIterator[str]:
+        """The other runs that keep a list. Changed code or data may have made it wrong."""
+        state = self.replica.state
+        job = state.job(self.job)
+        if job is None or not job.template.is_listed or found.removed:
+            return
+        if state.schema < schemas.DECIDES_AGAIN:  # No repair could list again.
+            return
+        for name in list(outdated.unfinished(state, self.job)):
+            await self.pace.pause_if_expired()
+            run = state.runs.get(name)
+            if run is None or checks.ended(run) or run.cancel_requested:
+                continue
+            if name in found.held or name in found.unwanted or self.caller.is_hidden(state, run):
+                continue
+            if relisting.has_list(job, run, None) or reconciling.is_running(state, run):
+                yield name
 
     def _result(self) -> job_pb2.ReconciledJob:
         state, job = self.replica.state, self.job
