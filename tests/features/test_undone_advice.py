@@ -69,3 +69,10 @@ async def test_a_trigger_says_that_it_runs_every_part(billing, parts, options, w
     output = billing.tocsin(f"job trigger {BILL} {options}")
     assert ("every part" in output) == warns
     assert "again" not in output  # The job has never run.
+
+
+@pytest.mark.parametrize("source", [stall_fix, row_fix])
+async def test_the_advice_for_a_hang_names_an_outdated_list(billing, source):
+    await billing.start_and_hang("globex")
+    billing.tocsin(f"job update {BILL} --payload '{{}}'")
+    assert "cancel it and repair it with --relist" in await source(billing)

@@ -9,12 +9,13 @@ import click
 
 from tocsin._display import covering
 from tocsin._specs.job_undo import job_resume_warnings
+from tocsin.calendar import OnExcluded
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._values import check_silent, silent_option, until_option
 from tocsin.cli.job._summary import summary
-from tocsin.types import After, Job, OnExcluded
+from tocsin.types import After, Job
 
 _names = click.argument(
     "names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs

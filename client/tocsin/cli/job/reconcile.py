@@ -87,7 +87,7 @@ def _kept_lists(found: Reconciliation) -> Iterator[str]:
     if more := found.kept_list_count - len(found.kept_lists):
         yield f"  and {more:,} more"
     yield "  if the deploy changed that code or its data, check each: tocsin run list --parent RUN"
-    yield "  cancel each run whose list is wrong; after you resume, repair it with --run and --relist"
+    yield "  if its list is wrong, cancel it; after you resume, repair it with --run RUN --relist"
 
 
 def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
