@@ -348,3 +348,14 @@ async def test_a_row_of_skips_leaves_out_a_time_at_which_the_job_was_latest_only
     await nights.to("01T04:30")
     skips = [row for row in await nights.listed("pay/a") if "skipped" in row]
     assert skips == ["a 01T02: skipped (quiet)", "a 01T04: skipped (quiet)"]
+
+
+async def test_cancel_running_spares_a_triggered_run_that_a_pause_holds_up(nights):
+    """Nothing would list the run, so an undo would lose it to the bad deploy's policy."""
+    await nights.job("a", HOURLY, parts=["acme"], overlap="cancel_running")
+    await nights.client.pause_queue("default")
+    await nights.client.trigger("pay/a")
+    await nights.to("01T01:10")
+    await nights.client.resume_queue("default")
+    await nights.to("01T01:20")
+    assert nights.done == ["a - acme", "a 01T01 acme"]

@@ -291,3 +291,5 @@ DECIDES_AGAIN = 12
 # A concurrency key had no placeholder, there was no overlap policy `in_order`, and the triggers of
 # one log entry had no stored order.
 KEYS_BY_VALUE = 12
+# During a pause of its queue or namespace, `cancel_running` cancelled a job's triggered runs too.
+PAUSE_SPARES_TRIGGERS = 12

@@ -119,7 +119,9 @@ def repair(sim):
     works = [work for work in sim.model.works.values() if work.job == job and not work.is_withheld]
     with _reopening(sim, works) as retried:
         steps = sim.client.repair_undone(job).steps
-        retried.update(step.run for step in steps if step.action == "retry")
+        planned = [step.run for step in steps if step.action == "retry"]
+        # A full quota leaves some of them failed, and on the list.
+        retried.update(name for name in planned if sim.client.get_run(name).state != "FAILED")
 
 
 def reschedule(sim):
@@ -207,7 +209,8 @@ def restore(sim):
         sim.command(f"cluster resume --yes --skip-until {until:%Y-%m-%dT%H:%M:%SZ}")
         for work in works.values():
             if work.is_open and not work.rule.is_ordered:
-                work.is_open = sim.client.get_run(work.name).state not in ("CANCELLED", "SUCCEEDED")
+                state = sim.client.get_run(work.name).state  # Its call may end meanwhile.
+                work.is_open &= state not in ("CANCELLED", "SUCCEEDED")
         sim.model.disturb()
 
 

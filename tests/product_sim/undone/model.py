@@ -358,7 +358,10 @@ class Model:
             self._skip(job, work)
 
     def _queues(self, job):
-        """Whether a due time waits for the job's active run. No policy cancels a triggered run."""
+        """Whether a due time waits for the job's active run.
+
+        Under `cancel_running`, a triggered run can start ahead of a time that is already due.
+        """
         if job.spec.overlap == "cancel_running":
             return any(work.is_active and work.time is None for work in job.work.values())
         return job.is_busy and job.spec.overlap in ("queue_one", "queue_all")
