@@ -106,7 +106,7 @@ async def test_the_editor_keeps_a_paused_jobs_times_or_its_page_repairs_them(sit
     form = Fields(await site.page("/jobs/default/a/edit")).values
     assert "Save and keep" not in await post(site, "/editor/review", form | {"cron": "0 3 * * *"})
     review = await post(site, "/editor/review", form | {"description": "fixed"})
-    assert f"tocsin job repair default/a --from {ONE}" in review
+    assert f"this edit skips its times since {ONE}" in review
     await press(site, review, "Save and keep the paused times" if keep else "Save")
     if not keep:
         await press(site, await site.page("/jobs/default/a"), "Run the skipped times")

@@ -6,12 +6,12 @@ Counters are derived from the runs and are not replicated. A job's leases are co
 
 from __future__ import annotations
 
-import contextlib
-import json
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
+
+import msgspec
 
 from tocsin_node.core.model import JobSpec, Run, Scope, ScopeKind, ScopeLimits, namespace_of
 
@@ -126,14 +126,16 @@ def key_of(run: Run) -> str:
 
 def _text_of(run: Run, name: str) -> str:
     """A parameter's value. It may have been stored under a definition that gave it another type."""
-    value = json.loads(run.origin.params.decode() or "{}").get(name)
+    value = msgspec.json.decode(run.origin.params or b"{}").get(name)
     if type(value) is int:
         return str(value)
     declared = next(param for param in run.template.params if param.name == name)
     if value is None:
         value = declared.default
-    text = value if isinstance(value, str) else json.dumps(value)
-    if declared.type == "INTEGER":
-        with contextlib.suppress(ValueError):
-            return str(int(text))
-    return text
+    text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
+    if declared.type != "INTEGER":
+        return text
+    try:
+        return str(int(text))
+    except ValueError:
+        return text

@@ -148,6 +148,7 @@ FIELDS = {
     "ended": LOCAL,
     "entry_events": LOCAL,
     "entry_triggers": LOCAL,
+    "freed_keys": LOCAL,
     "extras": DERIVED,
     "failed": DERIVED,
     "failed_count": DERIVED,
