@@ -101,3 +101,13 @@ def test_keep_unfinished_returns_a_run_that_waits_for_a_retry(tocsin):
     again = tocsin(line)
     assert again.stdout == first.stdout
     assert again.stderr == "kept the unfinished run of this key, which is RETRY_WAIT\n"
+
+
+def test_a_key_that_matches_nothing_points_to_the_parameter_of_the_concurrency_key(tocsin):
+    key = "account-{{param.account}}"
+    tocsin.client.apply_job("post", handler="h", params={"account": {}}, concurrency_key=key)
+    run = tocsin.client.trigger("post", params={"account": "b 1"}, delay="1h")
+    advice = "tocsin run list default/post --param 'account=b 1'"
+    for command in "list", "cancel":
+        assert advice in tocsin(f"run {command} post --key 'b 1'").stderr
+    assert tocsin(advice.removeprefix("tocsin ") + " -o name").stdout.split() == [run.name]

@@ -203,7 +203,7 @@ async def test_an_edit_warns_and_moved_runs_take_their_order_from_their_triggers
     assert (bank.numbers("acme"), bank.most) == (list(range(20)), {"acme": 1})
 
 
-async def test_a_moved_run_that_takes_a_new_default_changes_its_line(bank):
+async def test_a_new_default_does_not_take_a_run_out_of_its_line(bank):
     def default(account):
         return {**PARAMS, "account": {"default": account}}
 
@@ -216,9 +216,9 @@ async def test_a_moved_run_that_takes_a_new_default_changes_its_line(bank):
     await bank.define(params=default("globex"))
     await bank.client.update_runs(JOB)
     await bank.c.advance(5 * SECOND)
-    assert (bank.numbers("acme"), bank.numbers("globex")) == ([0], [1])
+    assert (bank.numbers("acme"), bank.numbers("globex")) == ([0], [])
     await bank.c.advance(HOUR)
-    assert bank.numbers("acme") == [0, 0, 2]
+    assert bank.numbers("acme") == [0, 0, 1, 2]
 
 
 async def test_a_raised_limit_applies_to_the_waiting_runs_of_each_key(bank):

@@ -82,6 +82,7 @@ def indexes(state: State) -> dict[str, object]:
                 "jobs_by_namespace",
                 "leases",
                 "key_limits",
+                "prefix_jobs",
                 "dependants",
                 "subscriptions",
                 "calendar_jobs",

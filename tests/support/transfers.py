@@ -259,6 +259,7 @@ def derived(state):
                 "dependants",
                 "failed_count",
                 "key_limits",
+                "prefix_jobs",
                 "needed_by",
                 "subscriptions",
                 "tombstones",

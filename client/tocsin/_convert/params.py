@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import logging
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -86,12 +88,23 @@ def put_key(
 ) -> None:
     if key is not None:
         trigger.key = to_key(key)
+        if "{{param." in key:
+            _warn_of_placeholder(key)
     if not (keep_existing or keep_unfinished):
         return
     if problem := keep_problem(key, keep_existing=keep_existing, keep_unfinished=keep_unfinished):
         raise ValueError(problem)
     trigger.keep_existing = keep_existing
     trigger.keep_unfinished = keep_unfinished
+
+
+@functools.lru_cache(maxsize=1_024)
+def _warn_of_placeholder(key: str) -> None:
+    logging.getLogger("tocsin.client").warning(
+        "warning: the trigger's key %r is plain text, so all triggers that use it share one key; "
+        "only a job's concurrency_key can have a placeholder",
+        key,
+    )
 
 
 def keep_problem(key: str | None, *, keep_existing: bool, keep_unfinished: bool) -> str:

@@ -22,6 +22,7 @@ _KEYS = {
     "params": "parameters inputs",
     "labels": "tags owner",
     "max_concurrent": "concurrency parallelism max_instances max_active_runs",
+    "concurrency_key": "key",
     "parts": "shards partitions completions",
     "parts_command": "for_each foreach list_command",
     "each_host": "on hosts nodes",

@@ -21,6 +21,7 @@ from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._attempts import last_error, snoozes
 from tocsin.cli._json import as_json
+from tocsin.cli._key_hint import suggest_param
 from tocsin.cli._names import (
     check_exists,
     is_job,
@@ -193,6 +194,8 @@ def list_(
             runs = list(islice(found, limit + 1) if limit else found)
         if not runs:
             check_exists(client, parent, stale=stale)
+            if key and "/" in parent:
+                suggest_param(client, parent, key, stale=stale)
     if limit and len(runs) > limit:
         runs = runs[:limit]
         _output.note(
@@ -617,9 +620,12 @@ def _cancel_keys(settings: Settings, job: str, keys: Sequence[str], reason: str)
     with settings.client() as client:
         lost = losses.of_cancelling(client, job=job, keys=keys)[job]
         count = client.cancel_by_key(job, keys, reason)
-    if not count:
-        which = "this key" if len(keys) == 1 else "these keys"
-        _output.note(f"warning: {job} has no unfinished run with {which}; keys must match exactly")
+        if not count:
+            which = "this key" if len(keys) == 1 else "these keys"
+            _output.note(
+                f"warning: {job} has no unfinished run with {which}; keys must match exactly"
+            )
+            suggest_param(client, job, keys[0])
     _output.show_object(
         settings,
         lambda: {"cancelledCount": str(count), "losses": losses_json(lost)},

@@ -1,26 +1,27 @@
-"""Tells whether a repair would run a dead letter after later runs of its key, under `in_order`."""
+"""Tells whether a repair or retry would execute an `in_order` run after later runs of its key."""
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 
 from tocsin_node.core.model import Job, Overlap, Run, namespace_of
 from tocsin_node.core.store.counters import key_scope
 from tocsin_node.core.store.lines import Place, place_of
 from tocsin_node.core.store.state import State
 
-_ADVICE = "if their order matters, do its work by hand and dismiss it instead"
+_INSTEAD = "if their order matters, do its work by hand and dismiss it instead"
+_AFTERWARDS = "it now runs after them, so check the result if their order matters"
 
 
 class Overtaken:
     """Reads one job's runs at most once. Its generators yield where the caller can pause."""
 
-    def __init__(self, state: State, job: Job) -> None:
-        self._state, self._job = state, job
+    def __init__(self, state: State, job: Job, advice: str = _INSTEAD) -> None:
+        self._state, self._job, self._advice = state, job, advice
         self._last: dict[str, Place] | None = None  # by key, of the runs that have started
 
     def warnings(self, name: str) -> Generator[None, None, tuple[str, ...]]:
-        """What a repair's plan says about the ended run with this name, which may be evicted."""
+        """The warnings about the ended run with this name, which may be evicted."""
         run = self._state.runs.get(name)
         if (run or self._job).template.overlap is not Overlap.IN_ORDER:
             return ()
@@ -31,10 +32,10 @@ class Overtaken:
             _, _, last, _ = max(own, self._last.get(own[-1], own))
             if last != name:
                 later = f"later runs of its concurrency key have already run, such as {last}"
-                return (f"{name}: {later}; {_ADVICE}",)
+                return (f"{name}: {later}; {self._advice}",)
             if self._knows_all_since(run):
                 return ()
-        return (f"{name}: later runs of its concurrency key may have already run; {_ADVICE}",)
+        return (f"{name}: later runs of its concurrency key may have already run; {self._advice}",)
 
     def _last_started(self) -> Generator[None, None, dict[str, Place]]:
         last: dict[str, Place] = {}
@@ -53,3 +54,19 @@ class Overtaken:
         job_count = sum(state.key_limits[scope].values()) if scope in state.key_limits else 0
         is_own_key = job_count == 1 and scope == key_scope(run.job, self._job.template)
         return is_own_key and state.retention.evicted.get(namespace_of(run.job), 0) < run.end_index
+
+
+def of_retry(
+    state: State, names: Iterable[str], found: dict[str, str], *, dry_run: bool
+) -> Generator[None, None, None]:
+    """Adds to `found` the warning, if any, about each of these runs. Call it before the retry."""
+    by_job: dict[str, Overtaken] = {}
+    for name in names:
+        run = state.runs.get(name)
+        job = state.job(run.job) if run and run.end_index else None
+        if job is None:
+            continue
+        if job.name not in by_job:
+            by_job[job.name] = Overtaken(state, job, _INSTEAD if dry_run else _AFTERWARDS)
+        for warning in (yield from by_job[job.name].warnings(name)):
+            found[name] = warning

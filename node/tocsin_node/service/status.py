@@ -175,6 +175,7 @@ ANSWERS: Mapping[str, Answer] = {
     "RUN_NOT_TRIGGERED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_IS_CHILD": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_UNWANTED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "KEY_CHANGED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "PARAMS_CHANGED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "PARTS_CHANGED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "HOST_TAKEN": Answer(code_pb2.PERMISSION_DENIED, _nothing),

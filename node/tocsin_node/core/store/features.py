@@ -72,7 +72,8 @@ class FeatureState:
         "gates", "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed",
         "last_edits", "last_runs", "limits", "lines", "links", "moves", "namespace_leases",
         "needed_by",
-        "outages", "owed", "pause_times", "pauses", "queue_leases", "relay", "removed", "reported",
+        "outages", "owed", "pause_times", "pauses", "prefix_jobs", "queue_leases", "relay",
+        "removed", "reported",
         "reruns", "restored", "retention", "roster", "run_drops_left", "sharding", "snoozed_count",
         "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "undelivered",
         "undone", "unlisted_until", "usage",
@@ -176,6 +177,7 @@ class FeatureState:
         # For each concurrency key, how many jobs declare each value of `max_concurrent_per_key`.
         # The leased runs in `strays` are counted too.
         self.key_limits: dict[Scope, Counter[int]] = {}
+        self.prefix_jobs: dict[Scope, set[str]] = {}  # the jobs of each key with a placeholder
         self.freed_keys: list[
             Scope
         ] = []  # the concurrency keys of the leases that this entry ended

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 
 from tocsin_node.core.model import Job, Run, Scope
-from tocsin_node.core.store.counters import key_scope
+from tocsin_node.core.store.counters import PLACEHOLDER, key_scope
 from tocsin_node.core.store.state import State
 
 
@@ -21,6 +21,8 @@ def index_key(state: State, job: Job) -> None:
     scope = key_scope(job.name, job.template)
     if scope is not None and not job.deleted:
         _count_key_limit(state, scope, job.template.max_concurrent_per_key, +1)
+        if PLACEHOLDER in job.template.concurrency_key:
+            state.prefix_jobs.setdefault(scope, set()).add(job.name)
     for name in _leased_runs(state, job):
         index_stray(state, state.runs[name])
 
@@ -29,6 +31,10 @@ def unindex_key(state: State, job: Job) -> None:
     scope = key_scope(job.name, job.template)
     if scope is not None and not job.deleted:
         _count_key_limit(state, scope, job.template.max_concurrent_per_key, -1)
+        if scope in state.prefix_jobs:
+            state.prefix_jobs[scope].discard(job.name)
+            if not state.prefix_jobs[scope]:
+                del state.prefix_jobs[scope]
     for name in _leased_runs(state, job):
         unindex_stray(state, name)
 

@@ -22,9 +22,14 @@ _last = itemgetter(-1)
 
 
 def place_of(run: Run) -> Place:
+    return *rank_of(run), key_of(run)
+
+
+def rank_of(run: Run) -> tuple[int, int, str]:
+    """What sorts a run within any line."""
     origin = run.origin
     position = origin.position or origin.create_index << _POSITION_BITS
-    return origin.due_time_ms, position, run.name, key_of(run)
+    return origin.due_time_ms, position, run.name
 
 
 def position(index: int, count: int) -> int:

@@ -168,6 +168,7 @@ FIELDS = {
     "jobs_by_namespace": DERIVED,
     "key_leases": DERIVED,
     "key_limits": DERIVED,
+    "prefix_jobs": DERIVED,
     "keyed": DERIVED,
     "leases": DERIVED,
     "ledger": MOVED,

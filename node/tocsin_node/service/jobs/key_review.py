@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 
 from tocsin_node.core.model import CONCURRENT, JobSpec, Overlap
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.store.counters import PARAM_PLACEHOLDER, PLACEHOLDER
+from tocsin_node.core.store.counters import PARAM_PLACEHOLDER, PLACEHOLDER, key_scope
 from tocsin_node.core.store.state import State
 
 RUNS_READ = 1_000
+JOBS_READ = 100
 
 
 def warnings(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
@@ -18,6 +19,12 @@ def warnings(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> 
         yield (
             f"with overlap {spec.overlap} it runs one run at a time, whatever their concurrency "
             "keys; to run keys side by side, set overlap to in_order or allow"
+        )
+    if any(param.name == spec.concurrency_key for param in spec.params):
+        param = spec.concurrency_key
+        yield (
+            f"all of its runs share the one concurrency key '{param}'; for a key for each value of "
+            f"that parameter, write {param}-{PARAM_PLACEHOLDER}{param}}}}}"
         )
     if before is None or _rule(before) == _rule(spec):
         return
@@ -33,6 +40,33 @@ def warnings(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> 
             f"{who} an earlier concurrency key or overlap policy, so new runs can overtake them or "
             "run beside them; if that would do harm, trigger no run until they have ended"
         )
+
+
+def of_shared_prefix(
+    state: State, name: str, spec: JobSpec, related: Mapping[str, JobSpec]
+) -> Iterator[str]:
+    """Names a job with the same prefix and another limit. `related` replace the stored jobs."""
+    scope = key_scope(name, spec)
+    if scope is None or PLACEHOLDER not in spec.concurrency_key:
+        return
+    stored = (job for job in state.prefix_jobs.get(scope, ()) if job not in related)
+    specs = {job: state.jobs[job].template for job in islice(stored, JOBS_READ)}
+    specs |= {job: other for job, other in related.items() if key_scope(job, other) == scope}
+    own = spec.max_concurrent_per_key
+    limits = ((other.max_concurrent_per_key, job) for job, other in specs.items() if job != name)
+    if others := [(limit, job) for limit, job in limits if limit != own]:
+        limit, job = min(others)
+        yield (
+            f"job {job} shares the prefix of its concurrency key, with max_per_key {limit} instead "
+            f"of {own}, so the lowest, {min(limit, own)}, applies to both; for separate limits, "
+            "use another prefix"
+        )
+
+
+def changes_line(old: JobSpec, new: JobSpec) -> bool:
+    """Whether an edit gives an `in_order` job another key, which its waiting runs may not take."""
+    stays_in_order = old.overlap is new.overlap is Overlap.IN_ORDER
+    return stays_in_order and old.concurrency_key != new.concurrency_key
 
 
 def _rule(spec: JobSpec) -> tuple[str, bool]:

@@ -118,6 +118,7 @@ class Review:
             if not stopped:
                 found += self._of_waiting_runs(name, spec)
         found += key_review.warnings(self.state, name, spec, before)
+        found += key_review.of_shared_prefix(self.state, name, spec, self.related)
         if spec.overlap is Overlap.PER_KEY:
             found += self._of_old_inputs(name)
         if spec.notify is not None and self.knows_stored:
@@ -244,6 +245,7 @@ class Review:
             if (run.template.queue, run.template.handler) == (spec.queue, spec.handler)
             and not same_execution(state.spec_of(run), spec)
             and run is not chains.unstarted(state, name)
+            and not key_review.changes_line(run.template, spec)
         ]
         more = " or more" if len(runs) == _RUNS_MAX else ""
         for scheduled in (True, False):
@@ -262,10 +264,10 @@ class Review:
             yield f"{count} an earlier definition; to use this one, run: {fix}"
         snoozed = (run for run in old if run.is_snoozed and not offboarding.is_earlier(state, run))
         for run in islice(snoozed, 1):
-            yield (
-                "a snoozed run keeps its definition until it ends; to use this one, run: "
-                f"tocsin run cancel {run.name} && tocsin run retry {run.name} --current"
-            )
+            fix = f"tocsin run cancel {run.name} && tocsin run retry {run.name} --current"
+            if run.template.overlap is Overlap.IN_ORDER:
+                fix = f"tocsin job reconcile {name}"  # A cancellation would let its key continue.
+            yield f"a snoozed run keeps its definition until it ends; to use this one, run: {fix}"
         old = [run for run in old if not run.is_snoozed]
         if started := sum(run.origin.period is None and updating.has_started(run) for run in old):
             count = "1 started run keeps" if started == 1 else f"{started}{more} started runs keep"

@@ -24,7 +24,7 @@ from tocsin_node.core.rules.by_request import cancel_retry, relisting
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Serving
-from tocsin_node.planning import advice, outdated
+from tocsin_node.planning import advice, outdated, overtaken
 from tocsin_node.planning.downstream import unmet_because_of
 from tocsin_node.replica import Replica
 from tocsin_node.service import status
@@ -108,10 +108,12 @@ class RunChanges(ServiceBase):
         if not request.filter:
             self._check_id(request, faults)
             faults.refuse_if_any()
+            late = await self._out_of_order(names, dry_run=request.validate_only)
             if request.validate_only:
                 refusal = partial(_cannot_retry, request=request)
                 counts = await self._would_change(names, refusal, context)
-                return await self._explained(run_pb2.RetryRunsResponse(**counts), request, context)
+                response = run_pb2.RetryRunsResponse(**counts)
+                return await self._explained(response, request, late, context)
             response = run_pb2.RetryRunsResponse(
                 **await self._change_named(
                     request.request_id,
@@ -126,7 +128,7 @@ class RunChanges(ServiceBase):
                 log.info("needs were overridden for %d runs, first %s", len(retried), retried[0])
             if request.downstream:
                 response.downstream.extend(await self._retry_downstream(request, retried, context))
-            return await self._explained(response, request, context)
+            return await self._explained(response, request, late, context)
         sweep = _sweep_request(request, context.caller, faults, retry=True)
         sweep = dataclasses.replace(
             sweep,
@@ -148,14 +150,25 @@ class RunChanges(ServiceBase):
         barred = self.sweeps.barred(names) if current else ()
         return commands.RetryRuns(key, names, current, request.ignore_needs, barred)
 
+    async def _out_of_order(self, names: tuple[str, ...], *, dry_run: bool) -> dict[str, str]:
+        """The warnings, by run, about retries that would follow later runs of their keys."""
+        found: dict[str, str] = {}
+        steps = overtaken.of_retry(self._replica.state, names, found, dry_run=dry_run)
+        await self._slices.begin().run(steps)
+        return found
+
     async def _explained(
         self,
         response: run_pb2.RetryRunsResponse,
         request: run_pb2.RetryRunsRequest,
+        warnings: dict[str, str],
         context: CallContext,
     ) -> run_pb2.RetryRunsResponse:
-        """Adds what the current definition could not decide again for each run."""
+        """Adds each run's warning, and what the current definition could not decide again."""
         state = self._replica.state
+        for item in response.results:
+            if not item.status.code:
+                item.warning = warnings.get(item.name, "")
         items = list(response.results) if request.current_definition else []
         async for part in self._slices.begin().parts(items):
             for item in part:
@@ -500,6 +513,8 @@ def _item_status(name: str, reason: Reason) -> Any:
         "it with its own definition",
         Reason.PARAMS_CHANGED: f"run {name} has values that its job's current parameters do not "
         "allow; retry it with its own definition",
+        Reason.KEY_CHANGED: f"run {name} would get a new concurrency key while its old one has "
+        "unfinished runs; retry it with its own definition, or when those have ended",
         Reason.RUN_UNWANTED: f"the job's current definition would not create run {name}; if you "
         "still need its work, retry it with its own definition",
         Reason.SHARDS_TIED: f"the queue of run {name} now has a limit that this shard does not "

@@ -30,7 +30,7 @@ from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import batches
 from tocsin_node.service.jobs._lookup import require_job
-from tocsin_node.service.stalls.updates import BATCH_BYTES, BATCH_RUNS, with_unwanted
+from tocsin_node.service.stalls.updates import BATCH_BYTES, BATCH_RUNS, in_line_order, with_unwanted
 
 JOBS_NAMED = 200
 RUNS_NAMED = 20  # of each job, in each list
@@ -189,7 +189,8 @@ class _JobPass:
         own = state.run_indexes.get(self.job)
         if own is None or not (own.outdated or holds.is_removed(state, self.job)):
             return
-        for name in list(outdated.unfinished(state, self.job, children=children)):
+        names = list(outdated.unfinished(state, self.job, children=children))
+        for name in await in_line_order(state, self.job, names, self.pace):
             await self.pace.pause_if_expired()
             run, job = state.runs.get(name), state.job(self.job)
             if run is None or job is None or self.caller.is_hidden(state, run):

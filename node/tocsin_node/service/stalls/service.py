@@ -39,7 +39,7 @@ from tocsin_node.service.stalls.short_leases import ShortLeases
 from tocsin_node.service.stalls.survey import StallScan, by_namespace
 from tocsin_node.service.stalls.undone import UndoneList
 from tocsin_node.service.stalls.unheard import UnheardScan
-from tocsin_node.service.stalls.updates import Update
+from tocsin_node.service.stalls.updates import Update, in_line_order
 
 MOVES_MAX = 2_000  # most runs that one MoveRuns call moves
 
@@ -165,7 +165,8 @@ class Stalls(ServiceBase):
         own, outdated = state.run_indexes.get(name), list[str]()
         indexes = filter(None, (own, own.children)) if own is not None and own.outdated else ()
         names = [run for each in indexes for run in (*each.active, *each.pending)]
-        async for part in self._slices.begin().parts(names):
+        pace = self._slices.begin()
+        async for part in pace.parts(await in_line_order(state, name, names, pace)):
             outdated += [
                 run for run in part if is_outdated(state, run) and not self._is_hidden(run, context)
             ]

@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from tocsin.v1.job_pb2 import MoveRunsResponse
 from tocsin_node.core import machine
 from tocsin_node.core.command import ReconcileRuns, RequestKey, UpdateRuns
+from tocsin_node.core.model import Overlap
 from tocsin_node.core.rules.by_request import updating
+from tocsin_node.core.store.lines import rank_of
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import outdated
 from tocsin_node.replica import Replica
@@ -34,6 +36,17 @@ def with_unwanted(state: State, command: _Batch) -> _Batch:
     return replace(command, unwanted=unwanted, version=state.jobs[command.name].version)
 
 
+async def in_line_order(state: State, job: str, names: list[str], pace: TimeSlice) -> list[str]:
+    """Sorts the runs that will join lines, because a run can start before the next batch moves."""
+    stored = state.job(job)
+    if stored is None or stored.template.overlap is not Overlap.IN_ORDER:
+        return names
+    ranks: list[tuple[int, int, str]] = []
+    async for part in pace.parts(names):
+        ranks += map(rank_of, filter(None, map(state.runs.get, part)))
+    return [name for _, _, name in sorted(ranks)]
+
+
 class Update:
     """One pass over a job's waiting runs. A pass that is interrupted can be repeated."""
 
@@ -46,7 +59,7 @@ class Update:
         state = self._replica.state
         is_repeat = updating.progress(state, self._key).is_done
         batch, size_bytes = list[str](), 0
-        for name in self._names():
+        for name in await in_line_order(state, self._job, self._names(), pace):
             await pace.pause_if_expired()
             run = updating.outdated(state, name)
             if run is None or self._caller.is_hidden(state, run):

@@ -19,6 +19,7 @@ from tocsin_node.core import payloads, schemas, shares
 from tocsin_node.core.model import JobSpec, Origin, Param, Run
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.policies import order
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.state import State
 
@@ -46,7 +47,10 @@ def cannot_change_definition(state: State, run: Run) -> Reason | None:
     filled = _with_params(state, run)
     if not fits(filled, spec):
         return Reason.PARAMS_CHANGED
-    added_bytes = _with_args(state, filled).input_bytes - run.origin.input_bytes
+    origin = _with_args(state, filled)
+    if order.divides_line(state, run, replace(run, template=spec, origin=origin)):
+        return Reason.KEY_CHANGED
+    added_bytes = origin.input_bytes - run.origin.input_bytes
     is_full = capacity.refusal(state, shares.PAYLOADS, run.name, added_bytes) is not None
     return Reason.QUOTA_EXCEEDED if is_full else None
 

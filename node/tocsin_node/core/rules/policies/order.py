@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tocsin_node.core.model import Run
+from tocsin_node.core.model import Overlap, Run
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.store.counters import key_of
 from tocsin_node.core.store.state import State
 
 
@@ -41,6 +42,17 @@ def waits_for(state: State, run: Run) -> str | None:
 
 def is_behind(state: State, run: Run) -> bool:
     return waits_for(state, run) is not None
+
+
+def divides_line(state: State, old: Run, new: Run) -> bool:
+    """Whether a change would move a run to another line while its old one has other runs.
+
+    Two lines are not ordered, so the run could then overtake those runs, or they could overtake it.
+    """
+    if not old.template.overlap is new.template.overlap is Overlap.IN_ORDER:
+        return False
+    key = state.lines.key_of(old)
+    return key != key_of(new) and any(name != old.name for name in line(state, key))
 
 
 def reason(state: State, run: Run) -> str:
