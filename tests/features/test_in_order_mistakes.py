@@ -7,6 +7,7 @@ import pytest
 from tests.features.test_in_order import JOB, KEY, MINUTE, PARAMS, SECOND, Bank
 from tests.features.test_later import HOUR, NOW
 from tocsin import InvalidArgument, Permanent, Trigger, Worker
+from tocsin.errors import Snooze
 from tocsin.testing import Cluster
 from tocsin_node.core.command import MoveRuns, ReconcileRuns, UpdateRuns
 from tocsin_node.replica import Replica
@@ -171,3 +172,33 @@ async def test_a_placeholder_in_a_trigger_key_gets_a_warning(bank, caplog):
 def test_a_job_with_a_key_is_pointed_to_concurrency_key():
     with pytest.raises((TypeError, ValueError), match=r"did you mean concurrency_key\?"):
         Worker(app="bank").job(key=KEY)(lambda account: None)
+
+
+async def test_the_advice_for_a_snoozed_run_keeps_its_place(bank):
+    await bank.start()
+    bank.errors["acme", 0] = [Snooze("1m")]
+    await bank.send("acme", 0, 1)
+    await bank.c.advance(5 * SECOND)
+    warnings = (await bank.define(attempt_timeout="7m")).job.warnings
+    (advice,) = [each for each in warnings if "snoozed" in each]
+    assert advice.endswith(f"run: tocsin job reconcile {JOB}")
+    await bank.client.reconcile_runs(JOB)
+    await bank.c.advance(5 * MINUTE)
+    assert bank.numbers("acme") == [0, 0, 1]
+
+
+async def test_a_held_line_takes_a_new_key_if_all_its_runs_are_cancelled_and_retried(bank):
+    await bank.start()
+    bank.errors["acme", 0] = [ConnectionError()]
+    names = [run.name for run in await bank.send("acme", 0, 1, 2)]
+    await bank.c.advance(5 * SECOND)
+    await bank.client.pause_job(JOB, hold=True)
+    await bank.define(concurrency_key=NEW_KEY)
+    await bank.client.cancel_runs(names)
+    for name in reversed(names):
+        (result,) = await bank.client.retry_runs([name], current_definition=True)
+        assert result.ok
+        await bank.c.advance(5 * SECOND)
+    await bank.client.resume_job(JOB)
+    await bank.c.advance(MINUTE)
+    assert bank.numbers("acme") == [0, 0, 1, 2]
