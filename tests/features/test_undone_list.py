@@ -359,3 +359,12 @@ async def test_cancel_running_spares_a_triggered_run_that_a_pause_holds_up(night
     await nights.client.resume_queue("default")
     await nights.to("01T01:20")
     assert nights.done == ["a - acme", "a 01T01 acme"]
+
+
+@pytest.mark.parametrize("latest_only", [False, True])
+async def test_a_cancellation_says_that_work_stays_undone_only_if_it_does(nights, latest_only):
+    await nights.job("a", latest_only=latest_only)
+    await nights.client.pause_queue("default")
+    await nights.to("01T01:05")
+    output = nights.tocsin("run cancel pay/a/20270101T010000Z")
+    assert ("stays undone" in output) == bool(await nights.listed()) == (not latest_only)

@@ -36,7 +36,10 @@ async def bill(site):
         worker.add_handler("bill", charge, parts=customers)
         await site.cluster.serve(worker)
         policy = RetryPolicy(max_attempts=2, initial_backoff=HOUR, max_backoff=HOUR)
-        job = Job(name="bill", handler="bill", parts=["_list"], retry_policy=policy)
+        # Time jumps while handlers run, so a short lease could expire before its attempt reports.
+        job = Job(
+            name="bill", handler="bill", parts=["_list"], retry_policy=policy, lease_duration=HOUR
+        )
         await site.client.apply_job(job)
         run = await site.client.trigger("bill")
         await site.cluster.advance(30, while_running=True)

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 
 from tocsin import _advice
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Cause, Job, Run, utc_name
+from tocsin_node.core.model import Cause, Disposal, Job, Run, utc_name
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import cancel_retry, finishing, relisting
 from tocsin_node.core.rules.events import failed_runs
@@ -108,7 +108,9 @@ def for_cancelled(state: State, run: Run) -> str:
     relist = _needs_new_list(state, job, whole, None)
     command = _advice.repair(job.name, whole.name, relist=relist)
     # Most other cancelled runs do not enter the list of undone work.
-    is_owed = whole.origin.period is not None or whole.cause is Cause.FIXED_DELAY
+    is_time = whole.origin.period is not None or whole.cause is Cause.FIXED_DELAY
+    was_stuck = whole.stage.disposal is Disposal.LIST
+    is_owed = was_stuck or (is_time and not undone.is_latest_only(state, job))
     text = "cancelled work stays undone; to finish it" if is_owed else "to do this work after all"
     text += " once the run has ended"
     if not relist and relisting.has_list(job, whole, None):

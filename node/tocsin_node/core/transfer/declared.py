@@ -46,7 +46,6 @@ SECTIONS = {
     "fences": MOVED,
     "finished": MOVED,
     # Namespace limits move. Queue limits are copied, and only their token bucket's level moves.
-    "freed_keys": LOCAL,
     "gates": MOVED,
     "halts": MOVED,
     # The hosts of the moved jobs' queues are sent, and the source keeps them too. The home shard's

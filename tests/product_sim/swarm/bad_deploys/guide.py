@@ -100,7 +100,10 @@ class Undoing:
         triggers = {each["request_id"]: each for each in chain(*self._plan.triggers.values())}
         for name, (run, why) in self._cancelled.items():
             options = triggers.get(_labels(run)[0])
-            if options is None or run.parent:
+            if run.parent:
+                continue
+            if options is None:
+                self._finish_if_unlisted(name)
                 continue
             code = 0
             if "may be an earlier default" in why and not run.attempts and not run.children:
@@ -113,6 +116,13 @@ class Undoing:
                 code = self._run(f"run retry {name} --current", codes=(0, 4))
             if code:
                 self.left.add((JOB, options["request_id"]))
+
+    def _finish_if_unlisted(self, name):
+        """A latest-only job does not list a cancelled time. Its repair then advises a retry."""
+        is_latest_only = self._client.get_job(JOB).effective_latest_only
+        run = self._cancelled[name][0]
+        if is_latest_only and all(map(self._is_good, _labels(run))) and name in self._kept():
+            self._run(f"run retry {name} --current", codes=(0, 4))
 
     def _repair(self):
         # A run from before the upgrade does not show which end of its upstream run started it.
@@ -154,9 +164,18 @@ class Undoing:
         if undo is Undo.PERIOD:
             self._run(f"job repair {JOB} --from {at(-2):%FT%TZ} {UNATTENDED}", INCOMPLETE)
         if undo is Undo.LAPSED:
+            evicted = self._evicted_without_call()
             for run in self._client.list_runs(JOB, "state=CANCELLED"):
                 if run.nominal_time is None and "start deadline" in run.state_reason:
                     self._run(f"run retry {run.name} --current")
+            self.left.update((JOB, label) for label in evicted)
+
+    def _evicted_without_call(self):
+        """The guide says that such triggers are shown only while their runs are kept."""
+        called = {label for call in self._sim.calls if call.job == JOB for label in call.labels}
+        kept = {_labels(run)[0] for run in self._client.list_runs(JOB)}
+        sent = chain(self._plan.triggers["bad"], self._plan.triggers["stop"])
+        return {each["request_id"] for each in sent} - called - kept
 
     def _kept(self):
         return {run.name for run in self._client.list_runs(JOB)}
