@@ -71,7 +71,7 @@ def repeated_work(plain, bad):
         early = (call for call in bad.calls if call.job == JOB and call.phase == "bad")
         allowed.update(work for call in early if call.has_succeeded for work in call.work)
     twice = {label for (job, label, _), count in allowed.items() if job == JOB and count > 1}
-    for work, count in _successes(bad).items():
+    for work, count in _own_successes(bad).items():
         job, label, part = work
         if part == LISTING or label == REPEATING or (job == FOLLOWER and _may_follow_twice(bad)):
             continue
@@ -99,6 +99,13 @@ def other_team(plain, bad):
 
 def _successes(sim):
     return Counter(work for call in sim.calls if call.has_succeeded for work in call.work)
+
+
+def _own_successes(sim):
+    """A host's retried child still covers the times that it took over, as the repair warns."""
+    if not (sim.plan.good.get("each_host") or sim.plan.bad.get("each_host")):
+        return _successes(sim)
+    return Counter(call.work[-1] for call in sim.calls if call.has_succeeded)
 
 
 def _before_stop(sim, job):
