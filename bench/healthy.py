@@ -1,7 +1,8 @@
 """What watching healthy jobs costs, in their herd and idle afterwards, against another version.
 
-Both clusters export metrics and have a subscription to `blocked`. This version also has
-`metrics.jobs` on. The two run at the same time, because the machine's speed drifts.
+Both clusters have a subscription to `blocked`, and export metrics with `metrics.jobs` on, so the
+other version must be 0.8.0 or later. The two run at the same time,
+because the machine's speed drifts.
 
     python -m bench.healthy --against COMMIT [--jobs 100000] [--pairs 3] [--seconds 60] [--json]
 """
@@ -24,6 +25,7 @@ from bench._quiet import cost_per_s
 from bench.fleet.company import source_of
 from tocsin import EventKind, Job, Notify
 
+SETTINGS = "metrics: {jobs: true}\n"
 SLOTS = 2_000
 SETTLE_S = 15  # for the snapshots that follow a herd
 STORED_PER_S = 1_000  # the slowest rate at which the jobs are stored before they are due
@@ -55,9 +57,9 @@ def main() -> None:
 async def _pair(options: argparse.Namespace) -> list[dict[str, float]]:
     with contextlib.ExitStack() as stack:
         clusters = []
-        for version, settings in ("", "metrics: {jobs: true}\n"), (options.against, ""):
+        for version in "", options.against:
             with mock.patch.dict(os.environ, source_of(version)):
-                cluster = stack.enter_context(_cluster.running(3, settings, metrics=True))
+                cluster = stack.enter_context(_cluster.running(3, SETTINGS, metrics=True))
                 cluster.start_worker(SLOTS)
             clusters.append(cluster)
         for cluster in clusters:
