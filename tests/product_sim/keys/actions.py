@@ -236,6 +236,9 @@ def get_stuck(sim):
     first = sim.new_work(POST, "stuck", fates=["fail for long"] * 100)
     behind = [sim.new_work(sim.rng.choice((POST, REFUND)), "stuck", fates=[]) for _ in range(3)]
     send(sim, [first, *behind], [None] * 4)
+    if any(work.number not in sim.model.works for work in (first, *behind)):
+        first.fates.clear()
+        return  # An earlier team's withheld runs have filled the quota.
     sim.model.quiet_until = math.inf
     for _ in range(TOLD_WITHIN_MINUTES // 10):
         send(sim, [sim.new_work(job, "healthy", fates=[]) for job in (POST, REFUND)], [None] * 2)
