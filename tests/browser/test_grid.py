@@ -153,7 +153,7 @@ async def test_a_stopped_repair_leaves_times_out_of_date(served, page, click):
     await client.resume_queue("default")
     await cluster.advance("1m")
     await expect_states(page, f"{url}/grid?job=data/ingest", "cancelled", "out_of_date")
-    await expect(page.get_by_role("link", name="Repair", exact=True)).to_be_visible()
+    await expect(page.get_by_role("button", name="Repair", exact=True)).to_be_visible()
 
 
 async def expect_states(page, url, *states):
