@@ -474,7 +474,7 @@ class Cluster:
         running = asyncio.run_coroutine_threadsafe(session.run(), self._embedded.loop)
         self._served.append((worker, session, running))
         worker._use_client(self.sync_client())
-        self._embedded.watch(session)
+        self._embedded.watch(session, asyncio.get_running_loop())
         await self._welcomed(session, 0)
 
     async def runs(self, job: str) -> list[Run]:

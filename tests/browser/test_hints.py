@@ -1,10 +1,10 @@
 """A hung part, the job that it makes late, its runbook, and the question before a trigger."""
 
-import asyncio
 from collections import Counter
 
 from playwright.async_api import expect
 
+from tests.support.dashboard import FOREVER_S
 from tests.web.test_failures import site  # noqa: F401
 from tocsin import Cron, Job, Worker
 
@@ -14,12 +14,12 @@ RUNBOOK = "https://wiki.example/pay/billing?tab=on-call"
 
 
 async def test_a_late_job_leads_to_its_hung_part(site, page, inspect, click):
-    worker, released = Worker(), asyncio.Event()
+    worker = Worker()
 
     @worker.handler
     async def bill(ctx):
         if ctx.part == "13":
-            await released.wait()
+            await site.cluster.sleep(FOREVER_S)
 
     await site.cluster.serve(worker)
     job = Job(
@@ -31,21 +31,18 @@ async def test_a_late_job_leads_to_its_hung_part(site, page, inspect, click):
         parts=40,
     )
     await site.client.apply_job(job)
-    try:
-        await site.cluster.advance("10m", while_running=True)
-        await page.goto(site.url)
-        await expect(page.locator(".attention a", has_text="pay/bill")).to_have_count(1)
-        await inspect("late-job")
-        await click("20250301T010000Z", "link")
-        await expect(page.locator("main tbody tr").first).to_contain_text("@13")
-        await inspect("hung-part")
-        await page.goto(f"{site.url}/jobs/pay/bill")
-        await expect(page.get_by_role("link", name=RUNBOOK)).to_have_attribute("href", RUNBOOK)
-        await expect(page.locator("#heading")).to_contain_text("Charges <b>each</b> customer")
-        await inspect("runbook-link")
-        await page.goto("about:blank")
-    finally:
-        released.set()
+    await site.cluster.advance("10m")
+    await page.goto(site.url)
+    await expect(page.locator(".attention a", has_text="pay/bill")).to_have_count(1)
+    await inspect("late-job")
+    await click("20250301T010000Z", "link")
+    await expect(page.locator("main tbody tr").first).to_contain_text("@13")
+    await inspect("hung-part")
+    await page.goto(f"{site.url}/jobs/pay/bill")
+    await expect(page.get_by_role("link", name=RUNBOOK)).to_have_attribute("href", RUNBOOK)
+    await expect(page.locator("#heading")).to_contain_text("Charges <b>each</b> customer")
+    await inspect("runbook-link")
+    await page.goto("about:blank")
 
 
 async def test_every_trigger_of_all_parts_asks_first(site, page, inspect, click):

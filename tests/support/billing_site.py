@@ -1,11 +1,10 @@
 """A nightly billing job with a report, for tests of the dashboard that judge by handler calls."""
 
-import asyncio
 from collections import Counter, defaultdict
 
 import pytest
 
-from tests.support.dashboard import dashboard
+from tests.support.dashboard import FOREVER_S, dashboard
 from tocsin import Cron, Job, Permanent, Snooze, Worker
 from tocsin_node.service.overview import _scans
 
@@ -19,7 +18,6 @@ class Billing:
         self.cluster, self.client, self.url = cluster, cluster.client, url
         self.declined, self.hung = set(), set()
         self.charges, self.reports, self.keys = Counter(), Counter(), defaultdict(set)
-        self.released = asyncio.Event()
 
     async def customers(self, ctx):
         return CUSTOMERS
@@ -33,14 +31,14 @@ class Billing:
             if not ctx.checkpoint:  # Virtual time passes slowly while a handler runs.
                 await ctx.save_checkpoint_async(b"half")
                 raise Snooze("33m")
-            await self.released.wait()
+            await self.cluster.sleep(FOREVER_S)
         self.charges[charge] += 1
 
     async def report(self, ctx):
         self.reports[ctx.nominal_time.day] += 1
 
     async def advance(self, duration):
-        await self.cluster.advance(duration, while_running=True)
+        await self.cluster.advance(duration)
 
 
 @pytest.fixture
@@ -55,7 +53,4 @@ async def billing(monkeypatch):
         bill = Job(name="pay/bill", handler="bill", schedules=[Cron("0 1 * * *")], parts=["_list"])
         await billing.client.apply_job(bill)
         await billing.client.apply_job(Job(name="pay/report", handler="report", after=["pay/bill"]))
-        try:
-            yield billing
-        finally:
-            billing.released.set()
+        yield billing

@@ -15,6 +15,8 @@ from tocsin_node.web import backend
 from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings
 
+FOREVER_S = 30 * 86_400  # how long a hung handler sleeps, in cluster time
+
 
 class Pages(Team):
     """A cluster and its dashboard, read without a browser."""
@@ -44,7 +46,7 @@ class Pages(Team):
         if not rpc:
             return await self.press(await self.post("/undone/plan", json.loads(body)), "Confirm")
         answer = await self.post(f"/v1/{rpc}", json.loads(body) | fields)
-        await self.cluster.advance(5, while_running=True)
+        await self.cluster.advance(5)
         return json.loads(answer)
 
 

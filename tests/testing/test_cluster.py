@@ -8,6 +8,7 @@ import json
 import subprocess
 import sys
 import threading
+import time
 import traceback
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -237,6 +238,33 @@ async def test_a_handler_that_sleeps_in_the_cluster_s_time_takes_that_time() -> 
         await c.advance("60s")
         assert [run.state for run in await c.runs("a/b")] == [RunState.SUCCEEDED]
         assert 90 <= (ended[0] - start).total_seconds() < 91
+
+
+@pytest.mark.parametrize("is_shielded", [False, True])
+async def test_time_waits_until_a_sleeping_handler_has_got_its_stop(is_shielded) -> None:
+    delays = []
+
+    async with Cluster.embedded() as c:
+        loop = asyncio.get_running_loop()
+
+        async def long(ctx: Context) -> None:
+            def delay_the_loop(cause):
+                delays.append(c.now)
+                loop.call_soon_threadsafe(time.sleep, 0.2)
+
+            ctx.on_stop(delay_the_loop)
+            sleep = asyncio.ensure_future(c.sleep(25))
+            try:
+                await (asyncio.shield(sleep) if is_shielded else sleep)
+            except asyncio.CancelledError:
+                delays[0] = c.now - delays[0]
+                await sleep
+
+        await c.serve(worker_of(long=long))
+        await c.client.apply_job("a/b", handler="long", attempt_timeout="5s", max_attempts=1)
+        await c.client.trigger("a/b")
+        await c.advance("30s")
+        assert delays == [timedelta(0)]
 
 
 async def test_an_attempt_times_out_in_the_cluster_s_time() -> None:

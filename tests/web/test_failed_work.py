@@ -3,6 +3,7 @@
 import asyncio
 import re
 
+from tests.support.dashboard import FOREVER_S
 from tests.web.test_failures import ONCE, problems, site, text  # noqa: F401
 from tocsin import Cron, Job, Worker
 
@@ -34,7 +35,7 @@ async def test_a_hung_run_is_linked_and_its_cancellation_is_explained(site):
     @worker.handler
     async def hang(ctx):
         try:
-            await released.wait()
+            await site.cluster.sleep(FOREVER_S)
         finally:
             await released.wait()
 
@@ -42,7 +43,7 @@ async def test_a_hung_run_is_linked_and_its_cancellation_is_explained(site):
     await site.client.apply_job(Job(name="ingest", handler="hang", schedules=[Cron("0,1 * * * *")]))
     hung = "default/ingest/20250301T010000Z"
     try:
-        await site.cluster.advance("4m", while_running=True)
+        await site.cluster.advance("4m")
         for path in PAGE, "/runs/default/ingest/20250301T010100Z":
             assert f'aits for run <a href="/runs/{hung}">{hung}</a> of' in await site.page(path)
         assert '<i class="cell leased"></i>Running' in await site.page(PAGE)

@@ -8,6 +8,7 @@ import urllib.request
 import pytest
 
 from tests.support import api, web_cluster
+from tests.support.dashboard import FOREVER_S
 from tests.support.web_steps import ended, page, tocsin
 from tests.web.test_failures import problems, site  # noqa: F401
 from tocsin import Cron, Job, Notify, Permanent, Worker
@@ -20,27 +21,24 @@ from tocsin_node.web.pages import links
 
 @pytest.mark.slow
 async def test_a_late_job_is_shown_once_with_the_run_that_holds_it_up(site):
-    worker, released = Worker(), asyncio.Event()
+    worker = Worker()
 
     @worker.handler
     async def hang(ctx):
-        await released.wait()
+        await site.cluster.sleep(FOREVER_S)
 
     await site.cluster.serve(worker)
     for name, cron in ("often", "* * * * *"), ("seldom", "0,8 * * * *"):
         job = Job(name=name, handler="hang", schedules=[Cron(cron)], overlap_policy="QUEUE_ALL")
         await site.client.apply_job(job)
-    try:
-        await site.cluster.advance("11m30s", while_running=True)
-        assert await problems(site) == [
-            "Late Due and not started"
-            " default/often is 9m 30s late, with 9 runs waiting."
-            " It is held up by run 20250301T010000Z ."
-            " default/seldom is 2m 30s late. It is held up by run 20250301T010000Z . Pending runs"
-        ]
-        assert 'href="/runs/default/often/20250301T010000Z"' in await site.page("/")
-    finally:
-        released.set()
+    await site.cluster.advance("11m30s")
+    assert await problems(site) == [
+        "Late Due and not started"
+        " default/often is 9m 30s late, with 9 runs waiting."
+        " It is held up by run 20250301T010000Z ."
+        " default/seldom is 2m 30s late. It is held up by run 20250301T010000Z . Pending runs"
+    ]
+    assert 'href="/runs/default/often/20250301T010000Z"' in await site.page("/")
 
 
 @pytest.mark.parametrize(

@@ -1,11 +1,11 @@
 """A run's page and `run get` name the parts that keep the run from succeeding."""
 
-import asyncio
 import re
 from datetime import timedelta
 
 import pytest
 
+from tests.support.dashboard import FOREVER_S
 from tests.web.test_failures import site  # noqa: F401
 from tocsin import Job, Permanent, RetryPolicy, Worker
 
@@ -15,9 +15,8 @@ HOUR = timedelta(hours=1)
 
 
 @pytest.fixture
-async def bill(site):
+def bill(site):
     """Starts a run of listed parts, and returns its name once only its hung parts are running."""
-    released = asyncio.Event()
 
     async def start(count, *, hung=(), failing=(), retrying=(), slots=500):
         async def customers(ctx):
@@ -26,7 +25,7 @@ async def bill(site):
         async def charge(ctx):
             number = int(ctx.part[1:])
             if number in hung:
-                await released.wait()
+                await site.cluster.sleep(FOREVER_S)
             if number in failing:
                 raise Permanent("declined")
             if number in retrying:
@@ -36,17 +35,13 @@ async def bill(site):
         worker.add_handler("bill", charge, parts=customers)
         await site.cluster.serve(worker)
         policy = RetryPolicy(max_attempts=2, initial_backoff=HOUR, max_backoff=HOUR)
-        # Time jumps while handlers run, so a short lease could expire before its attempt reports.
-        job = Job(
-            name="bill", handler="bill", parts=["_list"], retry_policy=policy, lease_duration=HOUR
-        )
+        job = Job(name="bill", handler="bill", parts=["_list"], retry_policy=policy)
         await site.client.apply_job(job)
         run = await site.client.trigger("bill")
-        await site.cluster.advance(30, while_running=True)
+        await site.cluster.advance(30)
         return run.name
 
-    yield start
-    released.set()
+    return start
 
 
 async def rows(site, run):
