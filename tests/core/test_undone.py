@@ -9,12 +9,13 @@ from tests.support.bounds import lowered
 from tests.support.machine import NAME
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DAY_MS, LISTING, After, ByteLimits, FanOut, Misfire, Overlap
+from tocsin_node.core.model.periods import single
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import recreating
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.snapshot import restore, snapshot
-from tocsin_node.core.undone import Entry, Kind, single, split_of
+from tocsin_node.core.undone import Entry, Kind, split_of
 from tocsin_node.planning import undone as reader
 
 PARTS = FanOut(2, ("acme", "globex"))

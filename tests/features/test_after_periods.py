@@ -120,3 +120,96 @@ async def test_a_time_in_the_gap_of_a_merged_run_can_be_cancelled(p, monkeypatch
     await merge_around_the_second_day(p, monkeypatch, "extract")
     await cancel_before_it_starts(p, job, 2)
     assert await shown(p, job, 2) == ["cancelled"]
+
+
+async def merge_all_but_the_second_day(p, monkeypatch):
+    """`load` and `report` each succeed in one run for the days 1, 3, 4 and 5."""
+    monkeypatch.setattr(holds, "HELD_MAX", 1)
+    await p.job("extract", DAILY)
+    await follower(p, "load", "extract")
+    await follower(p, "report", "load")
+    p.broken.add("extract 02 01:00")
+    await p.client.pause_job("load", hold=True)
+    await p.to("05 12:00")
+    p.broken.clear()
+    await p.client.resume_job("load")
+    await p.to("05 13:00")
+    assert p.of("load") == p.of("report") == ["05 01:00"]
+
+
+async def cancel_the_reruns(p, job, *numbers):
+    """Unlike `resume --skip`, a cancellation lists the work that is still undone."""
+    await p.client.pause_job(job, hold=True)
+    for number in numbers:
+        await run_again(p, number, number)
+    for run in await p.cluster.runs(job):
+        if run.state == "PENDING":
+            await p.client.cancel_runs([run.name])
+    await p.client.resume_job(job)
+
+
+async def repairs_of(p, job):
+    """The days that are listed as undone, and the calls that a repair of every day makes."""
+    listed = [row.from_time.day for row in await p.client.list_undone(f"default/{job}")]
+    before = len(p.of(job))
+    await p.client.repair(job, day(1), day(9))
+    await p.cluster.advance("1m")
+    return listed, p.of(job)[before:]
+
+
+@pytest.mark.parametrize("job", ["load", "report"])
+@pytest.mark.parametrize("numbers", [(1,), (4,), (5,), (1, 4), (3, 5)])
+async def test_a_rerun_that_never_started_leaves_a_merged_success(p, monkeypatch, job, numbers):
+    await merge_all_but_the_second_day(p, monkeypatch)
+    await repaired(p, "extract", day(2))
+    await cancel_the_reruns(p, job, *numbers)
+    assert await repairs_of(p, job) == ([], [])
+
+
+@pytest.mark.parametrize("job", ["load", "report"])
+async def test_a_merged_success_does_not_hide_the_cancellation_of_its_gap(p, monkeypatch, job):
+    await merge_all_but_the_second_day(p, monkeypatch)
+    await cancel_the_reruns(p, job, 2)
+    assert await repairs_of(p, job) == ([2], ["02 01:00"])
+
+
+async def test_a_cancelled_merge_of_reruns_lists_its_only_new_time(p, monkeypatch):
+    await merge_all_but_the_second_day(p, monkeypatch)
+    await cancel_the_reruns(p, "load", 1, 2, 3)
+    listed, calls = await repairs_of(p, "load")
+    assert (listed, len(calls)) == ([1], 1)
+
+
+@NOMINAL
+async def test_a_cancelled_rerun_of_a_covered_success_is_not_listed(p, misfire, nominal):
+    await fail_three_days_at_once(p, misfire, nominal)
+    await repaired(p, "extract", day(1))
+    await cancel_the_reruns(p, "load", 2)
+    assert await repairs_of(p, "load") == ([], [])
+
+
+@NOMINAL
+async def test_a_rerun_of_the_covering_time_keeps_the_success_of_the_others(p, misfire, nominal):
+    await fail_three_days_at_once(p, misfire, nominal)
+    await repaired(p, "extract", day(1))
+    await run_again(p, nominal, nominal)
+    await cancel_the_reruns(p, "load", 2)
+    assert await repairs_of(p, "load") == ([], [])
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+async def test_a_merged_success_settles_the_cancelled_run_of_its_time(p, monkeypatch, is_rebuilt):
+    monkeypatch.setattr(holds, "HELD_MAX", 3)
+    await p.job("extract", DAILY)
+    await follower(p, "load", "extract")
+    await p.client.pause_job("load", hold=True)
+    await p.to("03 12:00")
+    await run_again(p, 2, 2)
+    await p.to("04 12:00")
+    *own, merged = sorted(await p.cluster.runs("load"), key=lambda run: run.create_time)
+    assert (merged.covers_from_time, merged.covers_to_time) == (day(2, 1), day(4, 1))
+    for run in [merged] * is_rebuilt + own:
+        await p.client.cancel_runs([run.name])
+    await p.client.resume_job("load")
+    await repaired(p, "load", day(4))
+    assert await repairs_of(p, "load") == ([1], ["01 01:00"])

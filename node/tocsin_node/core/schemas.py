@@ -293,3 +293,6 @@ DECIDES_AGAIN = 12
 KEYS_BY_VALUE = 12
 # During a pause of its queue or namespace, `cancel_running` cancelled a job's triggered runs too.
 PAUSE_SPARES_TRIGGERS = 12
+# A merged `after` run did not record its times, and a later run for a covering run's own time
+# erased the success of the others. A rerun that never started could then hide such a success.
+MERGED_TIMES = 12

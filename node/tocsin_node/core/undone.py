@@ -14,7 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core import payloads
-from tocsin_node.core.model import LISTING, Cause, JobSpec, Period, Record, RunState
+from tocsin_node.core.model import LISTING, Cause, JobSpec, Period, Record, RunState, periods
+from tocsin_node.core.model.periods import single, span
 
 # The leader counts consecutive times exactly up to this many. Skips share an entry up to here too.
 TIMES_MAX = 1_000
@@ -132,18 +133,20 @@ def listing_of(spec: JobSpec) -> str:
     return hashlib.blake2b(data, digest_size=8).hexdigest()
 
 
-def span(from_ms: int, to_ms: int, count: int) -> Period:
-    return Period(from_ms, from_ms, to_ms, count)
-
-
-def single(time_ms: int) -> Period:
-    return span(time_ms, time_ms, 1)
-
-
 def without(entry: Entry, done: Period) -> Entry | None:
     """Takes a run's times out of an entry that has a period. Returns None if none is left."""
     own = entry.period
     assert own is not None, f"{entry.run} has no scheduled time"
+    if periods.includes(done, own):
+        return None
+    for piece in periods.divided(done):
+        if (rest := _without_piece(entry, own, piece)) is None:
+            return None
+        entry = rest
+    return entry
+
+
+def _without_piece(entry: Entry, own: Period, done: Period) -> Entry | None:
     if done.is_merged and done.nominal_time_ms != own.nominal_time_ms:
         done = single(done.nominal_time_ms)  # Its span can include times that it was not for.
     if _contains(done, own):
@@ -154,6 +157,8 @@ def without(entry: Entry, done: Period) -> Entry | None:
     is_full = not entry.is_exact and len(entry.settled) >= TIMES_MAX
     if is_full or not entry.has(done.nominal_time_ms):
         return entry
+    if own.members and not periods.includes(own, done):
+        return entry  # The time is in a gap of the entry's merged run, so it must not count.
     others = [each for each in entry.settled if not overlaps(each, done)]
     settled = tuple(sorted([*others, done], key=lambda each: each.from_ms))
     if entry.is_exact and sum(each.count for each in settled) >= own.count:

@@ -10,10 +10,11 @@ from typing import NamedTuple
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, JobSpec, namespace_of
+from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Entry, Kind, span, split_of
+from tocsin_node.core.undone import Entry, Kind, split_of
 from tocsin_node.planning import deletions, gaps
 
 DEPLOY_MS = 10 * 60_000  # changes this close to a job's removal count as the same deploy

@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from tocsin_node.core.model import Condition, Job, Period, RunState, ScheduleKind, namespace_of
+from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Entry, Kind, Remainder, span
+from tocsin_node.core.undone import Entry, Kind, Remainder
 from tocsin_node.planning.backfill import candidates
 from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.states import JobStates

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import islice, takewhile
 
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Job, Period, Run, RunState
+from tocsin_node.core.model import Job, Period, Run, RunState, periods
 from tocsin_node.core.store import retention
 from tocsin_node.core.store.retention import AfterResults, Series
 from tocsin_node.core.store.state import State
@@ -56,13 +56,21 @@ def run_ended(state: State, run: Run, period: Period) -> None:
     if run.covers_count > 1:  # An older schema does not mark a merge.
         period = replace(period, is_merged=True)
     never_started = run.state is RunState.CANCELLED and run.is_unassigned
+    knows_members = state.schema >= schemas.MERGED_TIMES
+    is_repeat = never_started and knows_members and has_succeeded(kept, period)
     if never_started and (old or time_ms <= kept.floor_ms):
-        if old and not _contains(old.period(time_ms), period):
+        if old and not is_repeat and not _contains(old.period(time_ms), period):
             _put(state, job, _with_covered_failure(kept, period, run.state))
         return
-    result = RunState.SUCCEEDED if never_started and _has_succeeded(kept, period) else run.state
-    if run.state is RunState.SUCCEEDED and period.count > 1 and not period.is_merged:
-        kept = _settled(kept, period)
+    is_repeat |= never_started and _is_within_success(kept, period)
+    result = RunState.SUCCEEDED if is_repeat else run.state
+    if run.state is RunState.SUCCEEDED and period.count > 1:
+        if not period.is_merged:
+            kept = _settled(kept, period)
+        elif knows_members:
+            kept = _with_members_settled(kept, period)
+    if old and knows_members:
+        kept = _with_displaced_success(kept, old, period)
     new = _single(time_ms, period, result)
     if old and state.schema >= schemas.FORMER_REACH:
         new = _with_former_reach(new, old, job)
@@ -85,14 +93,47 @@ def repeats_failure(state: State, run: Run) -> bool:
     return old is not None and old.result is not RunState.SUCCEEDED
 
 
-def _has_succeeded(kept: AfterResults, period: Period) -> bool:
+def has_succeeded(kept: AfterResults, period: Period) -> bool:
+    """Whether each of a run's times has succeeded, in its own run or in one that covered it."""
+    covering = [row for row in kept.series if row.shape[2] > 1 and _touching(row, period)]
+    for piece in periods.divided(period):
+        own = kept.at(piece.nominal_time_ms)
+        if own and periods.includes(own.period(piece.nominal_time_ms), piece):
+            is_done = own.result is RunState.SUCCEEDED
+        else:
+            is_done = _is_covered_success(kept, covering, piece)
+        if not is_done:
+            return False
+    return True
+
+
+def _is_covered_success(kept: AfterResults, covering: list[Series], piece: Period) -> bool:
+    is_covered = periods.is_among(piece, kept.displaced)
+    for row in covering:
+        if not (times := _touching(row, piece)):
+            continue
+        is_member = periods.includes(row.period(times[0]), piece)
+        if row.result is RunState.SUCCEEDED:
+            is_covered |= is_member
+        elif is_member or not row.members or piece.count > 1:
+            return False
+    inside = _within(kept, piece)
+    return is_covered and all(row.result is RunState.SUCCEEDED for row, _ in inside)
+
+
+def _touching(row: Series, period: Period) -> range:
+    """The nominal times of a series whose runs' spans overlap a period."""
+    before_ms, after_ms, _ = row.shape
+    return row.between(period.from_ms - after_ms - 1, period.to_ms + before_ms)
+
+
+def _is_within_success(kept: AfterResults, period: Period) -> bool:
     """Whether a successful run covered all of a period, and no unsuccessful one touches it."""
     is_covered = False
     for row in kept.series:
-        before_ms, after_ms, count = row.shape
-        if count == period.count == 1:
+        if row.shape[2] == period.count == 1:
             continue
-        if times := row.between(period.from_ms - after_ms - 1, period.to_ms + before_ms):
+        if times := _touching(row, period):
             if row.result is not RunState.SUCCEEDED:
                 return False
             is_covered |= not row.is_merged and _contains(row.period(times[0]), period)
@@ -105,7 +146,7 @@ def _contains(outer: Period, inner: Period) -> bool:
 
 def _single(time_ms: int, period: Period, result: RunState) -> Series:
     shape = time_ms - period.from_ms, period.to_ms - time_ms, period.count
-    return Series(time_ms, time_ms, 1, result, shape, period.is_merged)
+    return Series(time_ms, time_ms, 1, result, shape, period.is_merged, members=period.members)
 
 
 def _within(kept: AfterResults, period: Period) -> Iterator[tuple[Series, range]]:
@@ -123,6 +164,29 @@ def _settled(kept: AfterResults, period: Period) -> AfterResults:
             new = replace(row, first_ms=times[0], last_ms=times[-1], result=RunState.SUCCEEDED)
             kept = with_result(kept, new)
     return kept
+
+
+def _with_members_settled(kept: AfterResults, merged: Period) -> AfterResults:
+    """Gives a merged run's success to the unsuccessful times that it is known to be for."""
+    unsuccessful = (
+        row.period(time_ms)
+        for row, times in _within(kept, merged)
+        if row.result is not RunState.SUCCEEDED
+        for time_ms in times
+    )
+    for own in list(islice(unsuccessful, periods.MEMBERS_MAX)):
+        if periods.includes(merged, own):
+            kept = with_result(kept, _single(own.nominal_time_ms, own, RunState.SUCCEEDED))
+    return kept
+
+
+def _with_displaced_success(kept: AfterResults, old: Series, period: Period) -> AfterResults:
+    """Keeps the times of a successful covering run whose nominal time gets another result."""
+    former = old.period(period.nominal_time_ms)
+    if old.result is not RunState.SUCCEEDED or periods.includes(period, former):
+        return kept
+    displaced = (*kept.displaced, *periods.known_times(former))
+    return replace(kept, displaced=displaced[-periods.MEMBERS_MAX :])
 
 
 def _with_covered_failure(kept: AfterResults, period: Period, result: RunState) -> AfterResults:
@@ -168,6 +232,8 @@ def _joined(left: Series, right: Series) -> Series | None:
     if (left.result, left.shape, left.is_merged) != (right.result, right.shape, right.is_merged):
         return None
     if (left.is_handled, left.former_reach) != (right.is_handled, right.former_reach):
+        return None
+    if left.members or right.members:
         return None
     if any(each.first_ms < each.last_ms and each.step_ms != step_ms for each in (left, right)):
         return None

@@ -9,7 +9,7 @@ from typing import Annotated
 from msgspec.structs import replace
 
 from tocsin_node.core.compat import Since
-from tocsin_node.core.model import Period, Record, RunState
+from tocsin_node.core.model import Period, Record, RunState, Times
 from tocsin_node.core.store.by_namespace import ByNamespace
 
 RESULTS_MAX = 1_000  # the most stored results for one job, or series for one upstream job
@@ -39,6 +39,7 @@ class Series(Record, frozen=True):
     # How far the runs that these replaced reached, if further. It is kept only for times from
     # before the job's creation, which would otherwise seem never to have run (planning/gaps.py).
     former_reach: Annotated[tuple[int, int], Since(11)] = (0, 0)
+    members: Annotated[tuple[Times, ...], Since(12)] = ()  # as in `Period`; only for a single time
 
     @property
     def reach(self) -> tuple[int, int]:
@@ -52,7 +53,8 @@ class Series(Record, frozen=True):
 
     def period(self, time_ms: int) -> Period:
         before_ms, after_ms, count = self.shape
-        return Period(time_ms, time_ms - before_ms, time_ms + after_ms, count, self.is_merged)
+        from_ms, to_ms = time_ms - before_ms, time_ms + after_ms
+        return Period(time_ms, from_ms, to_ms, count, self.is_merged, self.members)
 
 
 class AfterResults(Record, frozen=True):
@@ -62,6 +64,8 @@ class AfterResults(Record, frozen=True):
     since_ms: int = -1  # when recording began, if the job already ran after `upstream` by then
     floor_ms: int = -1  # the newest nominal time whose result was dropped
     series: tuple[Series, ...] = ()  # oldest first, without overlaps
+    # The times of successful covering runs whose place in `series` a later run has taken.
+    displaced: Annotated[tuple[Times, ...], Since(12)] = ()
 
     def at(self, time_ms: int) -> Series | None:
         at = bisect_left(self.series, time_ms, key=lambda each: each.last_ms)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 
 from tocsin_node.core.command import RepairRuns
 from tocsin_node.core.model import Job, Period, Run, RunState, changed, utc_name
+from tocsin_node.core.model.periods import includes, is_known, single
 from tocsin_node.core.result import Applied, Reason, Result
 from tocsin_node.core.rules.by_request import (
     cancel_retry,
@@ -25,7 +26,7 @@ from tocsin_node.core.rules.pipelines import dependants, reruns
 from tocsin_node.core.rules.undone_work import undone, undone_runs, undone_skips
 from tocsin_node.core.store.after_results import upstream_job
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Entry, Kind, single, split_of
+from tocsin_node.core.undone import Entry, Kind, split_of
 
 
 class Busy:
@@ -38,14 +39,14 @@ class Busy:
         for run in _unfinished(state, job.name):
             if (period := run.origin.period) is not None and not run.origin.only:
                 self._runs[upstream_job(run), period.nominal_time_ms] = run
-                if period.count > 1 and not period.is_merged:
+                if period.count > 1 and is_known(period):
                     self._covering.append((period, run))
 
     def run_at(self, time_ms: int, upstream: str = "") -> Run | None:
         covering = (
             run
             for period, run in self._covering
-            if period.from_ms <= time_ms <= period.to_ms and upstream_job(run) == upstream
+            if includes(period, single(time_ms)) and upstream_job(run) == upstream
         )
         return self._runs.get((upstream, time_ms)) or next(covering, None)
 

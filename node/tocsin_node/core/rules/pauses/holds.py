@@ -29,6 +29,7 @@ from tocsin_node.core.model import (
     Run,
     RunState,
     changed,
+    periods,
     utc_text,
 )
 from tocsin_node.core.result import Applied
@@ -361,8 +362,14 @@ def _first_ms(run: Run) -> int:
 
 
 def _span(state: State, older: Period | None, newer: Period | None) -> Period | None:
+    has_members = state.schema >= schemas.MERGED_TIMES
     if older is None or newer is None:
-        return older or newer
+        only = older or newer
+        if has_members and only and periods.is_known(only):
+            return replace(only, members=periods.known_times(only))
+        return only
     from_ms, to_ms = min(older.from_ms, newer.from_ms), max(older.to_ms, newer.to_ms)
     is_marked = state.schema >= schemas.AFTER_RESULTS
-    return Period(newer.nominal_time_ms, from_ms, to_ms, older.count + newer.count, is_marked)
+    members = periods.merged_members(older, newer) if has_members else ()
+    count = older.count + newer.count
+    return Period(newer.nominal_time_ms, from_ms, to_ms, count, is_marked, members)

@@ -21,6 +21,7 @@ from tocsin_node.core.model import (
     Overlap,
     namespace_of,
 )
+from tocsin_node.core.model.periods import single, span
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import failed_runs, outcomes
@@ -35,8 +36,6 @@ from tocsin_node.core.undone import (
     narrowed,
     outside,
     overlaps,
-    single,
-    span,
     with_parts,
 )
 

@@ -209,8 +209,11 @@ def _repeats_success(state: State, run: Run) -> bool:
     if run.origin.inherited is None:
         result = ResultReader(state, state.jobs[run.job]).at(time_ms)
     else:
-        series = after_results.of(state, run.job, after_results.upstream_job(run)).at(time_ms)
-        result = series.result if series else None
+        kept = after_results.of(state, run.job, after_results.upstream_job(run))
+        series = kept.at(time_ms)
+        if period.count > 1 or series is None:
+            return after_results.has_succeeded(kept, period)
+        result = series.result
     if result is not RunState.FAILED:
         return result is RunState.SUCCEEDED
     # Only an earlier `--again` can have left a failure that was neither listed nor dismissed.

@@ -14,18 +14,12 @@ from tocsin_node.core.model import (
     Outcome,
     Range,
 )
+from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import (
-    TIMES_MAX,
-    Entry,
-    Kind,
-    outside,
-    overlaps,
-    span,
-)
+from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, outside, overlaps
 
 _EDIT = "edit"  # The ledger has "pause" for these times, as for those of `resume --skip`.
 # The reasons of skipped times, by the ledger's reason. The ledger's other reasons add no entry.
