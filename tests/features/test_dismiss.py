@@ -5,6 +5,7 @@ import pytest
 from tests.support.billing import BILL, CUSTOMERS, billing, run_of  # noqa: F401
 from tests.support.nights import nights  # noqa: F401
 from tocsin import InvalidArgument, Need
+from tocsin_node.core.store import state
 
 # ruff: noqa: F811
 
@@ -56,6 +57,16 @@ async def test_a_dismissed_part_no_longer_counts_against_the_tolerance(billing):
     billing.tocsin(f"job dismiss {BILL} --part initech")
     await billing.cluster.advance("1m")
     assert (await billing.listed(), billing.reports) == ([], [1])
+
+
+async def test_a_run_succeeds_although_the_same_dismissal_has_evicted_it(billing, monkeypatch):
+    monkeypatch.setattr(state, "RUNS_DROPPED_MAX", 1)  # Its parts then outlast it.
+    billing.failing |= {(1, "globex"), (2, "globex")}
+    await billing.start(keep_runs=1)
+    await billing.until(2)
+    billing.tocsin(f"job dismiss {BILL} --part globex")
+    await billing.cluster.advance("1m")
+    assert (await billing.listed(), sorted(billing.reports)) == ([], [1, 2])
 
 
 async def test_a_stuck_part_is_stopped_and_its_run_succeeds(billing):

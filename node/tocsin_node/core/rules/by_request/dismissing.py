@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.command import DismissRuns
 from tocsin_node.core.model import CHILD_MARK, Disposal, Family, Job, Run, RunState, changed
-from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.result import Applied, Reason, Result
 from tocsin_node.core.rules.by_request import recreating, requeueing
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks, runs
@@ -125,7 +125,9 @@ def _of_unfinished(state: State, parent: Run, part: str) -> Effect | None:
 
 def _of_gone(state: State, job: Job, entry: Entry, part: str) -> Effect:
     """Rebuilds the run only if it now succeeds, so that its result and its followers change."""
-    if entry.kind is not Kind.TOLERATED and recreating.refusal(state, job, entry) is None:
+    # This run creates no children, so it need not wait for the eviction of the old ones.
+    can_rebuild = recreating.refusal(state, job, entry) in (None, Reason.BLOCKED)
+    if can_rebuild and entry.kind is not Kind.TOLERATED:
         run = recreating.pending(state, job, entry)
         assert run.stage.family is not None, f"{entry.run} has parts"
         counter = "failed" if entry.kind is Kind.FAILED else "cancelled"
@@ -165,7 +167,7 @@ def _counted_as(state: State, parent: Run, family: Family, part: str) -> RunStat
     child = state.runs.get(parent.name + CHILD_MARK + part)
     if child is not None and not checks.ended(child):
         return None
-    if child is not None:
+    if child is not None and child.create_index >= parent.create_index:
         is_failed = child.state is RunState.FAILED
     else:
         is_failed = part in family.failed_names or len(family.failed_names) < family.failed
