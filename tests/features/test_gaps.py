@@ -161,6 +161,16 @@ async def test_an_after_job_lacks_the_times_of_its_upstream_job(shop):
     assert not any("deleted" in shop.tocsin(each) for each in VIEWS)
 
 
+async def test_a_followers_gap_is_left_to_a_person_once_the_upstream_results_are_deleted(shop):
+    follower, other = {"after": ["shop/other"]}, {"cron": HOURLY}
+    await lose_three_hours(shop, follower, other)
+    shop.deploy("good", third={})
+    shop.deploy("good", other=other, backup=follower)
+    output = shop.tocsin("job repair shop/backup --gap --yes", code=10)
+    assert "no longer known" in output
+    assert "repair that job first" not in output
+
+
 async def test_filling_a_followers_gap_runs_neither_its_upstream_job_nor_a_sibling(shop):
     jobs = {"bill": {"cron": HOURLY}, "mail": {"after": ["shop/bill"]}}
     report = {"after": ["shop/bill"]}

@@ -14,9 +14,10 @@ from itertools import islice
 from tocsin_node.core.model import Condition, Job, Period, RunState, ScheduleKind, namespace_of
 from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.pipelines.backfill import Order
+from tocsin_node.core.rules.undone_work.undone import entries
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Entry, Kind, Remainder
+from tocsin_node.core.undone import Entry, Kind, Remainder, overlaps
 from tocsin_node.planning.backfill import candidates
 from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.states import JobStates
@@ -137,6 +138,8 @@ class UndoneTimes:
         if after is None or upstream is None:
             return Found()
         problem = f"{upstream.name} has not succeeded for these times; repair that job first"
+        if self._has_lost_results(upstream, period):
+            problem = _unknown(upstream)
         found = Found(upstream=upstream.name, problem=problem)
         starting = (*_DONE, "failed", "cancelled") if after.condition is Condition.ANY else _DONE
         states = yield from self._states_of(upstream)
@@ -150,8 +153,20 @@ class UndoneTimes:
             elif entry.has(each.time_ms) and each.state not in _NOT_DONE:
                 found.upstream_is_busy = True
             elif entry.has(each.time_ms) and each.state == "unknown":
-                found.problem = (
-                    f"the results of {upstream.name} for these times are no longer known; do what "
-                    "is still needed by hand, and then dismiss them"
-                )
+                found.problem = _unknown(upstream)
         return found
+
+    def _has_lost_results(self, upstream: Job, period: Period) -> bool:
+        """Whether a job was deleted after some of these times, and owes none of them."""
+        owed = (
+            entry for entry in entries(self._state, upstream.name) if entry.kind is not Kind.OLDER
+        )
+        is_owed = any(entry.period and overlaps(entry.period, period) for entry in owed)
+        return period.from_ms < upstream.create_time_ms and not is_owed
+
+
+def _unknown(upstream: Job) -> str:
+    return (
+        f"the results of {upstream.name} for these times are no longer known; do what is still "
+        "needed by hand, and then dismiss them"
+    )

@@ -145,8 +145,15 @@ def _needs_a_person(sim, job, work):
         return True  # The upstream time is judged by itself.
     if work.entry.why == "gap" and upstream and sim.now() - work.time > RESULTS_KEPT:
         return True  # The upstream job's result may be unknown.
+    if work.entry.why == "gap" and upstream and _has_lost_result(upstream, work.time):
+        return True
     if sim.model.may_lack_result(job, work) and (job.spec.needs or not work.calls):
         return True  # Its input may be unknown.
     if work.time is None and sim.is_evicted(work.run):
         return True  # Its input is gone.
     return may_lack_names(work, sim.now())
+
+
+def _has_lost_result(job, time):
+    """retention.md: deleting a job deletes its results."""
+    return all(call.start < job.results_since for call in job.at(time).calls.values())

@@ -102,6 +102,7 @@ class JobModel:
         self.is_paused = False
         self.is_silent = False
         self.deleted_at = None
+        self.results_since = now  # A deletion erases the results of earlier times.
         self.newest_success = None  # a scheduled time
         # By kind, the rows that only count the entries beyond a bound. They stay until dismissed.
         self.counts = {}
@@ -430,10 +431,11 @@ class Model:
             job.slowest = max(job.slowest, call.start - work.first_start)
         if work.time:
             job.newest_success = max(work.time, job.newest_success or work.time)
-        for other in job.entered:
-            if other.entry.latest_only and other.time <= (work.time or work.due_since):
+        for other in [each for each in job.entered if each.entry.latest_only]:
+            newest = max(each.time for each in self._of_same_run(other))  # They share one row.
+            if newest <= (work.time or work.due_since):
                 other.entry = None
-            elif other.entry.latest_only and work.time is None:
+            elif work.time is None:
                 other.entry.is_certain = False  # The trigger is older, but has run since.
         is_listed = job.spec.parts == "listed"
         if work.unfinished and work.time and is_listed and not self.is_latest_only(job):
@@ -483,7 +485,7 @@ class Model:
     # Deletions
 
     def _delete(self, job):
-        job.deleted_at = self._now()
+        job.deleted_at = job.results_since = self._now()
         # deleting.md: a prune deletes the failed triggered runs. They return as a count.
         had_dropped = job.counts.pop("dropped", None) is not None
         job.lost_triggers |= had_dropped or any(work.time is None for work in job.entered)
