@@ -11,6 +11,7 @@ import argparse
 import array
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 import platform
@@ -240,10 +241,15 @@ class Cluster:
         if not self.has_archive:
             return
         began_s, nodes = time.time(), set(self.scratch.node_ids) - set(self.scratch.dead())
+        shards = [shard.id for shard in await client.list_shards()] if self.shard_pids else [None]
+
+        async def archive_of(node_id: str, shard: int | None) -> Any:
+            with contextlib.nullcontext() if shard is None else client._pinned(shard):
+                return (await client.node_diagnostics(node_id)).archive
 
         async def is_written() -> bool:
             waited_s = time.time() - began_s
-            found = [(await client.node_diagnostics(node_id)).archive for node_id in nodes]
+            found = [await archive_of(*each) for each in itertools.product(nodes, shards)]
             return all(each is None or each.lag.total_seconds() <= waited_s for each in found)
 
         await until("the archives are written", is_written, patience_s=patience_s, every_s=0.3)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from bench._cluster import Cluster
+from collections import Counter
+
+from bench._cluster import Cluster, until
 from tests.support.shard_processes import ShardedCluster
 from tocsin import AsyncClient
 
@@ -19,6 +21,18 @@ async def grow_to(cluster: Cluster, client: AsyncClient, count: int) -> None:
         for node in cluster.scratch.node_ids
         for shard, pid in sorted(sharded.pids(node).items())
     }
+
+
+async def until_spread(client: AsyncClient) -> None:
+    """Waits until the cluster has spread the shards' leaders, and so will transfer no more."""
+
+    async def is_even() -> bool:
+        shards = await client.list_shards()
+        led = Counter(shard.leader_id for shard in shards)
+        counts = [led[node] for node in shards[0].api_addresses]
+        return "" not in led and max(counts) - min(counts) <= 1
+
+    await until("the leaders are spread", is_even, patience_s=300, every_s=0.5)
 
 
 async def until_whole(cluster: Cluster, client: AsyncClient) -> None:

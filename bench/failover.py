@@ -11,15 +11,20 @@ import argparse
 import asyncio
 import contextlib
 import functools
+import itertools
 import os
 import sys
 
 from bench import _cluster
+from bench.fleet import outcomes
 from bench.fleet._steps import Found, progress
 from bench.fleet.company import Company, has_standbys, new_settings, running
 from bench.fleet.haproxy import start_haproxy
 from bench.fleet.trial import FAULTS, Trial, alternate
+from bench.fleet.usage import Duty, Meter, Part
 
+COMPARED = ("worst_s", "leader_cpu_s", "workers_cpu_s")
+SUMMED = ("reconnects", "elections")
 PROXIED_PER_WORKER = 5  # connections, as the manual advises
 PROXIED_COVERAGE_S = 30  # Behind a proxy, older releases never get all their standbys.
 
@@ -62,10 +67,11 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
 
 
 async def compare(options: argparse.Namespace) -> Found:
-    figures = [(fault, "worst_s") for fault in options.faults]
+    figures = list(itertools.product(options.faults, COMPARED))
     figures += [("idle", "leader_mb"), ("idle", "nodes_percent")]
+    counts = [*itertools.product(options.faults, SUMMED), ("runs", "releases")]
     once = functools.partial(measure, options)
-    return await alternate(once, options.against, options.pairs, figures)
+    return await alternate(once, options.against, options.pairs, figures, counts)
 
 
 async def measure(options: argparse.Namespace, version: str = "", seed: int = 0) -> Found:
@@ -93,16 +99,31 @@ async def measure(options: argparse.Namespace, version: str = "", seed: int = 0)
         start["elections"] = (await company.status()).term - start.pop("first_term")
         await trial.start_long_attempts()
         for number, fault in enumerate(options.faults, 1):
-            standbys = await trial.standbys()
-            welcomes = trial.counts()["welcomes"]
-            found[fault] = await trial.fail(fault, delay_s=options.delay) | {"standbys": standbys}
-            found[fault] |= await trial.until_back()
-            found[fault]["reconnects"] = trial.counts()["welcomes"] - welcomes
+            found[fault] = await _fail(trial, fault, options.delay)
             if number < len(options.faults):
                 await company.restart_failed()
                 await settle()
         found["lost"] = len(await trial.finish())
+        runs = options.busy + options.sample * len(options.faults)
+        found["runs"] = await outcomes.recorded(company.client.list_runs(), runs)
     return progress(version or "this checkout", found)
+
+
+async def _fail(trial: Trial, fault: str, delay_s: float) -> Found:
+    """The CPU counts from the fault until every worker is back."""
+    company = trial.company
+    found = {"standbys": await trial.standbys()}
+    welcomes = trial.counts()["welcomes"]
+    workers_s = trial.workers_cpu_s()
+    meter = Meter(company)
+    found |= await trial.fail(fault, delay_s=delay_s)
+    found |= await trial.until_back()
+    leader = Part((await company.status()).leader_id, Duty.REPLICA)
+    return found | {
+        "reconnects": trial.counts()["welcomes"] - welcomes,
+        "leader_cpu_s": round(meter.used_s()[leader], 2),
+        "workers_cpu_s": round(trial.workers_cpu_s() - workers_s, 2),
+    }
 
 
 async def _idle_cost(company: Company, seconds: float) -> Found:

@@ -1,8 +1,8 @@
 """The top of the hour: each team has one scheduled run that logs a line, due in the same second.
 
-Every team has a real worker. TLS, tokens, the archive and run logs are on. One fleet measures each
-case in turn; bench/README.md describes the cases. The exit code is 1 unless this checkout runs
-every handler once, not early and to its end, and stores its log.
+Every team has a real worker, or a stand-in that keeps no logs. TLS, tokens and the archive are on.
+One fleet measures each case in turn; bench/README.md describes the cases. The exit code is 1 unless
+this checkout runs every handler once, not early and to its end, and stores its log.
 
     python -m bench.hour [instant 1-10s kill@-2 freeze@1 starved] [--teams 2000] [--against COMMIT]
 """
@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import functools
+import itertools
 import sys
 
 from bench import _cluster
@@ -20,11 +21,12 @@ from bench.fleet._steps import Found
 from bench.fleet.cases import Case, parse_case
 from bench.fleet.company import has_standbys, running
 from bench.fleet.due_time import DueTime
+from bench.fleet.outcomes import WRONG
 from bench.fleet.trial import UNPACED_MAX, Trial, alternate
 
-COMPARED = ("median_s", "worst_s", "nodes_cpu_s", "workers_cpu_s", "idle_percent")
-WRONG = ("lost", "failed", "doubled", "early", "interrupted")
-SUMMED = ("releases", "reconnects", "elections", "logs", *WRONG)
+COMPARED = ("median_s", "worst_s", "nodes_cpu_s", "leader_cpu_s", "workers_cpu_s")
+IDLE = ("idle_percent", "idle_mb")
+SUMMED = ("releases", "reconnects", "elections", *WRONG)
 
 
 def main() -> int:
@@ -35,7 +37,7 @@ def main() -> int:
         found["floor"] = floor.measure(options.teams)
     _cluster.report(found, as_json=options.json)
     results = [each[case.name] for each in found.get("this", [found]) for case in options.cases]
-    return any(each["logs"] < options.logs or any(map(each.get, WRONG)) for each in results)
+    return any(each.get("logs", 0) < options.logs or any(map(each.get, WRONG)) for each in results)
 
 
 def parse_options(arguments: list[str]) -> argparse.Namespace:
@@ -46,6 +48,7 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     add("--teams", type=int, default=2_000)
     add("--idle", type=float, default=6, help="seconds of idle cost to measure before each case")
     add("--logs", type=int, help="how many logs to read back after each case; default: all")
+    add("--stand-ins", action="store_true", help="scripted workers, which keep no logs")
     add("--against", metavar="VERSION", help="a commit or checkout to alternate with")
     add("--pairs", type=int, default=3)
     add("--version", default="", help="a commit or checkout to measure instead of this one")
@@ -55,33 +58,33 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.logs is None or options.logs > options.teams:
         options.logs = options.teams
-    if min(options.teams, options.pairs, options.logs, options.idle) <= 0:
-        parser.error("--teams, --pairs, --logs and --idle must be positive")
+    if min(options.teams, options.pairs, options.logs) <= 0 or options.idle < 0:
+        parser.error("--teams, --pairs and --logs must be positive, and --idle at least 0")
+    if options.stand_ins:
+        options.logs = 0
     if len({case.name for case in options.cases}) < len(options.cases):
         parser.error("each case may be given only once")
     return options
 
 
 async def compare(options: argparse.Namespace) -> Found:
-    """Counts are summed over the pairs, because most are 0 and have no ratio."""
-    figures = [(case.name, figure) for case in options.cases for figure in COMPARED]
+    cases = [case.name for case in options.cases]
+    figures = list(itertools.product(cases, COMPARED + IDLE if options.idle else COMPARED))
+    counts = list(itertools.product(cases, SUMMED))
     once = functools.partial(measure, options)
-    found = await alternate(once, options.against, options.pairs, figures)
-    for case in options.cases:
-        for side in "this", "other":
-            results = [each[case.name] for each in found[side]]
-            totals = {name: sum(each[name] for each in results) for name in SUMMED}
-            found[f"{case.name}_total_{side}"] = totals
-    return found
+    return await alternate(once, options.against, options.pairs, figures, counts)
 
 
 async def measure(options: argparse.Namespace, version: str = "", seed: int = 0) -> Found:
     version = version or options.version
     library = options.workers_of or version
     stands_by = options.teams > UNPACED_MAX and has_standbys(version) and has_standbys(library)
-    async with running(options.teams, version=version, web=True) as company:
+    async with running(options.teams, version=version, web=not options.stand_ins) as company:
         trial = Trial(company, busy=0, seed=seed)
-        await trial.start({"logs": True, "version": library})
+        if options.stand_ins:
+            await trial.start_stand_ins(library)
+        else:
+            await trial.start({"logs": True, "version": library})
         found = {}
         previous = None
         for number, case in enumerate(options.cases):

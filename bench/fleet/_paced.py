@@ -88,7 +88,10 @@ class Paced(Scripted):
             self._follow(ack if ack.seq else frame.welcome)
         super()._take(frame)
         if ack.prompt:
-            self._beat()
+            self._answer_prompt()
+
+    def _answer_prompt(self) -> None:
+        self._beat()
 
     def _follow(self, answer: worker_pb2.Welcome | worker_pb2.HeartbeatAck) -> None:
         if self._pace is not None and not answer.HasField("pace"):

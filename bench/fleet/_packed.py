@@ -29,6 +29,7 @@ from typing import Any, TextIO
 import grpc
 
 from bench.fleet._counts import publish
+from bench.fleet._sent import count, count_sent
 from tocsin import Context, Worker
 from tocsin._transport.channel import Router, resolve
 from tocsin.client._logs import log_urls
@@ -92,7 +93,13 @@ class Workers:
     def _open(self, name: str, queue: str, credentials: str) -> ShardSessions:
         host = name if self._plan["hosts"] else None
         captures = self._plan["logs"]
-        worker = Worker(queues=[queue], worker_id=name, host=host, capture_logging=captures)
+        worker = Worker(
+            queues=[queue],
+            worker_id=name,
+            host=host,
+            capture_logging=captures,
+            prefetch=self._plan["prefetch"],
+        )
         worker.add_handler("work", self._work)
         worker.add_handler("slow", self._slow)
         worker.add_handler("long", self._long)
@@ -105,13 +112,14 @@ class Workers:
         logs.pace = sessions.home.pace
         return sessions
 
-    async def _work(self, context: Context) -> None:
-        self._starts.write(f"{context.run} {context.due_time.timestamp()} {time.time()}\n")
+    async def _work(self, context: Context, account: int = 0) -> None:
+        self.counts["handled"] += 1
+        self._starts.write(f"{context.run} {time.time()}\n")
         if self._uploaders:
             logging.getLogger("reports").info("wrote the report of %s", context.run)
             self._logged += 1
 
-    async def _slow(self, context: Context, seconds: float) -> None:
+    async def _slow(self, context: Context, seconds: float, account: int = 0) -> None:
         await self._work(context)
         await self._count_if_lost(asyncio.sleep(seconds))
 
@@ -152,16 +160,6 @@ def count_by_leader(counts: Counter[str]) -> None:
     Connection._log_welcome = counted
 
 
-def count_heartbeats(counts: Counter[str]) -> None:
-    sent = LeaseTable.sent
-
-    def counted(*arguments: Any, **options: Any) -> None:
-        counts["heartbeats"] += 1
-        sent(*arguments, **options)
-
-    LeaseTable.sent = counted
-
-
 def reach_only(endpoints: list[str]) -> None:
     """Acts as a firewall. Workers would otherwise learn the nodes' addresses and skip a proxy."""
     secure_channel, refusing = grpc.aio.secure_channel, socket.socket()
@@ -189,7 +187,8 @@ def main(path: Path) -> None:
     with path.with_suffix(".starts").open("w", buffering=1) as starts:
         workers = Workers(plan, starts)
         count_by_leader(workers.counts)
-        count_heartbeats(workers.counts)
+        count(workers.counts, LeaseTable, "sent", "heartbeats")
+        count_sent(workers.counts)
         publish(workers.counts, path.with_suffix(".counts"))
         with _logging.serving(capture=plan["logs"]):
             asyncio.run(workers.run())

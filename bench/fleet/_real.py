@@ -12,36 +12,21 @@ import time
 from collections import Counter
 from pathlib import Path
 
-import grpc
-
 from bench.fleet._counts import publish
+from bench.fleet._sent import count, count_sent
 from tocsin import Context, Worker
-from tocsin._transport.channel._stream import Stream
 from tocsin.worker._session import Session
 
 counts: Counter[str] = Counter()
 
 
-def count(owner: object, name: str, key: str, amount=lambda *_: 1) -> None:
-    original = getattr(owner, name)
-
-    def counted(*args, **options):
-        counts[key] += amount(*args)
-        return original(*args, **options)
-
-    setattr(owner, name, counted)
-
-
 def main(path: Path) -> None:
     logging.basicConfig(level="INFO", format="%(asctime)s %(message)s")
     plan = json.loads(path.read_text())
-    count(grpc.aio, "secure_channel", "channels")
-    count(grpc.aio._channel.UnaryUnaryMultiCallable, "__call__", "calls")
-    count(Stream, "__init__", "dials")
-    count(Stream, "write", "frames", lambda _, frame: not frame.HasField("hello"))
-    count(Session, "_join", "connected")
-    count(Session, "_leave", "connected", lambda _: -1)
-    count(Session, "_leave", "dropped")
+    count_sent(counts)
+    count(counts, Session, "_join", "connected")
+    count(counts, Session, "_leave", "connected", lambda _: -1)
+    count(counts, Session, "_leave", "dropped")
     publish(counts, path.with_suffix(".counts"))
     [(name, queue, _)] = plan["workers"]
     worker = Worker(queues=[queue], slots=plan["slots"], worker_id=name, capture_logging=False)

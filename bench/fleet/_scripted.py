@@ -22,6 +22,7 @@ BEAT_S = 0.8
 SUSPECT_S = 1.0
 SILENCE_S = 3.0
 LOOK_UP_S = 5.0
+NAME_AFTER_S = 0.25  # the wait for `Confirmed`, before a heartbeat names a new lease
 
 _Request = worker_pb2.SessionRequest
 _STATUS = cluster_pb2.GetStatusRequest(own_shard_only=True).SerializeToString()
@@ -32,6 +33,7 @@ class Scripted:
 
     ping_s = 10.0
     echo = False  # each result is the name of its run
+    _metadata: Sequence[tuple[str, str]] = ()  # of each stream
 
     def __init__(self, hello: worker_pb2.Hello, token: str, endpoints: Sequence[str]) -> None:
         self._hello, self._token, self._endpoints = hello, token, endpoints
@@ -61,7 +63,10 @@ class Scripted:
             again = retry.next(failure) or Again(1.0, elsewhere=True)
             retry.failures.clear()
             avoid = self._take_hint(failure) if again.elsewhere else ""
-            await asyncio.sleep(self._pause_s(failure, again.pause))
+            await self._pause(self._pause_s(failure, again.pause))
+
+    async def _pause(self, pause_s: float) -> None:
+        await asyncio.sleep(pause_s)
 
     def _pause_s(self, failure: Failure, pause_s: float) -> float:
         is_urgent = self._loop.time() - self._left_s < 2 and failure.code == "UNAVAILABLE"
@@ -242,10 +247,7 @@ class Scripted:
         for leases in self._held, self._unconfirmed, *self._unreported.values():
             for run, token in leases:
                 first.hello.held.add(run=run, fencing_token=token)
-        relay = [("tocsin-relay", "1")] * self._is_relayed
-        head = headers("WorkerService/Session", self._token, *relay)
-        call: Call = link.call(head, first.SerializeToString(), self._receive, unary=False)
-        self._call = call
+        call = self._call = self._open_session(link, first.SerializeToString())
         try:
             trailers = await call.ended
         finally:
@@ -256,6 +258,14 @@ class Scripted:
             delay = error_details_pb2.RetryInfo.FromString(field[2 : 2 + field[1]]).retry_delay
             self._end("RESOURCE_EXHAUSTED", reason="OVERLOADED", retry_after=seconds(delay))
         self._end("UNAVAILABLE")
+
+    def _open_session(self, link: Link, hello: bytes) -> Call:
+        counts["streams"] += 1
+        relay = [("tocsin-relay", "1")] * self._is_relayed
+        return link.call(self._head("Session", *relay), hello, self._receive, unary=False)
+
+    def _head(self, method: str, *more: tuple[str, str]) -> bytes:
+        return headers(f"WorkerService/{method}", self._token, *self._metadata, *more)
 
     def _send(self, **frame) -> None:
         counts["frames"] += 1
@@ -347,7 +357,10 @@ class Scripted:
                 self._unconfirmed[run, item.lease.fencing_token] = handler
         self._send(credit=self._credit())
         if "_name_unconfirmed" not in self._timers:
-            self._after(0.25, self._name_unconfirmed)
+            self._after(self._name_after_s(), self._name_unconfirmed)
+
+    def _name_after_s(self) -> float:
+        return NAME_AFTER_S
 
     def _name_unconfirmed(self) -> None:
         self._cancel(self._name_unconfirmed)

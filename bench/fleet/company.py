@@ -24,6 +24,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 from bench import _cluster
 from bench.fleet import _counts
@@ -37,9 +38,11 @@ from tocsin.shards import Shard
 ROOT = Path(__file__).resolve().parents[2]
 RELEASE = "2506bc0b"  # 0.4.0, the last release whose workers take no pace
 PACED_RELEASE = "1fb1fc82"  # 0.6.0, the last release without standbys
+STANDBY_RELEASE = "a59e4249"  # 0.8.0, the last release without parked sessions
 REAL_PER_PROCESS = 2_500
 PER_PROCESS = 3_500  # scripted workers; each can have five connections while it searches
 TEAMS_PER_REQUEST = 250
+SLOTS = 8  # the library's default
 
 _CORES = sorted(os.sched_getaffinity(0))
 _HALF = len(_CORES) // 2
@@ -83,6 +86,10 @@ def has_standbys(version: str) -> bool:
     return "Standby" in (_root_of(version) / "client/tocsin/v1/worker_pb2_grpc.py").read_text()
 
 
+def _parks(version: str) -> bool:
+    return "Park" in (_root_of(version) / "client/tocsin/v1/worker_pb2_grpc.py").read_text()
+
+
 def _root_of(version: str) -> Path:
     return Path(source_of(version)["PYTHONPATH"].split(":")[0]).parent if version else ROOT
 
@@ -92,7 +99,7 @@ class Fleet:
     """Workers that were started together."""
 
     company: Company
-    size: int
+    size: int  # of workers, or of sessions for stand-ins with shards
     names: list[str]  # of the processes
 
     def counts(self) -> Counter[str]:
@@ -105,17 +112,17 @@ class Fleet:
     async def connected(self) -> Fleet:
         patience_s = 180 + self.size / 50
         what = f"{self.size} workers are connected"
-        await until(what, lambda: self.counts()["connected"] == self.size, patience_s)
+        await until(what, lambda: self.counts()["connected"] >= self.size, patience_s)
         return self
 
     def cpu_s(self) -> float:
         return self.company.cpu_s(self.names)
 
-    def starts(self) -> list[tuple[str, float, float]]:
-        """The name, due time and start time of each run of `work`, for `start_real_workers`."""
+    def starts(self) -> list[tuple[str, float]]:
+        """The name and start time of each run of `work` or `slow`. `start_workers` records none."""
         paths = (self.company.scratch.folder / f"{name}.starts" for name in self.names)
         rows = (line.split() for path in paths for line in path.read_text().split("\n")[:-1])
-        return [(run, float(due), float(start)) for run, due, start in rows]
+        return [(run, float(start)) for run, start in rows]
 
     def signal(self, number: signal.Signals) -> None:
         for name in self.names:
@@ -162,7 +169,7 @@ class Company:
         *,
         first_team: int = 0,
         queue: str = "",
-        slots: int = 8,
+        slots: int = SLOTS,
         paced: bool = True,
         hosts: bool = False,
         echo: bool = False,
@@ -190,17 +197,44 @@ class Company:
         plan["endpoints"] = list(endpoints or self.admin.endpoints.values())
         fleet = Fleet(self, count, [name for name, *_ in workers[:processes]])
         for number, name in enumerate(fleet.names):
-            path, own = self.scratch.folder / f"{name}.plan", workers[number::processes]
-            path.write_text(json.dumps(plan | {"workers": own, "per_s": per_s / processes}))
+            own = workers[number::processes]
             library = (version or self.version) if paced else RELEASE
             environment = source_of(library if real else "")
             if real:
-                file = path.with_suffix(".cred")
+                file = self.scratch.folder / f"{name}.cred"
                 credentials.write(file, replace(self.admin, token=own[0][2]))
                 environment["TOCSIN_CREDENTIALS"] = str(file)
-            self.scratch.environment[name], self.scratch.through[name] = environment, WORKER_CORES
             module = "bench.fleet._real" if real else "bench.fleet._process"
-            self.scratch.start(name, ["-m", module, str(path)])
+            part = {"workers": own, "per_s": per_s / processes}
+            self._start_process(name, module, plan | part, environment)
+        return fleet
+
+    async def start_stand_ins(
+        self,
+        teams: Sequence[int] = (),
+        *,
+        version: str | None = None,
+        prefetch: bool = False,
+        queue: str = "",
+    ) -> Fleet:
+        """As `start_real_workers`, but starts scripted workers that keep standbys.
+
+        They park their sessions if both the library of `version` and the nodes can.
+        """
+        workers = [
+            (f"w{next(self._numbers)}", queue or f"t{team}", self._tokens[team])
+            for team in teams or range(self.teams)
+        ]
+        shards = [(s.id, list(s.api_addresses.values())) for s in await self.client.list_shards()]
+        library = self.version if version is None else version
+        plan = {"slots": SLOTS, "per_s": 0, "shards": shards, "prefetch": prefetch}
+        plan["parks"] = _parks(library) and _parks(self.version)
+        sessions = len(workers) * len(shards)
+        processes = -(-sessions // PER_PROCESS)
+        fleet = Fleet(self, sessions, [name for name, *_ in workers[:processes]])
+        for number, name in enumerate(fleet.names):
+            own = plan | {"workers": workers[number::processes]}
+            self._start_process(name, "bench.fleet._process", own, source_of(""))
         return fleet
 
     def start_real_workers(
@@ -210,6 +244,8 @@ class Company:
         version: str | None = None,
         hosts: bool = False,
         logs: bool = False,
+        prefetch: bool = False,
+        queue: str = "",
         per_s: float = 0.0,
         endpoints: Sequence[str] = (),
         variables: dict[str, str] | None = None,
@@ -220,6 +256,7 @@ class Company:
             version: of the library. Default: that of the nodes.
             hosts: they join the roster.
             logs: each run of `work` logs a line.
+            queue: for all of them. Default: each team's own.
             per_s: how fast they arrive. Default: as fast as the leader answers.
             endpoints: the only addresses that they can reach.
             variables: for their environment.
@@ -229,18 +266,25 @@ class Company:
             file = self.scratch.folder / f"t{team}.cred"
             file.touch(0o600)
             file.write_text(json.dumps(admin | {"token": self._tokens[team]}))  # needs no sync
-            workers.append((f"w{next(self._numbers)}", f"t{team}", str(file)))
+            workers.append((f"w{next(self._numbers)}", queue or f"t{team}", str(file)))
         processes = max(2, -(-len(workers) // REAL_PER_PROCESS))
         plan = {"endpoints": list(endpoints), "hosts": hosts, "per_s": per_s / processes}
-        plan["logs"] = logs
+        plan |= {"logs": logs, "prefetch": prefetch}
         environment = source_of(self.version if version is None else version) | (variables or {})
         fleet = Fleet(self, len(workers), [name for name, *_ in workers[:processes]])
         for number, name in enumerate(fleet.names):
-            path = self.scratch.folder / f"{name}.plan"
-            path.write_text(json.dumps(plan | {"workers": workers[number::processes]}))
-            self.scratch.environment[name], self.scratch.through[name] = environment, WORKER_CORES
-            self.scratch.start(name, ["-m", "bench.fleet._packed", str(path)])
+            own = plan | {"workers": workers[number::processes]}
+            self._start_process(name, "bench.fleet._packed", own, environment)
         return fleet
+
+    def _start_process(
+        self, name: str, module: str, plan: dict[str, Any], environment: dict[str, str]
+    ) -> None:
+        path = self.scratch.folder / f"{name}.plan"
+        path.write_text(json.dumps(plan))
+        self.scratch.environment[name] = environment
+        self.scratch.through[name] = WORKER_CORES
+        self.scratch.start(name, ["-m", module, str(path)])
 
     def take_cpu(self, share: float) -> list[str]:
         """Starts processes that take this share of the nodes' cores, and returns their names."""
@@ -282,6 +326,14 @@ class Company:
                             return status
                 await asyncio.sleep(0.1)
 
+    async def terms(self) -> int:
+        """The sum of the shards' Raft terms, which every election raises."""
+        total = 0
+        for shard in await self.client.list_shards():
+            with self.client._pinned(shard.id):
+                total += (await self.client.cluster_status(shard.leader_id)).term
+        return total
+
     async def standbys(self, shard: Shard) -> dict[str, int]:
         """How many standbys each follower of a shard holds."""
 
@@ -318,18 +370,21 @@ class Company:
         for node in self.down:
             self.scratch.kill(node)
             self.scratch.start_node(node)
+        await self.until_caught_up(self.down)
+        self.down.clear()
+
+    async def until_caught_up(self, nodes: set[str]) -> None:
         index = (await self.status()).commit_index
 
         async def have_caught_up() -> bool:
-            for node in self.down & self.scratch.dead().keys():
+            for node in nodes & self.scratch.dead().keys():
                 raise RuntimeError(f"{node} exited: {self.scratch.tail(node)}")
             with contextlib.suppress(ApiError):
-                found = [await self.client.cluster_status(node) for node in self.down]
+                found = [await self.client.cluster_status(node) for node in nodes]
                 return all(each.leader_id and each.applied_index >= index for each in found)
             return False
 
         await _cluster.until("the restarted nodes have caught up", have_caught_up, every_s=0.3)
-        self.down.clear()
 
     def absences(self) -> int:
         """How often a leader has declared a host absent."""

@@ -8,23 +8,26 @@ import contextlib
 import math
 import random
 import time
-from collections import Counter
+from collections.abc import AsyncIterator
 from datetime import UTC, datetime
-from statistics import median
 
 from bench import _cluster
+from bench.fleet import outcomes
 from bench.fleet._steps import Found, progress
 from bench.fleet.cases import Case
 from bench.fleet.company import Company
 from bench.fleet.trial import FAULTS, Trial
-from tocsin import ApiError, At, AttemptOutcome, Job, RetryPolicy, Run, RunState, _runlog
+from bench.fleet.usage import Duty, Meter, Part
+from tocsin import ApiError, At, Job, RetryPolicy, Run, _runlog
 from tocsin._transport.web import WebClient
 from tocsin.client._logs import log_urls
 
 EARLY_S = 7  # CPU time counts from here, before any worker prepares for the due time
 SCAN_S = 9  # until the leader notices a new schedule, with a margin
 JOBS_STORED_PER_S = 500  # a low estimate
-SETTLING_S_PER_TEAM = 0.008  # a head start, so that the jobs are seldom postponed
+LOGS_READ_PER_S = 40
+SETTLING_MARGIN_S = 5  # to open the last standbys
+RESTART_S = 7  # of a failed leader, with a margin
 FIRED_S = 30  # by then the jobs have fired, even after a failover
 PATIENCE_S = 90  # runs and logs that take longer count as missing, and as this late
 STARVED_SHARE = 1 / 3  # of the nodes' cores
@@ -40,11 +43,10 @@ class DueTime:
         self.found: Found = {}
         self._trial = trial
         self._company = trial.company
-        [self._fleet] = trial.fleets
         self._case = case
         self._job = job
         self._idle_s = idle_s
-        self._logs = logs  # how many to read back
+        self._logs = logs  # how many to read back; 0 if the workers keep none
         self._due_s = 0
 
     async def prepare(self, settling: asyncio.Task[None]) -> None:
@@ -52,9 +54,12 @@ class DueTime:
 
         As with a real schedule, every worker sends a heartbeat after the leader has seen the jobs.
         """
-        await asyncio.wait([settling], timeout=self._company.teams * SETTLING_S_PER_TEAM)
-        store_s = self._company.teams / JOBS_STORED_PER_S
-        lead_s = store_s + SCAN_S + max(self._trial.interval_s, self._idle_s) + EARLY_S
+        interval_s = self._trial.interval_s
+        planned_s = self._company.teams / JOBS_STORED_PER_S + SCAN_S + interval_s
+        settled_s = max(interval_s, self._logs / LOGS_READ_PER_S) + SETTLING_MARGIN_S
+        if self._company.down:
+            settled_s += RESTART_S
+        lead_s = max(planned_s, settled_s + self._idle_s) + EARLY_S
         while True:
             self._due_s = math.ceil(time.time() + lead_s)
             await self._store()
@@ -70,35 +75,37 @@ class DueTime:
         assert all(each.ok for each in results)
 
     def _job_of(self, team: int) -> Job:
-        seconds = random.Random(team).uniform(self._case.shortest_s, self._case.longest_s)
         return Job(
             name=f"t{team}/{self._job}",
-            handler="slow" if seconds else "work",
-            payload=Job.json(seconds=seconds) if seconds else b"",
+            **self._case.handlers.call(team),
             queue=f"t{team}",
             schedules=(At(datetime.fromtimestamp(self._due_s, UTC)),),
             retry_policy=RetryPolicy(max_attempts=1 if team % 2 else 3),
         )
 
     async def measure(self) -> None:
-        company, fleet = self._company, self._fleet
+        company, trial = self._company, self._trial
         term = (await company.status()).term
         await self._measure_idle()
-        counts = fleet.counts()
-        nodes_s, workers_s = company.cpu_s(), fleet.cpu_s()
+        counts = trial.counts()
+        meter = Meter(company)
+        workers_s = trial.workers_cpu_s()
         hogs = company.take_cpu(1 - STARVED_SHARE) if self._case.is_starved else []
-        failed_leader_s = await self._fail_leader() if self._case.fault else 0.0
+        if self._case.fault:
+            await self._fail_leader(meter)
         await self._until_over()
-        survivors = set(company.scratch.node_ids) - company.down
-        counts = fleet.counts() - counts
-        self.found |= self._handler_calls() | {
+        used_s = meter.used_s()
+        status = await company.status()
+        counts = trial.counts() - counts
+        self.found |= outcomes.handler_calls(self._starts(), self._due_s, company.teams) | {
             "done_s": round(time.time() - self._due_s, 1),
-            "nodes_cpu_s": round(company.cpu_s(survivors) + failed_leader_s - nodes_s, 2),
-            "workers_cpu_s": round(fleet.cpu_s() - workers_s, 2),
+            "nodes_cpu_s": round(used_s.total(), 2),
+            "leader_cpu_s": round(used_s[Part(status.leader_id, Duty.REPLICA)], 2),
+            "workers_cpu_s": round(trial.workers_cpu_s() - workers_s, 2),
             "heartbeats_per_run": round(counts["heartbeats"] / company.teams, 2),
             "interrupted": counts["lost"],
             "reconnects": counts["welcomes"],
-            "elections": (await company.status()).term - term,
+            "elections": status.term - term,
         }
         for name in hogs:
             company.scratch.kill(name)
@@ -108,21 +115,23 @@ class DueTime:
 
     async def _measure_idle(self) -> None:
         await self._sleep_until(-EARLY_S - self._idle_s)
+        if not self._idle_s:
+            return
         began_s = time.time()
         before_s = self._company.cpu_s()
         await self._sleep_until(-EARLY_S)
         cores = (self._company.cpu_s() - before_s) / (time.time() - began_s)
         self.found["idle_percent"] = round(100 * cores, 1)
+        sizes_mb = self._company.cluster.rss_mb()
+        self.found["idle_mb"] = round(sum(map(sizes_mb.get, self._company.scratch.node_ids)), 1)
 
-    async def _fail_leader(self) -> float:
-        """Returns the CPU time that it had used."""
+    async def _fail_leader(self, meter: Meter) -> None:
         company = self._company
         leader = (await company.status()).leader_id  # A busy leader would answer too late.
         await self._sleep_until(self._case.fault_s)
-        used_s = company.cpu_s([leader])
+        meter.keep(leader)
         company.down.add(leader)
         company.scratch.signal(leader, FAULTS[self._case.fault])
-        return used_s
 
     async def _until_over(self) -> None:
         company = self._company
@@ -139,40 +148,26 @@ class DueTime:
             return False
         if (await self._company.status()).active_run_count:
             return False
-        return self._fleet.counts()["logged"] == len(self._fleet.starts())
+        return not self._logs or self._trial.counts()["logged"] == len(self._trial.starts())
 
     def _is_own(self, run: str) -> bool:
         return f"/{self._job}/" in run
 
     def _starts(self) -> list[tuple[str, float]]:
-        return [(run, at_s) for run, _, at_s in self._fleet.starts() if self._is_own(run)]
+        return [(run, at_s) for run, at_s in self._trial.starts() if self._is_own(run)]
 
-    def _handler_calls(self) -> Found:
-        starts = self._starts()
-        late_s = {run: at_s - self._due_s for run, at_s in reversed(starts)}
-        lost = self._company.teams - len(late_s)
-        waits_s = [*late_s.values(), *[time.time() - self._due_s] * lost]
-        return {
-            "median_s": round(median(waits_s), 2),
-            "worst_s": round(max(waits_s), 2),
-            "started": len(late_s),
-            "lost": lost,
-            "doubled": len(starts) - len(late_s),
-            "early": sum(each < 0 for each in waits_s),
-        }
+    def _runs(self) -> AsyncIterator[Run]:
+        return (run async for run in self._company.client.list_runs() if self._is_own(run.name))
 
     async def check(self) -> None:
         """Restarts a failed leader, reads the runs and their logs back, and prints the result."""
         company = self._company
         await company.restart_failed()
-        runs = [run async for run in company.client.list_runs() if self._is_own(run.name)]
-        outcomes = Counter(attempt.outcome for run in runs for attempt in run.attempts)
-        sample = random.Random(self._job).sample(runs, min(self._logs, len(runs)))
-        self.found |= {
-            "failed": company.teams - sum(run.state == RunState.SUCCEEDED for run in runs),
-            "releases": outcomes[AttemptOutcome.RELEASED],
-            "logs": await _count_logs(company, [run for run in sample if run.attempts]),
-        }
+        self.found |= await outcomes.recorded(self._runs(), company.teams)
+        if self._logs:
+            runs = [run async for run in self._runs() if run.attempts]
+            sample = random.Random(self._job).sample(runs, min(self._logs, len(runs)))
+            self.found["logs"] = await _count_logs(company, sample)
         progress(f"{company.version or 'this checkout'}, {self._case.name}", self.found)
 
 

@@ -7,8 +7,8 @@ import itertools
 import random
 import signal
 import time
-from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Sequence
 from statistics import median
 from typing import Any
 
@@ -25,16 +25,21 @@ HEARTBEATS_PER_S = 50
 INTERVAL_S_MAX = 30
 
 
+def heartbeat_interval_s(workers: int) -> float:
+    return min(workers / HEARTBEATS_PER_S, INTERVAL_S_MAX)
+
+
 async def alternate(
     measure: Callable[[str, int], Awaitable[Found]],
     against: str,
     pairs: int,
     figures: list[tuple[str, str]],
+    counts: Sequence[tuple[str, str]] = (),
 ) -> Found:
     """Calls `measure` with a version and a seed, and takes the ratios of figures within each pair.
 
     Every other pair reverses the order, to cancel drift. A figure has no ratio if the other
-    version ever measured 0.
+    version ever measured 0. The `counts` are summed for each side instead, because most are 0.
     """
     this, other = [], []
     for pair in range(pairs):
@@ -45,11 +50,15 @@ async def alternate(
         values = [(a[part][name], b[part][name]) for a, b in zip(this, other, strict=True)]
         if all(base for _, base in values):
             ratios[f"{part}_{name}"] = spread([value / base for value, base in values])
-    return {"this": this, "other": other, "ratios": ratios}
+    sides = {"this": this, "other": other}
+    totals: defaultdict[str, Found] = defaultdict(dict)
+    for (part, name), (side, runs) in itertools.product(counts, sides.items()):
+        totals[f"{part}_total_{side}"][name] = sum(each[part][name] for each in runs)
+    return sides | {"ratios": ratios} | totals
 
 
 class Trial:
-    """Every team has a real worker. `busy` teams run a long attempt that cannot be retried.
+    """Every team has a worker. `busy` teams run a long attempt that cannot be retried.
 
     After each fault, the next `sample` of the `idle` teams trigger a run. The teams change, because
     a leader gives an early turn to a worker that has had a recent run.
@@ -62,7 +71,7 @@ class Trial:
         self._sample, self._next_teams = sample, itertools.cycle(self.idle)
         self.fleets: list[Fleet] = []
         self.patience_s = 120 + company.teams / 25
-        self.interval_s = min(company.teams / HEARTBEATS_PER_S, INTERVAL_S_MAX)  # of heartbeats
+        self.interval_s = heartbeat_interval_s(company.teams)
         self.long_runs: list[AsyncTriggeredRun] = []
         self._tokens: dict[str, int] = {}  # of the long attempts, by run
         self._fault_s = 0.0
@@ -77,6 +86,12 @@ class Trial:
         await self.until_connected()
         found = {"connected_s": round(time.time() - began_s, 1), "first_term": term}
         return progress("start", found)
+
+    async def start_stand_ins(self, version: str) -> None:
+        """Replaces `start`. Stand-ins run no long attempts."""
+        await store_jobs(self.company, "work", range(self.company.teams))
+        self.fleets = [await self.company.start_stand_ins(version=version)]
+        await self.until_connected()
 
     async def settle(self, *, stands_by: bool) -> None:
         """Waits for the standbys, and until each worker has had a heartbeat to update its pace."""
@@ -99,6 +114,12 @@ class Trial:
     def counts(self) -> Counter[str]:
         return sum((each.counts() for each in self.fleets), Counter())
 
+    def starts(self) -> list[tuple[str, float]]:
+        return [start for each in self.fleets for start in each.starts()]
+
+    def workers_cpu_s(self) -> float:
+        return sum(each.cpu_s() for each in self.fleets)
+
     async def until_connected(self) -> None:
         def are_connected() -> bool:
             counts = self.counts()
@@ -110,13 +131,15 @@ class Trial:
     async def until_covered(self, workers: int | None = None) -> None:
         """Waits until each follower has so many standbys. Default: one for each of its teams."""
         began_s, missing = time.time(), {}
+        namespaces = (f"t{n}" for n in range(self.company.teams))
+        teams = Counter((await self.company.client.locate_namespaces(namespaces)).values())
 
         async def is_covered() -> bool:
             missing.clear()
             for shard in await self.company.client.list_shards():
-                wanted = min(self.company.teams, shard.job_count - await self._busy_in(shard.id))
+                wanted = teams[shard.id] if workers is None else workers
                 for node, held in (await self.company.standbys(shard)).items():
-                    missing[shard.id, node] = (wanted if workers is None else workers) - held
+                    missing[shard.id, node] = wanted - held
                 if shard.error:
                     return False
             return max(missing.values()) <= 0
@@ -132,10 +155,6 @@ class Trial:
         """How many each follower holds, in a cluster without shards."""
         [shard] = await self.company.client.list_shards()
         return progress("standbys", await self.company.standbys(shard))
-
-    async def _busy_in(self, shard: int) -> int:
-        places = await self.company.client.locate_namespaces(f"t{n}" for n in self.busy)
-        return list(places.values()).count(shard)
 
     async def fail(self, fault: str, *nodes: str, delay_s: float = 0.0) -> Found:
         """Fails these nodes or the leader, and triggers the sampled teams' runs `delay_s` later.
@@ -158,7 +177,7 @@ class Trial:
         accepted_s = time.time() - began_s
         while set(runs) - starts.keys() and time.time() < began_s + self.patience_s:
             await asyncio.sleep(0.2)
-            starts = {run: at_s for each in self.fleets for run, _, at_s in each.starts()}
+            starts = dict(self.starts())
         waits_s = [starts.get(run, time.time()) - began_s for run in runs]
         found = {
             "median_s": round(median(waits_s), 2),

@@ -31,6 +31,7 @@ def test_a_case_that_follows_a_failover_counts_only_its_own_runs():
     for case in cases:
         assert (found[case]["started"], found[case]["logs"]) == (4, 4)
         assert found[case]["heartbeats_per_run"] > 0
+        assert 0 < found[case]["leader_cpu_s"] < found[case]["nodes_cpu_s"]
     assert found["kill@-2"]["elections"] >= 1
     assert found["kill@-2"]["reconnects"] >= 4
     assert found["2s"]["done_s"] >= 2
