@@ -351,7 +351,7 @@ async def test_a_row_of_skips_leaves_out_a_time_at_which_the_job_was_latest_only
 
 
 async def test_cancel_running_spares_a_triggered_run_that_a_pause_holds_up(nights):
-    """Nothing would list the run, so an undo would lose it to the bad deploy's policy."""
+    """The first step of an undo must also stop the bad deploy's policy."""
     await nights.job("a", HOURLY, parts=["acme"], overlap="cancel_running")
     await nights.client.pause_queue("default")
     await nights.client.trigger("pay/a")

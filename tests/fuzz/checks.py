@@ -148,9 +148,13 @@ def _check_undone(state, job):
     """The list is bounded, its counts match its rows, and it follows the runs that have ended."""
     entries = undone.entries(state, job.name)
     assert not entries or state.schema >= schemas.UNDONE_WORK, "entries before their schema"
-    assert len(entries) <= undone.ENTRIES_MAX + 1
+    stored = undone.all_entries(state, job.name)
+    by_policy = [entry for entry in stored if entry.policy is not None]
+    assert len(stored) - len(by_policy) <= undone.ENTRIES_MAX + 1
+    assert len(by_policy) <= 2 * undone.CANCELLED_MAX
+    assert all(entry.quiet for entry in by_policy), f"a policy of {job.name} pages its team"
     assert sum(entry.latest_only for entry in entries) <= 1, f"{job.name} keeps an older time"
-    names = [entry.run for entry in entries if entry.run]
+    names = [entry.run for entry in stored if entry.run]
     assert len(names) == len(set(names)), f"a run is listed twice among {names}"
     loud = [row for row in undone_rows.rows(state, job) if not row.quiet]
     total = sum(row.count if row.kind in ("older", "dropped", "retried") else 1 for row in loud)

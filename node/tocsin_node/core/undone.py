@@ -14,7 +14,16 @@ import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core import payloads
-from tocsin_node.core.model import LISTING, Cause, JobSpec, Period, Record, RunState, periods
+from tocsin_node.core.model import (
+    LISTING,
+    Cause,
+    JobSpec,
+    Overlap,
+    Period,
+    Record,
+    RunState,
+    periods,
+)
 from tocsin_node.core.model.periods import single, span
 
 # The leader counts consecutive times exactly up to this many. Skips share an entry up to here too.
@@ -37,6 +46,20 @@ class Kind(enum.StrEnum):
     RETRYING = "retrying"
     DROPPED = "dropped"
     RETRIED = "retried"
+
+
+class Policy(Record, frozen=True):
+    """What has cancelled a run: a start deadline, or else `overlap: cancel_running`."""
+
+    start_deadline_ms: int | None = None
+
+    def is_kept_by(self, spec: JobSpec) -> bool:
+        """Whether a definition would have cancelled the run too."""
+        if self.start_deadline_ms is None:
+            return spec.overlap is Overlap.CANCEL_RUNNING
+        if spec.start_deadline_ms is None:
+            return False
+        return spec.start_deadline_ms <= self.start_deadline_ms
 
 
 class Entry(Record, frozen=True):
@@ -65,6 +88,8 @@ class Entry(Record, frozen=True):
     listed_by: str = ""  # see `listing_of`; empty if it is not known
     upstream_end: RunState | None = None  # as in `Origin`
     is_closed: bool = False  # a later skipped time was not listed, so no other may join it
+    # What has cancelled a triggered run. The entry is hidden while its job keeps that policy.
+    policy: Policy | None = None
 
     @property
     def part_names(self) -> tuple[str, ...]:
@@ -101,7 +126,7 @@ class Undone(Record, frozen=True):
     """The entries of one job. A job without entries has no record."""
 
     job: str
-    entries: tuple[Entry, ...]  # oldest first
+    entries: tuple[Entry, ...]  # those with a `policy`, and then the others; each oldest first
     deleted_ms: int = 0  # when the job was deleted, if it has not returned
 
 

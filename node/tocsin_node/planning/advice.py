@@ -232,7 +232,12 @@ def for_entry(state: State, job: Job, entry: Entry) -> str:
         return for_gap(job.name, entry.created, rivals(state, job.name))
     if not entry.run:
         return _advice.repair(job.name)
-    return for_listed_run(state, job, state.runs.get(entry.run), entry)
+    fix = for_listed_run(state, job, state.runs.get(entry.run), entry)
+    if entry.policy is None:
+        return fix
+    if fix.startswith("tocsin "):
+        fix = f"if its work is still needed, run: {fix}"
+    return f"an earlier definition has cancelled it; {fix}"
 
 
 def for_listed_run(state: State, job: Job, run: Run | None, entry: Entry | None) -> str:
@@ -315,7 +320,8 @@ def for_unlisted_gap(created: Sequence[str], *, can_backfill: bool) -> str:
 
 def for_dropped_work(state: State, job: str) -> str:
     """For work that a policy has skipped or replaced, when no run has succeeded since."""
-    if any(entry.kind is Kind.SKIPPED for entry in undone.entries(state, job)):
+    skipped = (entry for entry in undone.entries(state, job) if entry.kind is Kind.SKIPPED)
+    if any(entry.policy is None for entry in skipped):
         return _advice.repair(job)
     return (
         "check why its runs start late or take so long; the next success ends this report, and so "

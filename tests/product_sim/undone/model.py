@@ -65,6 +65,7 @@ class Work:
     parts: set = field(default_factory=set)  # "" for a run that has none
     finished: set = field(default_factory=set)  # the parts that succeeded or were dismissed
     entry: Entry | None = None
+    hidden: Entry | None = None  # of a replaced trigger, while its job has `cancel_running`
     is_due: bool = False  # it has had no call, and nothing has been decided about it
     is_done: bool = False  # it has succeeded, perhaps with tolerated parts
     is_stuck: bool = False  # the list showed it as stuck when it was last read
@@ -232,6 +233,7 @@ class Model:
         for spec in specs:
             job = self.jobs.setdefault(spec.name, JobModel(spec, now))
             is_edited, job.spec = job.spec != spec, spec
+            self._show_or_hide_replaced(job)
             if job.deleted_at:
                 returned.append((job, job.deleted_at))
                 job.deleted_at = None
@@ -245,6 +247,13 @@ class Model:
                 work.entry = Entry("skipped", now, quiet=None, is_certain=False)
         for job, deleted_at in returned:
             self._return(job, deleted_at)
+
+    def _show_or_hide_replaced(self, job):
+        for work in job.work.values():
+            if job.spec.overlap != "cancel_running":
+                work.entry, work.hidden = work.entry or work.hidden, None
+            elif work.entry and work.entry.why == "replaced":
+                work.entry, work.hidden = None, work.entry
 
     def paused(self, name, *, is_silent):
         self.jobs[name].is_paused = True
@@ -299,7 +308,7 @@ class Model:
     def dismissed(self, work, *, stops):
         """`stops`: the request names the run, and so stops it if it is stuck."""
         work.is_written_off |= work.entry is not None
-        work.entry = None
+        work.entry = work.hidden = None
         if stops and work.is_stuck:
             work.request, work.is_due, work.is_written_off = "dismiss", False, True
 
@@ -402,6 +411,10 @@ class Model:
         is_tolerated = has_success and len(left) <= job.spec.tolerate
         results = {work.calls[part].result for part in left if part in work.calls}
         is_replaced = "cancelled" in results and not request
+        if is_replaced and work.time is None and not (work.entry and work.entry.is_certain):
+            work.hidden = Entry("replaced", self._now(), quiet=True) if self.is_upgraded else None
+        elif "cancelled" not in results:
+            work.hidden = None
         if not left or (is_tolerated and not is_replaced and request in ("", "cancel part")):
             self._succeed(job, work)
             return
@@ -493,8 +506,8 @@ class Model:
     def _return(self, job, deleted_at):
         now = job.decided_until = self._now()
         is_remembered = now - deleted_at < KEPT_AFTER_PRUNE
-        for work in job.entered:
-            work.entry.is_certain &= is_remembered
+        for entry in filter(None, (work.entry or work.hidden for work in job.work.values())):
+            entry.is_certain &= is_remembered
         if not is_remembered:
             job.counts = {}
         upstream = self.jobs.get(job.spec.after)

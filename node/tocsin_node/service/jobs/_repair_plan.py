@@ -128,6 +128,8 @@ class JobPlanner:
             stuck = unlisted.pop(row.run, [])
             if any(each.can_restart for each in stuck):
                 yield self._of_stuck(stuck)
+            elif only is None and _needs_decision(row):
+                yield Step(row, Action.LEAVE, advice.for_row(self._state, row))
             else:
                 yield (yield from self._of_row(row))
         for whole, stuck in unlisted.items():
@@ -298,6 +300,11 @@ class JobPlanner:
         if run.awaits_needs and self._causes.of_run(run, self._caller.sees) is not None:
             return self._causes.explain(run, self._caller.sees)
         return ""
+
+
+def _needs_decision(row: Row) -> bool:
+    """Whether a policy has cancelled the row's triggered runs. That may have been intended."""
+    return row.entry is not None and row.entry.policy is not None and not row.is_running
 
 
 def _stuck_row(job: Job, stuck: list[Stuck]) -> Row:

@@ -21,7 +21,7 @@ class Undo(enum.Enum):
     STEPS = enum.auto()  # nothing
     DISMISS = enum.auto()  # the job had too many times
     PERIOD = enum.auto()  # it lost times that are not listed as undone
-    LAPSED = enum.auto()  # a start deadline cancelled its triggered runs
+    CANCELLED = enum.auto()  # a policy cancelled its triggered runs
     BY_HAND = enum.auto()  # it had too few times, or other ones; nothing can list the lost ones
 
 
@@ -97,12 +97,12 @@ EDITS = (
     Edit("needs_timeout_ms", STEPS, {"needs_timeout": "10m"}, NEEDS, **SCHEDULED),
     Edit("overlap", STEPS, {"overlap": "allow"}),
     Edit("overlap", STEPS, {"overlap": "skip"}, **SCHEDULED),
-    Edit("overlap", STEPS, {"overlap": "cancel_running"}, **SCHEDULED),
+    Edit("overlap", Undo.CANCELLED, {"overlap": "cancel_running"}, **SCHEDULED),
     Edit("misfire", STEPS, {"misfire": "skip"}, **SCHEDULED),
     Edit("misfire_grace_ms", STEPS, {"misfire_grace": "5s"}, **SCHEDULED),
     Edit("catchup_limit", STEPS, {"catchup_limit": 1}, {"misfire": "all"}, **SCHEDULED),
     Edit("jitter_ms", STEPS, {"jitter": "50m"}, **SCHEDULED),
-    Edit("start_deadline_ms", Undo.LAPSED, {"start_deadline": "30m"}, starts=(CRON, TIMERS)),
+    Edit("start_deadline_ms", Undo.CANCELLED, {"start_deadline": "30m"}, starts=(CRON, TIMERS)),
     Edit("priority", STEPS, {"priority": 1}),
     Edit("max_concurrent_runs", STEPS, {"max_concurrent": 1}, {"overlap": "allow"}),
     Edit("concurrency_key", STEPS, KEYED),

@@ -11,6 +11,7 @@ from tests.product_sim.swarm.bad_deploys.plan import JOB, LAST_HOUR, TEAM, at
 ROUNDS_MAX = 8  # of `reconcile`, which names only some of the held runs
 INCOMPLETE = (0, 10)  # the exit codes of a repair
 UNATTENDED = "--yes --no-wait"
+BY_POLICY = "start deadline passed", "a newer run of its job is due"
 
 
 class Undoing:
@@ -163,19 +164,34 @@ class Undoing:
         undo = self._plan.edit.undo
         if undo is Undo.PERIOD:
             self._run(f"job repair {JOB} --from {at(-2):%FT%TZ} {UNATTENDED}", INCOMPLETE)
-        if undo is Undo.LAPSED:
-            evicted = self._evicted_without_call()
-            for run in self._client.list_runs(JOB, "state=CANCELLED"):
-                if run.nominal_time is None and "start deadline" in run.state_reason:
-                    self._run(f"run retry {run.name} --current")
-            self.left.update((JOB, label) for label in evicted)
+        if undo is Undo.CANCELLED:
+            self._repair_cancelled_triggers()
+        if undo is Undo.CANCELLED and self._plan.upgrades:
+            self._retry_unlisted_triggers()
 
-    def _evicted_without_call(self):
-        """The guide says that such triggers are shown only while their runs are kept."""
-        called = {label for call in self._sim.calls if call.job == JOB for label in call.labels}
+    def _repair_cancelled_triggers(self):
+        """The repair of one that is still kept must not be refused."""
+        for row in self._rows(JOB):
+            if row.kind == "skipped" and not row.from_time and row.run in self._kept():
+                self._run(f"job repair {JOB} --run {row.run} {UNATTENDED}")
+
+    def _retry_unlisted_triggers(self):
+        """Nothing is listed before the upgrade. The guide shows only the runs that are kept."""
         kept = {_labels(run)[0] for run in self._client.list_runs(JOB)}
-        sent = chain(self._plan.triggers["bad"], self._plan.triggers["stop"])
-        return {each["request_id"] for each in sent} - called - kept
+        self.left.update((JOB, label) for label in self._exposed_triggers() - kept)
+        for run in self._client.list_runs(JOB, "state=CANCELLED"):
+            if run.nominal_time is None and run.state_reason in BY_POLICY:
+                self._run(f"run retry {run.name} --current")
+
+    def _exposed_triggers(self):
+        """A deadline cancels runs that have not started, and `cancel_running` those that have."""
+        triggers = self._plan.triggers
+        calls = [call for call in self._sim.calls if call.job == JOB]
+        if self._plan.edit.field == "overlap":
+            sent = {each["request_id"] for each in chain(triggers["good"], triggers["bad"])}
+            return sent & {call.labels[0] for call in calls if call.phase != "stopped"}
+        sent = {each["request_id"] for each in chain(triggers["bad"], triggers["stop"])}
+        return sent - {call.labels[0] for call in calls}
 
     def _kept(self):
         return {run.name for run in self._client.list_runs(JOB)}

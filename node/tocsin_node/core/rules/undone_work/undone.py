@@ -40,6 +40,7 @@ from tocsin_node.core.undone import (
 )
 
 ENTRIES_MAX = 1_000  # of one job; older entries become one count
+CANCELLED_MAX = 100  # further entries of one job, for triggered runs that a policy has cancelled
 DELETED_KEPT_MS = 30 * DAY_MS
 DELETED_MAX = 100_000  # deleted jobs that keep their entries
 EXPIRED_MAX = 20  # jobs whose names or entries one log entry erases
@@ -49,8 +50,13 @@ EXPIRED_MAX = 20  # jobs whose names or entries one log entry erases
 
 
 def entries(state: State, job: str) -> tuple[Entry, ...]:
-    """A job's entries, oldest first, without those of an earlier team."""
+    """A job's entries, without those of an earlier team, or of a policy that it still has."""
     stored = all_entries(state, job)
+    if stored and stored[0].policy is not None and (owner := state.jobs.get(job)) is not None:
+        spec = owner.template
+        stored = tuple(
+            each for each in stored if not (each.policy and each.policy.is_kept_by(spec))
+        )
     if not stored or not (handover_ms := offboarding.handover_ms(state, namespace_of(job))):
         return stored
     return tuple(entry for entry in stored if entry.time_ms > handover_ms)
@@ -177,7 +183,8 @@ def job_deleted(state: State, job: str) -> None:
     stored = list(all_entries(state, job))
     if lost_count := failed_runs.listed_count(state, job) + failed_runs.dropped_count(state, job):
         lost = Entry(Kind.OLDER, span(state.time_ms, state.time_ms, lost_count), state.time_ms)
-        older = [stored.pop(0)] if stored and stored[0].kind is Kind.OLDER else []
+        older = [each for each in stored if each.kind is Kind.OLDER and each.policy is None]
+        stored = [each for each in stored if each not in older]
         stored.append(_counted([*older, lost]))
     if stored:
         put(state, job, stored)
@@ -250,7 +257,9 @@ def put(state: State, job: str, unsorted: Iterable[Entry]) -> None:
         return
     owner = state.jobs.get(job)  # A new job is not stored yet.
     deleted_ms = owner.update_time_ms if owner is not None and owner.deleted else 0
-    state.undone[job] = Undone(job, _bounded(kept), deleted_ms)
+    cancelled = _bounded_by_policy([entry for entry in kept if entry.policy is not None])
+    others = _bounded([entry for entry in kept if entry.policy is None])
+    state.undone[job] = Undone(job, (*cancelled, *others), deleted_ms)
 
 
 def _order(entry: Entry) -> int:
@@ -261,12 +270,24 @@ def _order(entry: Entry) -> int:
 
 def _bounded(kept: list[Entry]) -> tuple[Entry, ...]:
     """Replaces the oldest entries beyond the bound with one count. Quiet ones go first."""
-    older = [kept.pop(0)] if kept[0].kind is Kind.OLDER else []
+    older = [kept.pop(0)] if kept and kept[0].kind is Kind.OLDER else []
     if len(kept) <= ENTRIES_MAX:
         return (*older, *kept)
     while len(kept) > ENTRIES_MAX:
         older.append(kept.pop(next((at for at, each in enumerate(kept) if each.quiet), 0)))
     return (_counted(older), *kept)
+
+
+def _bounded_by_policy(kept: list[Entry]) -> tuple[Entry, ...]:
+    """Replaces the oldest entries beyond their own bound with one count for each policy."""
+    counts = {entry.policy: entry for entry in kept if entry.kind is Kind.OLDER}
+    runs = [entry for entry in kept if entry.kind is not Kind.OLDER]
+    while len(runs) > CANCELLED_MAX:
+        oldest = runs.pop(0)
+        earlier = [counts.pop(oldest.policy)] if oldest.policy in counts else []
+        count = _counted([*earlier, oldest])
+        counts[oldest.policy] = replace(count, reason=oldest.reason, policy=oldest.policy)
+    return (*list(counts.values())[-CANCELLED_MAX:], *runs)
 
 
 def _counted(older: list[Entry]) -> Entry:

@@ -34,6 +34,7 @@ from tocsin_node.core.undone import (
     TIMES_MAX,
     Entry,
     Kind,
+    Policy,
     overlaps,
     split_of,
     with_parts,
@@ -50,11 +51,11 @@ NOT_NEEDED = Disposal.DISMISS, Disposal.WITHDRAW
 # -- the end of a run
 
 
-def run_ended(state: State, run: Run, *, by_policy: bool) -> None:
+def run_ended(state: State, run: Run, *, policy: Policy | None) -> None:
     """Updates the list for a run that is no child. Call it before the run's result is stored.
 
     Args:
-        by_policy: the overlap policy or the start deadline has cancelled the run.
+        policy: what has cancelled the run, if it was the overlap policy or the start deadline.
     """
     if state.schema < schemas.UNDONE_WORK or run.cause is Cause.EVENT:
         return
@@ -66,10 +67,14 @@ def run_ended(state: State, run: Run, *, by_policy: bool) -> None:
         _succeeded(state, run)
     elif offboarding.is_foreign(state, run):
         return
-    elif run.origin.period is None and run.cause is not Cause.FIXED_DELAY:
-        _trigger_ended(state, run)
+    elif counts_as_triggered(run):
+        _trigger_ended(state, run, policy)
     else:
-        _time_ended(state, run, by_policy=by_policy)
+        _time_ended(state, run, by_policy=policy is not None)
+
+
+def counts_as_triggered(run: Run) -> bool:
+    return run.origin.period is None and run.cause is not Cause.FIXED_DELAY
 
 
 def _note_first_failure(state: State, run: Run) -> None:
@@ -131,7 +136,7 @@ def _outdoes(run: Run, entry: Entry) -> bool:
     return (run.due_time_ms if period is None else period.to_ms) >= entry.period.to_ms
 
 
-def _trigger_ended(state: State, run: Run) -> None:
+def _trigger_ended(state: State, run: Run, policy: Policy | None) -> None:
     is_failed = run.state is RunState.FAILED
     if run.origin.is_obsolete(False):
         _settle(state, run)
@@ -142,6 +147,10 @@ def _trigger_ended(state: State, run: Run) -> None:
         _enter(state, run, Kind.FAILED)
     elif _stays_listed(state, run):
         _enter(state, run, Kind.CANCELLED)
+    elif policy is not None:
+        entry = replace(_of_run(state, run, Kind.SKIPPED), quiet=True, policy=policy)
+        others = (each for each in undone.all_entries(state, run.job) if each.run != run.name)
+        undone.put(state, run.job, [*others, entry])
 
 
 def _stays_listed(state: State, run: Run) -> bool:
@@ -302,7 +311,7 @@ def retrying(state: State, run: Run) -> Disposal:
         return Disposal.RETRY
     if not failed_runs.is_listed(state, run):
         return Disposal.USUAL
-    if len(undone.all_entries(state, run.job)) >= RETRIES_MAX:
+    if len(undone.entries(state, run.job)) >= RETRIES_MAX:
         return Disposal.RETRY
     # The time of the failure stays, because a later time would page the team again.
     entry = replace(_of_run(state, run, Kind.FAILED), time_ms=run.end_time_ms or 0)
@@ -312,7 +321,9 @@ def retrying(state: State, run: Run) -> Disposal:
 
 def key_used(state: State, job: str, key: str) -> None:
     """Follows a key's cancellation, or a new run for it."""
-    if key and job in state.undone:
-        undone.put(
-            state, job, [entry for entry in undone.all_entries(state, job) if entry.key != key]
-        )
+    if not (key and job in state.undone):
+        return
+    stored = undone.all_entries(state, job)
+    left = [entry for entry in stored if entry.key != key]
+    if len(left) < len(stored):
+        undone.put(state, job, left)
