@@ -305,6 +305,13 @@ class Model:
                 self._enter(job, work, "cancelled")
             self._release_followers(job, work)
 
+    def retry_cancelled(self, work):
+        """The run had ended, and was retried. It is cancelled before its next call."""
+        job = self.jobs[work.job]
+        is_listed = work.entry and not work.entry.before_upgrade
+        if work.time and not (is_listed or work.is_done or self.is_latest_only(job)):
+            self._enter(job, work, "cancelled")
+
     def dismissed(self, work, *, stops):
         """`stops`: the request names the run, and so stops it if it is stuck."""
         work.is_written_off |= work.entry is not None

@@ -202,11 +202,13 @@ class Simulation(simulation.Simulation):
         return not self.terminals[job.spec.team].client.get_job(job.spec.name).active_run_count
 
     def is_evicted(self, run):
+        return self._state_of(run) is None
+
+    def _state_of(self, run):
         try:
-            self.terminals[site.team_of(run)].client.get_run(run)
+            return self.terminals[site.team_of(run)].client.get_run(run).state
         except NotFound:
-            return True
-        return False
+            return None
 
     def deploy(self, team, specs):
         self.files[team] = specs
@@ -222,6 +224,8 @@ class Simulation(simulation.Simulation):
         for work in self.model.jobs[run.rpartition("/")[0]].work.values():
             if work.run == run and (work.is_active or work.is_due):
                 self.model.cancelled(work, only_part=bool(part))
+            elif work.run == run and not part and self._state_of(run) == "PENDING":
+                self.model.retry_cancelled(work)
 
     def dismiss_period(self, job, first, last):
         for time in self.model.times(first, last):
