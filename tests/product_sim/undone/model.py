@@ -72,7 +72,7 @@ class Work:
     is_superseded: bool = False  # its key was cancelled, or got a newer run
     is_written_off: bool = False
     may_await_repair: bool = False
-    request: str = ""  # "cancel", "cancel part" or "dismiss", until the run has ended
+    request: str = ""  # "cancel" or "dismiss", perhaps with " part", until the run has ended
     change_number: int = 0  # orders the results that `settle` has yet to see
     due_since: datetime | None = None
     first_start: datetime | None = None
@@ -331,6 +331,8 @@ class Model:
                 work.finished.add(part)
                 if work.unfinished and work.run in retried_runs and not work.is_active:
                     continue  # Its retry has yet to start.
+                if not (work.is_active or work.request):
+                    work.request = "dismiss part"  # Its cancelled parts may now be tolerated.
                 self._change_count += 1
                 work.change_number = self._change_count
 
@@ -422,7 +424,7 @@ class Model:
             work.hidden = Entry("replaced", self._now(), quiet=True) if self.is_upgraded else None
         elif "cancelled" not in results:
             work.hidden = None
-        if not left or (is_tolerated and not is_replaced and request in ("", "cancel part")):
+        if not left or (is_tolerated and not is_replaced and request not in ("cancel", "dismiss")):
             self._succeed(job, work)
             return
         self._release_followers(job, work)
