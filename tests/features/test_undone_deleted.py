@@ -101,6 +101,21 @@ async def test_a_pipeline_that_was_deleted_whole_lists_the_gap_at_its_top(nights
     assert await nights.listed() == ["a 01T02..01T04: gap"]
 
 
+async def test_a_followers_gap_includes_the_times_before_its_upstream_job_was_deleted(nights):
+    await nights.job("a", HOURLY, latest_only=False)
+    await nights.job("b", after="pay/a")
+    await nights.to("01T01:30")
+    await nights.client.delete_job("pay/b")
+    await nights.to("01T03:30")
+    await nights.client.delete_job("pay/a")
+    await nights.to("01T05:30")
+    await nights.job("a", HOURLY, latest_only=False)
+    await nights.to("01T07:30")
+    await nights.job("b", after="pay/a")
+    expected = ["a 01T04..01T05: gap", "b 01T02..01T03: gap", "b 01T06..01T07: gap"]
+    assert await nights.listed() == expected
+
+
 @pytest.mark.parametrize("is_gone_again", [False, True])
 async def test_a_gap_names_the_jobs_that_the_deleting_deploy_created(nights, is_gone_again):
     await nights.job("charge", HOURLY, **EACH_TIME)

@@ -238,15 +238,26 @@ def _of_follower(state: State, deletion: Removed, spec: JobSpec, until_ms: int) 
     if upstream is None or source is None or not source.template.schedules:
         return None
     stored = after_results.of(state, name, upstream.name)
-    # If the upstream job was deleted too, its own gap has the times before its return.
-    after_ms = max(deletion.time_ms, upstream.create_time_ms, stored.floor_ms)
+    after_ms = max(deletion.time_ms, stored.floor_ms)
     filled = [(row.first_ms - row.reach[0], row.last_ms + row.reach[1]) for row in stored.series]
+    filled.append(_absence(state, upstream, until_ms))
     # A time whose upstream run is unfinished will still start the job.
     for job in {name, upstream.name, source.name}:
         filled += _unfinished_periods(state, job)
     table, exclusion = windows.timetable(source), skipping_calendars(state, source.template)
     until_ms = min(until_ms, source.mark_time_ms)
     return Gap(name, source.name, after_ms, until_ms, table, exclusion, sorted(filled))
+
+
+def _absence(state: State, upstream: Job, until_ms: int) -> tuple[int, int]:
+    """The interval before an upstream job's creation that is no part of its follower's gap.
+
+    If the upstream job was deleted during that gap, its own gap has the times until its return.
+    """
+    deletion = deletions.latest(state, upstream.name)
+    if deletion is None or until_ms < upstream.create_time_ms:
+        return 0, upstream.create_time_ms
+    return min(deletions.gap_after_ms(deletion), deletion.time_ms) + 1, upstream.create_time_ms
 
 
 def _upstream(state: State, name: str, spec: JobSpec) -> Job | None:
