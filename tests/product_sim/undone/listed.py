@@ -62,6 +62,8 @@ class _Comparison:
                 yield f"the row {described(row)} has work that is not undone"
             for work in entered:
                 shown.setdefault(work, []).append(row)
+        for work in self._job.work.values():
+            work.is_retried = any(row.running for row in shown.get(work, ()))
         for work in self._job.entered:
             if work in shown:
                 yield from self._compare(work, shown[work])

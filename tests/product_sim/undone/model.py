@@ -69,6 +69,7 @@ class Work:
     is_due: bool = False  # it has had no call, and nothing has been decided about it
     is_done: bool = False  # it has succeeded, perhaps with tolerated parts
     is_stuck: bool = False  # the list showed it as stuck when it was last read
+    is_retried: bool = False  # the list showed it as being retried when it was last read
     is_superseded: bool = False  # its key was cancelled, or got a newer run
     is_written_off: bool = False
     may_await_repair: bool = False
@@ -318,6 +319,9 @@ class Model:
         work.entry = work.hidden = None
         if stops and work.is_stuck:
             work.request, work.is_due, work.is_written_off = "dismiss", False, True
+        elif work.is_retried and self.lacks_input(self.jobs[work.job], work):
+            # Its retry still waits, and is listed again if it gives up.
+            work.is_due, work.may_await_repair, work.is_written_off = True, True, False
 
     def part_dismissed(self, name, part, rows):
         """`rows` show which runs have lost the names of their parts, and which await a retry."""
