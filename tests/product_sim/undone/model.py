@@ -383,11 +383,9 @@ class Model:
     def _queues(self, job):
         """Whether a due time waits for the job's active run.
 
-        Under `cancel_running`, a triggered run can start ahead of a time that is already due.
+        Under `cancel_running`, an older waiting run can start ahead of a time that is already due.
         """
-        if job.spec.overlap == "cancel_running":
-            return any(work.is_active and work.time is None for work in job.work.values())
-        return job.is_busy and job.spec.overlap in ("queue_one", "queue_all")
+        return job.is_busy and job.spec.overlap in ("queue_one", "queue_all", "cancel_running")
 
     def _await_input(self, job, work, *, is_certain):
         timeout, now = timedelta(hours=job.spec.needs_timeout_h), self._now()
