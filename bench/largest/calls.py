@@ -307,6 +307,7 @@ CALLS = (
     Call("OverviewService/GetChildGrid", "10,000 parts", {"name": PARTS, "with_archived": True}),
     Call("OverviewService/GetDurations", "1,000 runs", {"name": FAILING[0], "with_archived": True}),
     Call("WorkerService/Standby", "10,000 leases", {"hello": HELLO}),
+    Call("WorkerService/Park", "10,000 leases", {"standby": {"hello": HELLO}}),
     Call("WorkerService/ListWorkers", "a page", PAGE | {"with_lost": True, "with_counts": True}),
     Call("WorkerService/ListHosts", "a page", PAGE),
     Call("QueueService/ListQueues", "a page", PAGE),

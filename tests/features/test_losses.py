@@ -158,7 +158,7 @@ HARMLESS_RPCS = """CreateJob UpdateJob ApplyJobs PauseJob BackfillJob RepairJob 
     RescheduleRun Session RemoveHost DrainWorker UpdateQueue PauseQueue ResumeQueue CreateCalendar
     UpdateCalendar AdvanceFence TransferLeadership FinalizeUpgrade AddMember RemoveMember TrustClock
     ApplyTzdata ApplyAccess RevokeToken OpenSession CloseSession SignIn EndSessions AddShard
-    RemoveShard MoveNamespaces AbortMove RepairUndone"""
+    RemoveShard MoveNamespaces AbortMove RepairUndone Park"""
 
 
 def test_every_command_and_writing_rpc_is_classified():

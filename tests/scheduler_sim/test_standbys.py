@@ -76,6 +76,25 @@ def test_ready_runs_start_at_once_and_a_long_attempt_survives(fault, kind):
     run(script, kind)
 
 
+@pytest.mark.parametrize("kind", [UNSHARDED, SHARDED])
+@pytest.mark.parametrize("fault", [kill, freeze, partition, elect_twice, faults.hand_over])
+def test_a_failover_opens_no_stream_for_a_session(fault, kind):
+    def script(sim):
+        sim.call(sim.client.trigger("default/long"))
+        sim.run_for(3)
+        served = served_after(sim, fault)
+        assert served.keys() == {*PROBES}
+        for worker in served.values():
+            assert is_on_a_standby(sim, worker)
+
+    run(script, kind)
+
+
+def is_on_a_standby(sim, worker):
+    dispatcher = sim.cluster.leader.group.dispatcher
+    return dispatcher.sessions.get(worker.instance_id).stream._context.action == "Park"
+
+
 def test_dead_standbys_get_no_run_and_are_then_absent(monkeypatch):
     def script(sim):
         sim._ping_s = 15

@@ -6,11 +6,15 @@ from unittest import mock
 import pytest
 
 from tests.support.leader import virtual
+from tocsin_node.admission import RequestError
 from tocsin_node.api import peer_links
 from tocsin_node.api.peer_links import PeerLinks
 from tocsin_node.api.peers import GrpcPeers
+from tocsin_node.service.methods import METHODS, PATH_PREFIX
 
 ADDRESSES = {"n1": "own:1", "n2": "other:1"}
+SESSION = METHODS[PATH_PREFIX + "WorkerService/Session"]
+PARK = METHODS[PATH_PREFIX + "WorkerService/Park"]
 
 
 def peers_of_n1(own_answer):
@@ -45,7 +49,17 @@ async def frozen():
 @virtual
 async def test_a_stream_leaves_this_host_only_if_its_process_has_failed(own_answer, address):
     peers = peers_of_n1(own_answer)
-    assert await peers.connect(1) == address
+    assert await peers.connect(1, 10, SESSION) == address
+    peers.links.close()
+
+
+@virtual
+async def test_a_standby_never_leaves_this_host():
+    peers = peers_of_n1(dead)
+    peers._leadership.node_id = "n1"
+    peers.addresses = lambda shard: ADDRESSES
+    with pytest.raises(RequestError, match="its process on n1 does not answer"):
+        await peers.connect(1, 10, PARK)
     peers.links.close()
 
 

@@ -35,6 +35,7 @@ class Stream:
     def __init__(self) -> None:
         self.frames: list[worker_pb2.SessionRequest] = []
         self.acknowledges = True
+        self.pace: worker_pb2.Pace | None = None  # in those acknowledgements
         self.ended = asyncio.Event()
         self.refusal: Callable[[Any], Awaitable[None]] | None = None
         self._changed = asyncio.Event()
@@ -56,7 +57,8 @@ class Stream:
 
     def welcome(self, node_id: str = "n1", **fields: Any) -> None:
         fields.setdefault("heartbeat_interval", Duration(seconds=1))
-        self.send(welcome=worker_pb2.Welcome(node_id=node_id, term=1, **fields))
+        fields.setdefault("term", 1)
+        self.send(welcome=worker_pb2.Welcome(node_id=node_id, **fields))
 
     def assign(self, *items: worker_pb2.Assignments.Item, seq: int = 1) -> None:
         self.send(assignments=worker_pb2.Assignments(seq=seq, items=items))
@@ -122,11 +124,61 @@ class Stream:
 
     async def _read(self, requests: AsyncIterator[worker_pb2.SessionRequest]) -> None:
         async for frame in requests:
-            self.frames.append(frame)
-            if self.acknowledges and frame.HasField("heartbeat"):
-                self.send(heartbeat_ack=worker_pb2.HeartbeatAck(seq=frame.heartbeat.seq))
-            self._changed.set()
+            self.take(frame)
         self.end()
+
+    def take(self, frame: worker_pb2.SessionRequest) -> None:
+        self.frames.append(frame)
+        if self.acknowledges and frame.HasField("heartbeat"):
+            self.send(
+                heartbeat_ack=worker_pb2.HeartbeatAck(seq=frame.heartbeat.seq, pace=self.pace)
+            )
+        self._changed.set()
+
+
+class Standby:
+    """The node's end of a standby. Its sessions are handed to the test as any others are."""
+
+    def __init__(self, node: Node) -> None:
+        self.sessions: list[Stream] = []
+        self.leave_count = 0  # of the worker
+        self.is_open = True
+        self._node = node
+        self._out: asyncio.Queue[worker_pb2.ParkResponse] = asyncio.Queue()
+        self.call(0)
+
+    def call(self, term: int) -> None:
+        response = worker_pb2.StandbyResponse(node_id=self._node.id, call_term=term)
+        self._out.put_nowait(worker_pb2.ParkResponse(standby=response))
+
+    async def serve(self, requests: Any = None) -> AsyncIterator[worker_pb2.ParkResponse]:
+        self._node.standbys.append(self)
+        reader = asyncio.create_task(self._read(requests)) if requests else None
+        try:
+            while True:
+                yield await self._out.get()
+        finally:
+            self.is_open = False
+            if reader is not None:
+                reader.cancel()
+
+    async def _read(self, requests: AsyncIterator[worker_pb2.ParkRequest]) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            async for frame in requests:
+                if frame.session.HasField("hello"):
+                    self.sessions.append(Stream())
+                    self._node.streams.put_nowait(self.sessions[-1])
+                    tasks.create_task(self._write(self.sessions[-1]))
+                if frame.HasField("session"):
+                    self.sessions[-1].take(frame.session)
+                elif frame.HasField("leave"):
+                    self.leave_count += 1
+                    self.sessions[-1].end()
+
+    async def _write(self, session: Stream) -> None:
+        while (frame := await session._out.get()) is not None:
+            self._out.put_nowait(worker_pb2.ParkResponse(session=frame))
+        self._out.put_nowait(worker_pb2.ParkResponse(leave=worker_pb2.Leave()))
 
 
 class Node:
@@ -140,6 +192,8 @@ class Node:
         # Kept apart, because a client also asks for the status whenever a call is slow.
         self.status_calls: list[Any] = []
         self.streams: asyncio.Queue[Stream] = asyncio.Queue()
+        self.standbys: list[Standby] = []
+        self.knows_park = True  # unlike a node of 0.8.0
         self.answer: Callable[[Any, Any], Awaitable[Any]] | None = None
         self.watch: Callable[[Any, Any], AsyncIterator[Any]] | None = None
         self.triggers: Callable[[Any, Any], AsyncIterator[Any]] | None = None
@@ -181,6 +235,16 @@ class _Workers(worker_pb2_grpc.WorkerServiceServicer):
             yield frame
         if stream.refusal:
             await stream.refusal(context)
+
+    async def Park(self, request_iterator: Any, context: Any) -> AsyncIterator[Any]:  # type: ignore[override]  # noqa: N802
+        if not self.node.knows_park:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
+        async for frame in Standby(self.node).serve(request_iterator):
+            yield frame
+
+    async def Standby(self, request: Any, context: Any) -> AsyncIterator[Any]:  # type: ignore[override]  # noqa: N802
+        async for frame in Standby(self.node).serve():
+            yield frame.standby
 
     async def ListWorkers(self, request: Any, context: Any) -> Any:  # type: ignore[override]  # noqa: N802
         return await _answered(self.node, request, context)

@@ -42,7 +42,7 @@ async def test_every_method_is_documented_and_needs_a_token(site):
     document = json.loads((await site.http("/openapi.json", token="")).content)
     paths = {f"/v1/{method.name}" for method in METHODS.values()}
     left_out = {path.split("/")[-1] for path in paths - document["paths"].keys()}
-    assert left_out == {"Session", "Standby", "StreamTriggers", "StreamSnapshot"}
+    assert left_out == {"Session", "Standby", "Park", "StreamTriggers", "StreamSnapshot"}
     for path in paths & document["paths"].keys():
         is_public = document["paths"][path]["post"].get("security") == []
         assert is_public == path.endswith("/SignIn")

@@ -1,7 +1,8 @@
 """The rules of docs/reference/worker-protocol.md, in its order, for both of the project's workers.
 
 Every scenario here runs against the Python and the JavaScript worker, and cannot tell which it has.
-Add one for each new rule that all workers must follow. Optional extensions have their own tests.
+Add one for each new rule that all workers must follow. Optional extensions have their own tests,
+except parked sessions, which are at the end. The JavaScript worker keeps no standbys.
 """
 
 import asyncio
@@ -13,7 +14,8 @@ import grpc
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
-from tests.support.client import item
+from tests.support.async_waiting import until
+from tests.support.client import PATIENCE, item
 from tests.support.javascript import needs_node
 from tests.support.scripted_workers import (
     SLOTS,
@@ -570,3 +572,90 @@ async def test_a_worker_without_a_node_drains_at_once(worker, node, stream):
     await node.stop()
     worker.drain()
     assert await worker.ended() == ""
+
+
+# Parked sessions
+
+python_only = pytest.mark.parametrize("worker", ["python"], indirect=True)
+
+
+async def eventually(condition, what):
+    await until(condition, what, within_s=PATIENCE)
+
+
+def plan(*nodes):
+    voters = {each.id: each.address for each in nodes}
+    return worker_pb2.Pace(interval=Duration(nanos=200_000_000), standbys={"voters": voters})
+
+
+async def standing_by(worker, node):
+    """Returns the first session, once the worker has a standby on the same node."""
+    worker.start(node)
+    stream = await welcomed(node)
+    stream.pace = plan(node)
+    await eventually(lambda: node.standbys, "a standby")
+    return stream
+
+
+async def called(node, term, **welcome):
+    """Calls the worker, and returns the session that it opens."""
+    node.standbys[-1].call(term)
+    stream = await welcomed(node, term=term, pace=plan(node), **welcome)
+    stream.pace = plan(node)
+    return stream
+
+
+@python_only
+async def test_a_call_is_answered_on_the_standby_with_the_held_leases(worker, node):
+    lease = await running(worker, await standing_by(worker, node), "obey")
+    stream = await called(node, 2, kept=kept(lease))
+    assert node.standbys[0].sessions == [stream]
+    assert list(map(name_of, (await stream.frame("hello")).held)) == [name_of(lease)]
+    worker.finish(lease)
+    assert (await report_of(stream, lease)).result == FINISHED
+
+
+@python_only
+async def test_a_node_without_park_gets_a_standby_and_then_a_new_stream(worker, node):
+    node.knows_park = False
+    await standing_by(worker, node)
+    stream = await called(node, 2)
+    await stream.credit(SLOTS, 0)
+    assert not node.standbys[0].sessions
+
+
+@python_only
+async def test_the_end_of_a_session_is_answered_and_the_standby_is_used_again(worker, node):
+    await standing_by(worker, node)
+    (standby,) = node.standbys
+    first = await called(node, 2)
+    await first.credit(SLOTS, 0)
+    await next_heartbeat(first)
+    first.send(redirect={"term": 3})
+    first.end()
+    await eventually(lambda: standby.leave_count == 1, "the worker's Leave")
+    standby.call(3)
+    await eventually(lambda: len(standby.sessions) == 2, "a second session on the standby")
+    assert standby.sessions[1].frames[0].HasField("hello")
+
+
+@python_only
+async def test_a_standby_that_is_no_longer_wanted_ends_after_its_session(worker, node):
+    await standing_by(worker, node)
+    (standby,) = node.standbys
+    stream = await called(node, 2)
+    stream.pace = None
+    await next_heartbeat(stream)
+    assert (await report_of(stream, assign(stream, "echo"))).HasField("result")
+    stream.end()
+    await eventually(lambda: not standby.is_open, "the end of the standby")
+
+
+@python_only
+async def test_a_drained_worker_leaves_its_session_and_ends(worker, node):
+    await standing_by(worker, node)
+    stream = await called(node, 2)
+    await stream.credit(SLOTS, 0)
+    worker.drain()
+    assert await worker.ended() == ""
+    assert stream.of_kind("drain")

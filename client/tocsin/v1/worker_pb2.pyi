@@ -661,6 +661,101 @@ class StandbyResponse(_message.Message):
 Global___StandbyResponse: _TypeAlias = StandbyResponse  # noqa: Y015
 
 @_typing.final
+class ParkRequest(_message.Message):
+    """A frame from the worker on a Park stream."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STANDBY_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
+    LEAVE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def standby(self) -> Global___StandbyRequest:
+        """Opens the standby. It must be the first frame, and cannot be repeated."""
+
+    @_builtins.property
+    def session(self) -> Global___SessionRequest:
+        """A frame of a session. While the stream is parked, only a Hello is allowed, which begins one."""
+
+    @_builtins.property
+    def leave(self) -> Global___Leave:
+        """The worker's last frame of a session. The node discards others once it has sent its own."""
+
+    def __init__(
+        self,
+        *,
+        standby: Global___StandbyRequest | None = ...,
+        session: Global___SessionRequest | None = ...,
+        leave: Global___Leave | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["leave", b"leave", "msg", b"msg", "session", b"session", "standby", b"standby"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leave", b"leave", "msg", b"msg", "session", b"session", "standby", b"standby"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_msg: _TypeAlias = _typing.Literal["standby", "session", "leave"]  # noqa: Y015
+    _WhichOneofArgType_msg: _TypeAlias = _typing.Literal["msg", b"msg"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_msg) -> _WhichOneofReturnType_msg | None: ...
+
+Global___ParkRequest: _TypeAlias = ParkRequest  # noqa: Y015
+
+@_typing.final
+class ParkResponse(_message.Message):
+    """A frame from the node on a Park stream."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STANDBY_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
+    LEAVE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def standby(self) -> Global___StandbyResponse:
+        """Accepts the standby, or calls the worker. It can also arrive during a session."""
+
+    @_builtins.property
+    def session(self) -> Global___SessionResponse:
+        """A frame of the session."""
+
+    @_builtins.property
+    def leave(self) -> Global___Leave:
+        """The node's last frame of a session. It follows a Redirect, and answers the worker's Leave."""
+
+    def __init__(
+        self,
+        *,
+        standby: Global___StandbyResponse | None = ...,
+        session: Global___SessionResponse | None = ...,
+        leave: Global___Leave | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["leave", b"leave", "msg", b"msg", "session", b"session", "standby", b"standby"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leave", b"leave", "msg", b"msg", "session", b"session", "standby", b"standby"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_msg: _TypeAlias = _typing.Literal["standby", "session", "leave"]  # noqa: Y015
+    _WhichOneofArgType_msg: _TypeAlias = _typing.Literal["msg", b"msg"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_msg) -> _WhichOneofReturnType_msg | None: ...
+
+Global___ParkResponse: _TypeAlias = ParkResponse  # noqa: Y015
+
+@_typing.final
+class Leave(_message.Message):
+    """Ends one side of a session, as closing a Session stream would. Each side sends exactly one for
+    each Hello. After both, the stream is parked again.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Leave: _TypeAlias = Leave  # noqa: Y015
+
+@_typing.final
 class Welcome(_message.Message):
     """The leader's first frame."""
 

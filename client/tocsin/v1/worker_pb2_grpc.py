@@ -45,6 +45,11 @@ class WorkerServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_worker__pb2.StandbyRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_worker__pb2.StandbyResponse.FromString,
                 _registered_method=True)
+        self.Park = channel.stream_stream(
+                '/tocsin.v1.WorkerService/Park',
+                request_serializer=tocsin_dot_v1_dot_worker__pb2.ParkRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_worker__pb2.ParkResponse.FromString,
+                _registered_method=True)
         self.ListWorkers = channel.unary_unary(
                 '/tocsin.v1.WorkerService/ListWorkers',
                 request_serializer=tocsin_dot_v1_dot_worker__pb2.ListWorkersRequest.SerializeToString,
@@ -81,6 +86,14 @@ class WorkerServiceServicer(object):
     def Standby(self, request, context):
         """Keeps a silent stream to this node, on which it calls the worker if it becomes the leader. It
         carries no runs and renews no leases. Since 0.7.0. Reasons: OVERLOADED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Park(self, request_iterator, context):
+        """Like Standby, but the worker answers a call on the same stream, which then carries its session.
+        An error of that session ends the stream. Since 0.9.0. Reasons: OVERLOADED, ACCESS_CHANGED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -129,6 +142,11 @@ def add_WorkerServiceServicer_to_server(servicer, server):
                     servicer.Standby,
                     request_deserializer=tocsin_dot_v1_dot_worker__pb2.StandbyRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_worker__pb2.StandbyResponse.SerializeToString,
+            ),
+            'Park': grpc.stream_stream_rpc_method_handler(
+                    servicer.Park,
+                    request_deserializer=tocsin_dot_v1_dot_worker__pb2.ParkRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_worker__pb2.ParkResponse.SerializeToString,
             ),
             'ListWorkers': grpc.unary_unary_rpc_method_handler(
                     servicer.ListWorkers,
@@ -206,6 +224,33 @@ class WorkerService(object):
             '/tocsin.v1.WorkerService/Standby',
             tocsin_dot_v1_dot_worker__pb2.StandbyRequest.SerializeToString,
             tocsin_dot_v1_dot_worker__pb2.StandbyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Park(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/tocsin.v1.WorkerService/Park',
+            tocsin_dot_v1_dot_worker__pb2.ParkRequest.SerializeToString,
+            tocsin_dot_v1_dot_worker__pb2.ParkResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
 from tocsin import _convert
-from tocsin._transport.channel import Pool, SessionStream, StreamBroken, append_logs, open_session
+from tocsin._transport.channel import Pool, SessionStream, StreamBroken, append_logs
 from tocsin._transport.link import SUSPECT_AFTER, Link
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin.v1 import log_pb2, worker_pb2
@@ -203,18 +203,22 @@ class Connection:
         return random.choice(others) if others else None  # noqa: S311 - spreads the load
 
     async def _choose(self, *, is_first: bool = False) -> str:
-        """The node to dial: one that has called, or else the most likely leader."""
-        if not self.is_called() and (other := self._open_link(is_first=is_first)):
+        """The node to dial if none has called: the most likely leader."""
+        if other := self._open_link(is_first=is_first):
             self._pool.adopt(other)
             return other.node
-        node = "" if self.is_called() else await self._pool.choose(self._avoid)
+        return await self._pool.choose(self._avoid)
+
+    async def _open_stream(self, *, is_first: bool) -> SessionStream:
+        """Answers a call, or else dials."""
+        node = "" if self.is_called() else await self._choose(is_first=is_first)
         link, self._call = self._call, None
         if link is None or link not in self.standbys.nodes:
-            return node
+            return self.standbys.open_session(node, has_called=False)
         self._pool.adopt(link)
         self._pool.learn(link.node)
         self._dials_left = DIALS_PER_TURN
-        return link.node
+        return self.standbys.open_session(link.node, has_called=True)
 
     def heard(self) -> None:
         self.frame_time, self._asked_time = self._clock(), None
@@ -297,7 +301,7 @@ class Connection:
             self._pool, self._next_pool = self._next_pool, None
             self._is_pinned, self._avoid = True, None
             self.standbys.move_to(self._pool)
-        stream = open_session(self._pool, await self._choose(is_first=is_first))
+        stream = await self._open_stream(is_first=is_first)
         self._link = stream.link
         stream.suspects_silence = self._slow_dials is None and not self._is_in_crowd()
         within = CROWDED_FIRST_FRAME_WITHIN if self._is_in_crowd() else FIRST_FRAME_WITHIN
@@ -331,6 +335,8 @@ class Connection:
             return stream.failure("UNAVAILABLE", "another node leads")
         if first.welcome.node_id == self._leader_id:  # The connections had failed, not the node.
             self.standbys.drop(self._old_links.given_up - {stream.link})
+        if stream.is_parked:  # A new stream's headers name the term.
+            stream.link.term = first.welcome.term
         self._old_links = OldLinks()
         self._call, self._term, self._leader_id = None, first.welcome.term, first.welcome.node_id
         self.standbys.make_room(stream.link)

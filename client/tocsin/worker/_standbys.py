@@ -1,5 +1,6 @@
 """Keeps a silent stream to each voter of one shard, on which a new leader can call the worker.
 
+The worker answers a call on that stream, unless the node is older than 0.9.0.
 Standbys only make a return faster. Whatever goes wrong here, the session still dials in its turn.
 """
 
@@ -9,10 +10,10 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Collection, Mapping
-from contextlib import aclosing, suppress
+from contextlib import suppress
 
 from tocsin import _convert
-from tocsin._transport.channel import Pool, StreamBroken, read_standby
+from tocsin._transport.channel import Pool, SessionStream, StandbyStream, StreamBroken, open_session
 from tocsin._transport.link import OWN_LAG, Link
 from tocsin._transport.stubs import PROXY_PING_MS, RARE_PING_MS
 from tocsin.v1 import worker_pb2
@@ -41,6 +42,7 @@ class Standbys:
         self._pool, self._identity, self._on_call = pool, identity, on_call
         self.nodes: dict[Link, str] = {}  # the node at the end of each accepted standby
         self._tasks: dict[Link, asyncio.Task[None]] = {}
+        self._streams: dict[Link, StandbyStream] = {}  # that those tasks read
         self._opening: asyncio.Task[None] | None = None
         self._voters: Mapping[str, str] = {}
         self._new_voters: set[str] = set()  # listed since the last round of dials
@@ -61,6 +63,17 @@ class Standbys:
             return None
         return next((link for link, node in self.nodes.items() if node == leader), None)
 
+    def open_session(self, node: str, *, has_called: bool) -> SessionStream:
+        """Uses the standby on the node's connection, or else opens a new stream.
+
+        A standby is never relayed to the leader, so it is of no use on a follower that must relay.
+        """
+        link = self._pool.link_to(node)
+        is_direct = link.address in self._direct and not self._pool.needs_relay(node)
+        if link in self.nodes and (has_called or is_direct):
+            return self._streams[link].open_session(self._pool) or open_session(self._pool, node)
+        return open_session(self._pool, node)
+
     def follow(self, plan: worker_pb2.StandbyPlan, session: Link, leader: str) -> None:
         """Opens the standbys that are missing, after the plan's delay. An empty plan closes all."""
         if (voters := dict(sorted(plan.voters.items()))) != self._voters:
@@ -74,9 +87,10 @@ class Standbys:
             self._planned_max = plan.proxy_connections
             self._backoff = 0.0
             self.make_room(session)
+        if (own := self._streams.get(session)) is not None:
+            own.close_after_session(is_closing=not voters)
         if not voters:
-            for task in self._tasks.values():
-                task.cancel()
+            self.drop([link for link, stream in self._streams.items() if not stream.has_session])
         elif (self._missing() or session not in self._tasks) and self._opening is None:
             delay = _convert.seconds(plan.delay) + self._backoff
             self._opening = asyncio.create_task(self._open_missing(session, leader, delay))
@@ -199,11 +213,12 @@ class Standbys:
     async def _open(self, link: Link, wanted: Collection[str]) -> bool:
         """Returns whether one of the `wanted` nodes, or else any node, has accepted a standby."""
         answered = asyncio.Event()
+        self._streams[link] = StandbyStream(self._pool, link)
         self._tasks[link] = asyncio.create_task(self._hold(link, wanted, answered))
         link.calls += 1
 
         def ended(task: asyncio.Task[None]) -> None:
-            del self._tasks[link]
+            del self._tasks[link], self._streams[link]
             self.nodes.pop(link, None)
             self._pool.release(link)
             answered.set()
@@ -217,16 +232,19 @@ class Standbys:
 
     async def _hold(self, link: Link, wanted: Collection[str], answered: asyncio.Event) -> None:
         request = worker_pb2.StandbyRequest(hello=self._identity.hello((), "", 0), node_ids=wanted)
-        frames, loop = read_standby(self._pool, link, request), asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
         began = loop.time()
+
+        def take(response: worker_pb2.StandbyResponse) -> None:
+            patience.reschedule(None)
+            self.nodes[link] = response.node_id
+            answered.set()
+            if response.call_term:
+                self._on_call(link, response.call_term)
+
         try:
-            async with aclosing(frames), asyncio.timeout(ACCEPT_WITHIN) as patience:
-                async for frame in frames:
-                    patience.reschedule(None)
-                    self.nodes[link] = frame.node_id
-                    answered.set()
-                    if frame.call_term:
-                        self._on_call(link, frame.call_term)
+            async with asyncio.timeout(ACCEPT_WITHIN) as patience:
+                await self._streams[link].run(request, take)
         except (StreamBroken, TimeoutError) as error:
             log.debug("no standby at %s: %r", link.address, error)
             if PROXY_PING_MS < 1_000 * (loop.time() - began) < RARE_PING_MS + PROXY_PING_MS:

@@ -24,7 +24,7 @@ REPEAT_MAX = 86_400.0
 async def watch(pool: Pool, has_connected: Callable[[], bool]) -> None:
     """Asks the cluster before each warning, as the token may have been replaced or extended."""
     pause = FIRST_AFTER
-    while pool.has_token():
+    while pool.token():
         await asyncio.sleep(pause)
         if has_connected():
             pause = await _check(pool)

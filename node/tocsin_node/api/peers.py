@@ -69,16 +69,17 @@ class GrpcPeers:
         shift = record.port_offset - self._config.port_offset
         return {member: shift_port(address, shift) for member, address in own.items()}
 
-    async def connect(self, shard: int, timeout_s: float = CALL_TIMEOUT_S) -> grpc.aio.Channel:
+    async def connect(self, shard: int, timeout_s: float, method: Method) -> grpc.aio.Channel:
+        excluded, problem = self._excluded(shard, method)
         self.links.forget(shard)  # a stream is not watched, so check now
         prefer_own_s = min(STREAM_PREFER_OWN_S, timeout_s / 2)
         try:
             async with asyncio.timeout(timeout_s):
-                chosen = await self.links.choose(shard, set(), prefer_own_s=prefer_own_s)
+                chosen = await self.links.choose(shard, excluded, prefer_own_s=prefer_own_s)
         except TimeoutError:
             chosen = None
         if chosen is None:
-            raise _unavailable(shard, "none of its processes answers")
+            raise _unavailable(shard, problem)
         return self._forwarder.channel(chosen[1])
 
     async def forward(

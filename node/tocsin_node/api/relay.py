@@ -28,7 +28,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import SharedSlice
 from tocsin_node.runtime.tasks import cancel_and_wait, spawn
 from tocsin_node.service.context import CallContext
-from tocsin_node.service.methods import Method, Route
+from tocsin_node.service.methods import Method, Route, Scope
 from tocsin_node.service.node_limit import NodeLimit, holder
 from tocsin_node.service.routing import ConnectionLost, LeaderStatus, LeaderUnreachable, Router
 from tocsin_node.service.terms import TermWatch
@@ -81,7 +81,7 @@ class Relay:
             self._shards is not None
             and (shard := self._shards.elsewhere(method, context)) is not None
         ):
-            with self._limit.hold(holder(context.caller)):
+            with self._place(method, context):
                 await _to_shard(self._shards, shard, method, frames, write=write, context=context)
             return True
         if not context.relay or context.forwarded or method.route is not Route.LEADER_STREAM:
@@ -92,6 +92,14 @@ class Relay:
         with self._limit.hold(holder(context.caller)):
             await self._to_leader(leader, method, frames, write, context)
         return True
+
+    def _place(
+        self, method: Method, context: CallContext
+    ) -> contextlib.AbstractContextManager[None]:
+        """A standby needs none, because it counts against the limits of the process it reaches."""
+        if method.scope is Scope.PROCESS:
+            return contextlib.nullcontext()
+        return self._limit.hold(holder(context.caller))
 
     async def _to_leader(
         self,
@@ -160,7 +168,8 @@ async def _to_shard(
 ) -> None:
     metadata = (*caller_metadata(context, context.shard), (RELAY_KEY, "1"))
     async with shards.until_closed():
-        channel = await shards.peers.connect(shard, min(CONNECT_TIMEOUT_S, context.timeout_s()))
+        timeout_s = min(CONNECT_TIMEOUT_S, context.timeout_s())
+        channel = await shards.peers.connect(shard, timeout_s, method)
         stub: Any = channel.stream_stream(method.path, bytes, bytes)
         try:
             await _copy(frames, stub(metadata=metadata), write)

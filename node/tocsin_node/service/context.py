@@ -38,6 +38,8 @@ class CallContext:
         authorization: the header that holds the caller's token. Never log it.
         peer: returns the caller's network address, without the port.
         caller, action: who is calling which method; set during authentication.
+        check_access: for a stream, raises RequestError if the token is no longer valid or its roles
+            have changed. Such a stream is ended anyway, but up to a second later.
         namespace: the namespace that the request names, if it names exactly one.
         accepted_ms: if the call repeats a request to cancel or retry runs by filter, the earliest
             cluster time at which any shard accepted that request; otherwise 0.
@@ -57,6 +59,7 @@ class CallContext:
     peer: Callable[[], str] = str
     caller: Caller = NOBODY
     action: str = ""
+    check_access: Callable[[], None] = lambda: None
     namespace: str = ""
     shard: int | None = None
     accepted_ms: int = 0

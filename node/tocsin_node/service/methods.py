@@ -234,6 +234,7 @@ _ROWS = (
     Method(
         "WorkerService/Standby", Effect.READ, Route.LOCAL, p.per_item(Role.WORKER), Scope.PROCESS
     ),
+    Method("WorkerService/Park", Effect.WRITE, Route.LOCAL, p.per_item(Role.WORKER), Scope.PROCESS),
     Method("WorkerService/ListWorkers", Effect.READ, Route.LEADER, _QUEUE_READER, Scope.SPANS),
     Method("WorkerService/ListHosts", Effect.READ, Route.LEADER, _QUEUE_READER, Scope.SPANS),
     Method("WorkerService/RemoveHost", Effect.WRITE, Route.LEADER, p.ADMIN, Scope.SPANS),

@@ -108,5 +108,5 @@ class Peers(Protocol):
     ) -> AsyncGenerator[bytes, None]:
         """As `forward`, for a server stream."""
 
-    async def connect(self, shard: int, timeout_s: float = CALL_TIMEOUT_S) -> Any:
-        """A gRPC channel to a process of the shard that answers."""
+    async def connect(self, shard: int, timeout_s: float, method: Method) -> Any:
+        """A gRPC channel to a process of the shard that answers, and may serve the method."""

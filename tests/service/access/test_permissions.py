@@ -30,7 +30,7 @@ ALLOWED = {
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
             DeleteCalendar""",
         ("owner:red",): "ApplyAccess ListAccess RevokeToken",
-        ("worker:red",): "Session Standby AdvanceFence AppendLogs",
+        ("worker:red",): "Session Standby Park AdvanceFence AppendLogs",
         ROLES[:5]: "GetFence",
         ROLES[1:5]: "LocateLog",
         ROLES[:6]: "ListWorkers ListHosts ListQueues GetQueue ListDemand",
@@ -84,7 +84,7 @@ async def test_invalid_tokens_are_rejected_everywhere(teams_on_three, monkeypatc
 
 async def test_each_role_may_call_exactly_its_methods(teams_on_three):
     teams = teams_on_three
-    first_frames = {"Session": {"credit": {}}, "StreamTriggers": {"seq": 1}}
+    first_frames = {"Session": {"credit": {}}, "Park": {"leave": {}}, "StreamTriggers": {"seq": 1}}
     for node in (teams.leader, (await teams.cluster.followers())[0]):
         for role in ROLES:
             user = await teams.user(*role.split(), node=node)

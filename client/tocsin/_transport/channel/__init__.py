@@ -3,6 +3,7 @@
 from tocsin._transport.channel._endpoints import Nodes, resolve
 from tocsin._transport.channel._pool import Caller, Pool
 from tocsin._transport.channel._router import BaseRouter, Router
+from tocsin._transport.channel._standby import StandbyStream
 from tocsin._transport.channel._status import StreamBroken
 from tocsin._transport.channel._stream import (
     SessionStream,
@@ -10,7 +11,6 @@ from tocsin._transport.channel._stream import (
     append_logs,
     open_session,
     open_triggers,
-    read_standby,
 )
 from tocsin._transport.stubs import Stubs, open_channel, quiet_poller
 
@@ -21,6 +21,7 @@ __all__ = [
     "Pool",
     "Router",
     "SessionStream",
+    "StandbyStream",
     "StreamBroken",
     "Stubs",
     "TriggerStream",
@@ -29,6 +30,5 @@ __all__ = [
     "open_session",
     "open_triggers",
     "quiet_poller",
-    "read_standby",
     "resolve",
 ]

@@ -210,8 +210,8 @@ class Pool:
     def is_unused(self) -> bool:
         return not self._links
 
-    def has_token(self) -> bool:
-        return bool(self._caller.token())
+    def token(self) -> str:
+        return self._caller.token()
 
     def members(self) -> dict[str, str]:
         return {node: address for node, address in self.nodes.items() if node not in self._removed}
@@ -384,6 +384,14 @@ class Pool:
 
     def reaches_leader(self) -> bool:
         return self.leader is not None and self.reaches(self.leader)
+
+    def needs_relay(self, node: str) -> bool:
+        """Whether a stream to a node must be relayed, because a redirect would lead nowhere."""
+        return self.leader not in (None, node) and not self.reaches_leader()
+
+    def link_to(self, node: str) -> Link:
+        """The connection that the next call to a node uses."""
+        return self._link(node)
 
     def learn(self, leader_id: str, address: str = "", informant: str | None = None) -> str | None:
         """Records the leader that a node reported. Returns its key in `nodes`, or None if unknown.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import grpc
@@ -30,19 +30,25 @@ _Resp = TypeVar("_Resp")
 
 
 class Stream(Generic[_Req, _Resp]):
-    """One bidirectional stream to one node."""
+    """One bidirectional stream to one node.
 
-    def __init__(self, pool: Pool, node: str, method: Callable[[Stubs], Any]) -> None:
+    Args:
+        is_parked: `method` returns a session of a standby, whose headers were exchanged long ago.
+    """
+
+    def __init__(
+        self, pool: Pool, node: str, method: Callable[[Stubs], Any], *, is_parked: bool = False
+    ) -> None:
         self.node = node
+        self.is_parked = is_parked
         self.suspects_silence = True  # if False, only `suspect` starts a search for another leader
-        # A follower redirects the stream unless it is asked to relay it.
-        self._relayed = pool.leader not in (None, node) and not pool.reaches_leader()
+        self._relayed = not is_parked and pool.needs_relay(node)
         self._pool = pool
         self.link = pool._link(node)
         relay = ((_RELAY, "1"),) if self._relayed else ()
         self._call = method(self.link.stubs)(metadata=(*pool._call_metadata(), *relay))
         self.link.calls += 1
-        self._answered = False
+        self._answered = is_parked
         self._schemas, self._schema = pool._caller.schemas, self.link.confirmed.schema
 
     async def confirm_schema(self) -> Failure | None:
@@ -97,7 +103,8 @@ class Stream(Generic[_Req, _Resp]):
             with contextlib.suppress(StreamBroken):
                 await self.write(frame)
 
-        if self._pool._caller.dial is not None:  # not on the network
+        # A standby's own task is already reading, and a call that is not on the network needs none.
+        if self.is_parked or self._pool._caller.dial is not None:
             await write()
             return await self.read()
         # The read must begin first. After a failed write, gRPC refuses to read or cancel the call,
@@ -156,38 +163,18 @@ def open_session(pool: Pool, node: str) -> SessionStream:
     return SessionStream(pool, node, lambda stubs: stubs.workers.Session)
 
 
-async def read_standby(
-    pool: Pool, link: Link, request: worker_pb2.StandbyRequest
-) -> AsyncGenerator[worker_pb2.StandbyResponse, None]:
-    """Reads a standby to its end, however long it is silent. Raises StreamBroken."""
-    call = link.stubs.workers.Standby(request, metadata=_of_session(pool))
-    try:
-        while (frame := await call.read()) is not grpc.aio.EOF:
-            yield cast("worker_pb2.StandbyResponse", frame)
-    except grpc.aio.AioRpcError as error:
-        failure = Failure(
-            node=link.node,
-            address=link.address,
-            code=error.code().name,
-            message=error.details() or "",
-        )
-        raise StreamBroken(failure) from None
-    finally:
-        call.cancel()
-
-
 async def append_logs(
     pool: Pool, link: Link, request: log_pb2.AppendLogsRequest, within: float
 ) -> list[bool]:
     """Returns which chunks were stored. A failure returns none, and does not affect the pool."""
     append = log_pb2_grpc.LogServiceStub(link.stubs.channel).AppendLogs
     try:
-        return list((await append(request, timeout=within, metadata=_of_session(pool))).stored)
+        return list((await append(request, timeout=within, metadata=session_metadata(pool))).stored)
     except (grpc.aio.AioRpcError, grpc.aio.UsageError):
         return []
 
 
-def _of_session(pool: Pool) -> Metadata:
+def session_metadata(pool: Pool) -> Metadata:
     """For a call that, like a session, belongs to the home shard unless the pool names another."""
     home = ((SHARD, "0"),) if pool._shard is None and pool.port_shard else ()
     return (*pool._metadata(), *home)

@@ -7,7 +7,6 @@ the worker, whose real session then replaces it.
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator, Sequence
@@ -40,8 +39,13 @@ class Standby:
     def __init__(self, standbys: Standbys, principal: str) -> None:
         self.principal = principal
         self.call_term = 0
-        self.changed = asyncio.Event()  # the worker is called, or the standby is removed
+        # Runs when the worker is called, and when the standby is removed.
+        self.on_change: Callable[[Standby], None] | None = None
         self._standbys = standbys
+
+    def changed(self) -> None:
+        if self.on_change is not None:
+            self.on_change(self)
 
     def prompt(self) -> None:
         self._standbys.need(self)
@@ -115,7 +119,7 @@ class Standbys(LeaderLoop):
         if self.get(standby.worker.instance_id) is standby:
             del self._all[standby.worker.instance_id]
             self.detach(standby)
-            standby.changed.set()
+            standby.changed()
 
     def keep_only(self, count: int) -> None:
         for standby in list(itertools.islice(self._all.values(), count, None)):
@@ -215,7 +219,7 @@ class Standbys(LeaderLoop):
         del self._uncalled[standby]
         self._window.begin(standby, now_ms)
         self._called[standby], standby.call_term = now_ms, self._replica.engine.term
-        standby.changed.set()
+        standby.changed()
 
     def _give_up(self) -> Iterator[None]:
         """Treats a worker that does not answer as absent, like one that ignores a prompt."""

@@ -15,6 +15,7 @@ import math
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from typing import Protocol
 
@@ -207,6 +208,7 @@ class Guard:
             message = f"{key[0]} has reached its limit of {most} {context.action} streams"
             raise RequestError("OVERLOADED", message)
         self._stream_counts[key] += 1
+        context.check_access = partial(self._check_access, context.authorization, context.caller)
         interrupt = asyncio.timeout(None)
         try:
             async with interrupt:
@@ -215,12 +217,15 @@ class Guard:
         except TimeoutError:
             if not interrupt.expired():
                 raise
-            message = "the stream's token or roles changed, or cannot be confirmed; reconnect"
-            raise RequestError("ACCESS_CHANGED", message) from None
+            raise _access_changed() from None
         finally:
             self._stream_counts[key] -= 1
             if not self._stream_counts[key]:
                 del self._stream_counts[key]
+
+    def _check_access(self, authorization: str, caller: Caller) -> None:
+        if self._valid_until_ms(authorization, caller) is None:
+            raise _access_changed()
 
     def note_error(self, method: Method, error: RequestError, context: CallContext) -> None:
         """Logs denials, at a bounded rate."""
@@ -366,3 +371,8 @@ class Guard:
         token = access.sign_ins.sessions.get(token_id) or access.tokens.get(token_id)
         until_ms = self._tick_time_ms + RECHECK_MS
         return min(token.expire_time_ms or until_ms, until_ms) if token else until_ms
+
+
+def _access_changed() -> RequestError:
+    message = "the stream's token or roles changed, or cannot be confirmed; reconnect"
+    return RequestError("ACCESS_CHANGED", message)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import random
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable, Iterator
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError, refuse_field
@@ -44,6 +46,22 @@ class StandbyStreams:
     async def serve(
         self, request: worker_pb2.StandbyRequest, context: CallContext
     ) -> AsyncGenerator[worker_pb2.StandbyResponse, None]:
+        """Serves a Standby stream, which cannot carry a session. See `_parked.py` for Park."""
+        if (standby := self.admit(request, context)) is None:
+            return
+        changed = asyncio.Event()
+        with self.hold(standby, context, lambda _: changed.set()):
+            while self.is_held(standby):
+                changed.clear()
+                yield self.response(standby)
+                await changed.wait()
+
+    def admit(self, request: worker_pb2.StandbyRequest, context: CallContext) -> Standby | None:
+        """Returns the standby to `hold`, or None if the worker wants one on another node.
+
+        Raises:
+            RequestError: the request is invalid, or this node has no room.
+        """
         replica, standbys, caller = self._replica, self._standbys, context.caller
         standby = Standby(standbys, caller.name)
         standby.worker = session_of(
@@ -52,25 +70,37 @@ class StandbyStreams:
         if len(request.node_ids) > NODE_IDS_MAX:
             raise refuse_field("node_ids", len(request.node_ids), f"at most {NODE_IDS_MAX} names")
         if request.node_ids and replica.engine.node_id not in request.node_ids:
-            return
-        team, instance_id = holder(caller), standby.worker.instance_id
+            return None
+        team = holder(caller)
         quota = capacity.quota(replica.state, shares.WORKER_SESSIONS, team)
         if len(standbys) >= self._files_max or self._limit.refusal(team, 1, quota):
             raise RequestError("OVERLOADED", "this node has no room for another standby")
-        if not (context.forwarded or self._dispatcher.sessions.get(instance_id)):
+        if not (context.forwarded or self._dispatcher.sessions.get(standby.worker.instance_id)):
             self._admission.on_connected()
+        return standby
+
+    @contextlib.contextmanager
+    def hold(
+        self, standby: Standby, context: CallContext, on_change: Callable[[Standby], None]
+    ) -> Iterator[None]:
+        """Keeps a standby until the `with` ends, unless it is replaced or must make room."""
+        team = holder(context.caller)
         self._limit.held.add(team, 1)
+        standby.on_change = on_change
         try:
-            standbys.add(standby)
-            while standbys.get(instance_id) is standby:
-                standby.changed.clear()
-                yield worker_pb2.StandbyResponse(
-                    node_id=replica.engine.node_id, call_term=standby.call_term
-                )
-                await standby.changed.wait()
+            self._standbys.add(standby)
+            yield
         finally:
+            standby.on_change = None
             self._limit.held.add(team, -1)
-            standbys.remove(standby)
+            self._standbys.remove(standby)
+
+    def is_held(self, standby: Standby) -> bool:
+        return self._standbys.get(standby.worker.instance_id) is standby
+
+    def response(self, standby: Standby) -> worker_pb2.StandbyResponse:
+        node_id = self._replica.engine.node_id
+        return worker_pb2.StandbyResponse(node_id=node_id, call_term=standby.call_term)
 
     def put_plan(self, plan: worker_pb2.StandbyPlan, session: Session, interval_ms: int) -> None:
         """Heartbeats are already spread over their interval, so the delay adds only the rest."""

@@ -25,10 +25,11 @@ from tocsin_node.service.workers._hello import (
     check_name,
 )
 from tocsin_node.service.workers._merging import ReportMerger
+from tocsin_node.service.workers._parked import ParkedStream
 from tocsin_node.service.workers._standbys import StandbyStreams
 from tocsin_node.service.workers._timers import SessionTimers
 from tocsin_node.service.workers.admission import Admission
-from tocsin_node.service.workers.stream import SessionStream
+from tocsin_node.service.workers.stream import KeepReader, SessionStream
 
 # The retry delay suggested to a worker while no leader is known. It is short, because a leader is
 # usually known a moment later.
@@ -63,13 +64,26 @@ class WorkerService:
     async def Session(  # noqa: N802
         self, request_iterator: AsyncIterable[worker_pb2.SessionRequest], context: CallContext
     ) -> None:
+        await self.serve_session(request_iterator, context)
+
+    async def Park(  # noqa: N802
+        self, request_iterator: AsyncIterable[worker_pb2.ParkRequest], context: CallContext
+    ) -> None:
+        await ParkedStream(self, request_iterator, context).run()
+
+    async def serve_session(
+        self,
+        requests: AsyncIterable[worker_pb2.SessionRequest],
+        context: CallContext,
+        keep_reader: KeepReader = lambda _: False,
+    ) -> None:
         if not self.leads():
             await context.write(self.redirect())
             return
-        stream = SessionStream(self, request_iterator, context)
+        stream = SessionStream(self, requests, context)
         self.timers.add(stream)
         try:
-            await stream.run()
+            await stream.run(keep_reader)
         finally:
             stream.release()
             await self.timers.remove(stream)

@@ -1,0 +1,179 @@
+"""A worker's standby stream to one node, and the sessions that it carries.
+
+One task reads the stream from start to end, and passes each session its frames. A session thus
+never cancels a read, which would end the stream. Each side ends each session with one Leave.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+import grpc
+
+from tocsin._transport.channel._pool import Pool
+from tocsin._transport.channel._status import StreamBroken
+from tocsin._transport.channel._stream import SessionStream, session_metadata
+from tocsin._transport.link import Link
+from tocsin._transport.retry import Failure
+from tocsin.v1 import worker_pb2
+
+# How a node before 0.9.0 refuses Park. gRPC reports the second if that overtakes the first write.
+_NO_PARK = grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.INTERNAL
+_WRITE_ERRORS = grpc.aio.BaseError, asyncio.InvalidStateError
+
+OnResponse = Callable[[worker_pb2.StandbyResponse], None]
+
+
+class StandbyStream:
+    """A Park stream, or a Standby stream if the node is too old for that."""
+
+    def __init__(self, pool: Pool, link: Link) -> None:
+        self._link = link
+        self._metadata = session_metadata(pool)
+        self._token = pool.token()
+        self._parked: Any = None  # the Park call, once the node has accepted it
+        self._session: _SessionCall | None = None  # until the node's Leave
+        self._sending: asyncio.Task[None] | None = None  # the first frame, or a Leave
+        self._reading: asyncio.Task[Any] | None = None
+        self._is_closing = False
+
+    async def run(self, request: worker_pb2.StandbyRequest, on_response: OnResponse) -> None:
+        """Reads the stream to its end, however long it is silent. Raises StreamBroken."""
+        try:
+            if not await self._park(request, on_response):
+                await self._stand_by(request, on_response)
+        except grpc.aio.AioRpcError as error:
+            failure = Failure(
+                node=self._link.node,
+                address=self._link.address,
+                code=error.code().name,
+                message=error.details() or "",
+            )
+            raise StreamBroken(failure) from None
+
+    @property
+    def has_session(self) -> bool:
+        return self._session is not None and self._session.is_open
+
+    def open_session(self, pool: Pool) -> SessionStream | None:
+        """Returns a session on this stream, or None if the worker must open a new stream.
+
+        After a change of the credential file, only a new stream has the current token.
+        """
+        is_leaving = self._sending is not None and not self._sending.done()
+        if self._parked is None or self._session or is_leaving or pool.token() != self._token:
+            return None
+        call = self._session = _SessionCall(self._parked, self._leave)
+        return SessionStream(pool, self._link.node, lambda _: lambda metadata: call, is_parked=True)
+
+    def close_after_session(self, *, is_closing: bool) -> None:
+        self._is_closing = is_closing
+
+    async def _park(self, request: worker_pb2.StandbyRequest, on_response: OnResponse) -> bool:
+        """Returns False if the node does not know Park."""
+        call = self._link.stubs.workers.Park(metadata=self._metadata)
+        # The read must begin first; see `Stream.greet`.
+        self._send(call, worker_pb2.ParkRequest(standby=request))
+        self._reading = asyncio.current_task()
+        end: Any = grpc.aio.EOF
+        try:
+            while isinstance(frame := await call.read(), worker_pb2.ParkResponse):
+                self._parked = call
+                self._take(frame, on_response)
+        except grpc.aio.AioRpcError as error:
+            if self._parked is None and error.code() in _NO_PARK:
+                return False
+            end = error
+            raise
+        finally:
+            self._parked = None
+            call.cancel()
+            if self._session is not None:
+                self._session.put(end)
+            if self._sending is not None:
+                self._sending.cancel()
+            self._session = self._sending = self._reading = end = None
+        return True
+
+    def _take(self, frame: worker_pb2.ParkResponse, on_response: OnResponse) -> None:
+        kind = frame.WhichOneof("msg")
+        if kind == "standby":
+            on_response(frame.standby)
+        elif kind == "session" and self._session is not None:
+            self._session.put(frame.session)
+        elif kind == "leave" and self._session is not None:
+            self._session.put(grpc.aio.EOF)
+            self._session.has_node_left = True
+            if not self._session.is_open:
+                self._session = None
+
+    def _leave(self, session: _SessionCall, *, is_writing: bool) -> None:
+        """Parks the stream again. An unfinished write is about to be cancelled, which ends it."""
+        if self._reading is None:
+            return
+        if is_writing or self._is_closing:
+            self._reading.cancel()
+            return
+        self._send(self._parked, worker_pb2.ParkRequest(leave=worker_pb2.Leave()))
+        if session.has_node_left:
+            self._session = None
+
+    def _send(self, call: Any, frame: worker_pb2.ParkRequest) -> None:
+        async def send() -> None:
+            with contextlib.suppress(*_WRITE_ERRORS):  # The reading side reports why.
+                await call.write(frame)
+
+        self._sending = asyncio.create_task(send())
+
+    async def _stand_by(self, request: worker_pb2.StandbyRequest, on_response: OnResponse) -> None:
+        call = self._link.stubs.workers.Standby(request, metadata=self._metadata)
+        try:
+            while isinstance(frame := await call.read(), worker_pb2.StandbyResponse):
+                on_response(frame)
+        finally:
+            call.cancel()
+
+
+class _SessionCall:
+    """One session of a Park stream, with the methods of a gRPC call of its own."""
+
+    def __init__(self, parked: Any, on_leave: Callable[..., None]) -> None:
+        self.is_open = True  # until this side leaves
+        self.has_node_left = False
+        self._parked = parked
+        self._on_leave = on_leave
+        self._is_writing = False
+        self._frames: deque[Any] = deque()  # the last may be EOF or an error, and then stays
+        self._arrived = asyncio.Event()
+
+    def put(self, frame: Any) -> None:
+        self._frames.append(frame)
+        self._arrived.set()
+
+    async def read(self) -> Any:
+        while not self._frames:
+            self._arrived.clear()
+            await self._arrived.wait()
+        first = self._frames[0]
+        if isinstance(first, grpc.aio.AioRpcError):
+            raise first
+        return first if first is grpc.aio.EOF else self._frames.popleft()
+
+    async def write(self, frame: worker_pb2.SessionRequest) -> None:
+        if not self.is_open:
+            raise asyncio.InvalidStateError("the session has ended")
+        self._is_writing = True
+        await self._parked.write(worker_pb2.ParkRequest(session=frame))
+        self._is_writing = False
+
+    async def done_writing(self) -> None:
+        self.cancel()
+
+    def cancel(self) -> None:
+        if self.is_open:
+            self.is_open, self._parked = False, None
+            self._on_leave(self, is_writing=self._is_writing)
