@@ -61,6 +61,17 @@ async def test_a_worker_without_runs_is_called_in_spare_time(teams, dispatcher):
     assert (await stream.read()).call_term
 
 
+async def test_a_deposed_leader_does_not_call_in_its_successors_term(teams, dispatcher):
+    """Its loops stop a moment after it learns that term. Such a call would draw the worker away."""
+    stream = await stand_by(teams.root)
+    engine = teams.server.group.engine
+    term = engine.term
+    (standby,) = dispatcher.standbys.resting
+    with mock.patch.object(type(engine), "term", term + 1):
+        dispatcher.standbys._call(standby, 0)
+    assert (await stream.read()).call_term == term
+
+
 async def test_lease_holders_are_called_first_and_then_each_queue_in_turn(
     teams, dispatcher, monkeypatch
 ):

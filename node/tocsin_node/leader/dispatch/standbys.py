@@ -94,10 +94,15 @@ class Standbys(LeaderLoop):
         self._needed_by_queues = Counter[tuple[str, ...]]()
         self._order = itertools.count()
         self._spare_ms = 0
+        self._term = 0  # in which this node leads; a deposed leader's engine has the next one
         self._window: Window[Standby] = Window(CALLS_MAX, round_trips=CALL_ROUND_TRIPS)
         self._due_soon: deque[str] = deque()  # instance ids, to call after the needed workers
         self._paces = paces
         paces.on_scan = self._take_due_times
+
+    def start(self, term: int) -> None:
+        self._term = term
+        super().start(term)
 
     def __len__(self) -> int:
         return len(self._all)
@@ -218,7 +223,7 @@ class Standbys(LeaderLoop):
     def _call(self, standby: Standby, now_ms: int) -> None:
         del self._uncalled[standby]
         self._window.begin(standby, now_ms)
-        self._called[standby], standby.call_term = now_ms, self._replica.engine.term
+        self._called[standby], standby.call_term = now_ms, self._term
         standby.changed()
 
     def _give_up(self) -> Iterator[None]:
