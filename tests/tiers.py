@@ -40,6 +40,7 @@ SLOW_PATHS = (
     "api/test_failover.py",
     "api/test_standbys.py",
     "api/test_overload.py",
+    "api/test_parked_sessions.py",
     "api/test_server.py",
     "apps/test_django_mistakes.py",
     "cli/test_dev.py",
