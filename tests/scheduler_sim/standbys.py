@@ -51,6 +51,12 @@ def held_by(node):
     return {each.worker.worker_id for each in node.group.dispatcher.standbys._all.values()}
 
 
+def working_on_standbys(node):
+    """The ids of the workers whose sessions with a node are on their standbys."""
+    sessions = (each for each in node.group.dispatcher.sessions if not each.is_away)
+    return {each.worker_id for each in sessions if each.stream._context.action == "Park"}
+
+
 class Process(workers.WorkerProcess):
     def __init__(self, sim, queues):
         super().__init__(sim, queues, token=sim.token.secret)
@@ -261,14 +267,17 @@ class Simulation(simulation.Simulation):
         return worker.id in held_by(node) and not is_broken
 
     def coverage_gaps(self):
-        """Each voter must hold a standby of just those live workers that its shard can use."""
+        """Each voter must hold a standby of just those live workers that its shard can use.
+
+        A standby that is no longer wanted stays for as long as it carries a session.
+        """
         used = self.history.state.links.queue_jobs.keys()
         everyone = *self.workers, *self.probes.values()
         wanted = {each.id for each in everyone if not self.shard or used & {*each.queues}}
         return [
             f"{node.id} holds standbys of {sorted(held_by(node))}, not {sorted(wanted)}"
             for node in map(self.cluster.nodes.get, self.cluster.log.node_ids)
-            if held_by(node) != wanted
+            if held_by(node) != wanted | working_on_standbys(node)
         ]
 
     def behaviour_for(self, context):

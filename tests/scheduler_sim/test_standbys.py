@@ -6,7 +6,7 @@ import pytest
 
 from tests.scheduler_sim import faults, standbys
 from tests.scheduler_sim.simulation import Violation
-from tests.scheduler_sim.standbys import PROBES, SHARED, Process, held_by, play
+from tests.scheduler_sim.standbys import PROBES, SHARED, Process, held_by, play, working_on_standbys
 from tocsin_node.leader.dispatch import paces
 from tocsin_node.leader.dispatch.standbys import Standbys
 
@@ -84,15 +84,9 @@ def test_a_failover_opens_no_stream_for_a_session(fault, kind):
         sim.run_for(3)
         served = served_after(sim, fault)
         assert served.keys() == {*PROBES}
-        for worker in served.values():
-            assert is_on_a_standby(sim, worker)
+        assert {each.id for each in served.values()} <= working_on_standbys(sim.cluster.leader)
 
     run(script, kind)
-
-
-def is_on_a_standby(sim, worker):
-    dispatcher = sim.cluster.leader.group.dispatcher
-    return dispatcher.sessions.get(worker.instance_id).stream._context.action == "Park"
 
 
 def test_dead_standbys_get_no_run_and_are_then_absent(monkeypatch):

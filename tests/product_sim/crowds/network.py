@@ -70,9 +70,11 @@ class _Channel(network._Channel):
         return connection
 
     def stream_stream(self, method, request_serializer=None, response_deserializer=None, **_):
+        sim, worker = self._endpoint.sim, self._endpoint.worker
+        if method.endswith("/Park"):
+            return self._park(method, request_serializer, response_deserializer)
         if not method.endswith("/Session"):
             return super().stream_stream(method, request_serializer, response_deserializer)
-        sim, worker = self._endpoint.sim, self._endpoint.worker
 
         def send(frame):
             sim.check("sent", worker, frame)
@@ -80,8 +82,7 @@ class _Channel(network._Channel):
 
         def receive(data):
             frame = response_deserializer(data)
-            for each in frame.several.frames or [frame]:
-                sim.check("received", worker, each)
+            self._note_received(frame)
             return without_new_fields(frame) if worker.is_old else frame
 
         async def initial_metadata():
@@ -96,3 +97,24 @@ class _Channel(network._Channel):
 
         open_plain_call = super().stream_stream(method, send, receive)
         return open_call
+
+    def _park(self, method, serialize, deserialize):
+        sim, worker = self._endpoint.sim, self._endpoint.worker
+        if worker.is_old:
+            return network.unimplemented
+
+        def send(frame):
+            if frame.HasField("session"):
+                sim.check("sent", worker, frame.session)
+            return serialize(frame)
+
+        def receive(data):
+            if (frame := deserialize(data)).HasField("session"):
+                self._note_received(frame.session)
+            return frame
+
+        return super().stream_stream(method, send, receive)
+
+    def _note_received(self, frame):
+        for each in frame.several.frames or [frame]:
+            self._endpoint.sim.check("received", self._endpoint.worker, each)
