@@ -12,6 +12,7 @@ PARTS = ("broad", "essential", "rest")
 
 # Each entry is a folder, a file, or a test function with all its cases.
 FAULTS_ON_REAL_PROCESSES = (
+    "archive/test_postponed_faults.py",
     "cluster/test_disk.py",
     "cluster/test_drain.py",
     "cluster/test_failed_entry.py",

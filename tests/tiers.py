@@ -124,6 +124,7 @@ BROAD_FILES = (
     "apps/test_waiting_runs.py",
     "archive/test_archive_backlog.py",
     "archive/test_archive_damage.py",
+    "archive/test_postponed.py",
     "cli/test_command_mistakes.py",
     "cli/test_credentials_refresh.py",
     "cli/test_help_and_errors.py",

@@ -83,6 +83,7 @@ class RaftGroup:
             self._follow_voters()
             self.engine.members.listeners.append(self._follow_voters)
         self.archive = Archive(self.replica, node_id)
+        self.engine.before_snapshot = self.archive.before_snapshot
         self.leases = Leases(self.replica)
         self.dispatcher = Dispatcher(self.replica, self.leases)
         ticker = Ticker(

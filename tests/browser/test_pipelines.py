@@ -79,7 +79,9 @@ async def test_a_diamond_is_drawn_repaired_and_backfilled(served, page, inspect,
     await page.goto(f"{url}/jobs/data/ingest/backfill?from=2025-03-02T01:00&to=2025-03-02T03:00")
     await page.get_by_label("already ran").check()
     await page.get_by_label("downstream jobs").check()
-    await expect(page.locator("#downstream li")).to_contain_text(["3 runs", "1 run", "1 run", "1 run"])
+    await expect(page.locator("#downstream li")).to_contain_text(
+        ["3 runs", "1 run", "1 run", "1 run"]
+    )
     await inspect("pipeline-backfill")
     await click("Start backfill")
     await click("Confirm")

@@ -4,7 +4,8 @@ import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.archived import play_sharded
-from tocsin_node.archive import reading, writing
+from tocsin_node.archive import reading, spans, writing
+from tocsin_node.archive.postponed import Postponed
 from tocsin_node.archive.upkeep import Upkeep
 
 SEEDS = seeds(play_sharded, 30)
@@ -21,6 +22,20 @@ MUTATIONS = (
         Upkeep._is_missing,
         " and state.sharding.owns(namespace_of(name))",
         "",
+        noticed_by=SEEDS,
+    ),
+    Mutation(
+        "a span claims postponed runs",
+        spans.before,
+        "limit is None or",
+        "True or",
+        noticed_by=SEEDS,
+    ),
+    Mutation(
+        "an evicted run stays postponed",
+        Postponed._release,
+        "chain(state.changed_runs, state.altered)",
+        "state.altered",
         noticed_by=SEEDS,
     ),
 )

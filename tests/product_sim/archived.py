@@ -2,9 +2,13 @@
 
 The expected records come from the handlers, and from a witness that sees every write to the tables
 of jobs and runs. Neither uses the archive's feed.
+
+In two seeds of three, lowered bounds make a few runs a backlog, for which the archives wait.
 """
 
 import contextlib
+import random
+import sys
 from collections import Counter, defaultdict
 from dataclasses import replace
 from unittest import mock
@@ -16,7 +20,7 @@ from tests.product_sim.replicas import _Table
 from tests.product_sim.sharded import busy, cluster
 from tests.scheduler_sim.nodes import Node
 from tests.support.bounds import lowered
-from tocsin_node.archive import archive, feed, reading, removing, upkeep
+from tocsin_node.archive import archive, backlog, feed, postponed, reading, removing, upkeep
 from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import decode_job, decode_run
 from tocsin_node.config._sections import ArchiveConfig
@@ -72,6 +76,7 @@ class _Sharded(busy.Simulation):
 
     def recover(self):
         super().recover()
+        self.archives.end_backlogs()
         self.run_for(SETTLES_WITHIN)
         owners = {team: self.cluster.groups[n] for team, n in self.replicas.owners.items()}
         results = {(call.run, call.token): call.result for call in self.history.starts}
@@ -81,6 +86,7 @@ class _Sharded(busy.Simulation):
 class _Long(long.Simulation):
     def recover(self):
         self.cluster.send_snapshots()
+        self.archives.end_backlogs()
         self.run_for(SETTLES_WITHIN)
         owners = dict.fromkeys(site.TEAMS, self.cluster)
         self.archives.compare(owners, restores_ms=self.history.restores_ms)
@@ -93,6 +99,7 @@ class _Archives:
         sim.config = replace(sim.config, archive=settings)
         self.files = defaultdict(Database)  # by node; its shards and its lives share one
         self.counts = Counter()
+        self._unreadable = []  # postponed runs that memory lacked
         self._ends = defaultdict(dict)  # by name and creation index, then by end index
         self._versions = defaultdict(dict)  # by job, then by version
 
@@ -105,6 +112,7 @@ class _Archives:
             node.server._peers.certificates = cluster._CERTIFICATES
             node.server._peers.register(node.port)
             node.loop.call_soon(node.server.archives.start, self.files[node.id])
+            node.group.replica.subscribe(lambda _: self._check_postponed(node.group))
 
         def witness(table, name, record):
             report(table, name, record)
@@ -120,12 +128,44 @@ class _Archives:
             mock.patch.object(feed, "BATCH_BYTES", 1_000),
             mock.patch.object(reading, "BATCH_BYTES", 5_000),
             mock.patch.object(removing, "STEP_ROWS", 5),
+            self._with_backlogs(),
         ):
             try:
                 yield
             finally:
                 for file in self.files.values():
                     file.close()
+
+    @contextlib.contextmanager
+    def _with_backlogs(self):
+        rng = random.Random(self._sim.seed)
+        with (
+            mock.patch.multiple(
+                backlog,
+                LATE_MS=0,
+                LATE_RUNS_MIN=rng.choice((1, 3)) if self._sim.seed % 3 else sys.maxsize,
+                CALM_MS=rng.choice((300, 2_000)),
+            ),
+            mock.patch.multiple(
+                postponed,
+                WAIT_MS_MAX=rng.choice((1_000, 4_000, 60_000)),
+                WAIT_BYTES_MAX=rng.choice((10_000, 1_000_000)),
+                ROUND_BYTES=rng.choice((3_000, 1_000_000)),
+                SORTED_AT_ONCE=3,
+            ),
+        ):
+            yield
+
+    def end_backlogs(self):
+        backlog.LATE_RUNS_MIN = sys.maxsize
+
+    def _check_postponed(self, group):
+        """Readers rely on memory for the postponed runs."""
+        waiting, stored = group.archive._postponed, group.replica.state.runs
+        if waiting.is_in_memory:
+            for part in waiting.parts:
+                self.counts["postponed"] += len(part.runs)
+                self._unreadable += [n for n, run in part.runs.items() if stored.get(n) != run]
 
     def _stored(self, record):
         if isinstance(record, Job):
@@ -137,6 +177,7 @@ class _Archives:
                 ends[record.end_index] = record
 
     def compare(self, owners, *, results=None, restores_ms=(), allows_gaps=True):
+        assert not self._unreadable, f"seed {self._sim.seed}: {self._unreadable[0]} left memory"
         for team, group in owners.items():
             for node in group.nodes.values():
                 state, sql = node.group.replica.state, self.files[node.id].sql

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Container, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Iterator, Sequence
 
 import msgspec
 from msgspec.structs import replace
 
-from tocsin_node.archive import spans
+from tocsin_node.archive.entries import Entry, estimated_bytes
+from tocsin_node.archive.postponed import Postponed
 from tocsin_node.archive.records import BATCH_BYTES, Batch, Definition, RunGroup, Source, Span
 from tocsin_node.core import schemas
 from tocsin_node.core.access import Offboarding
@@ -24,30 +24,20 @@ from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import STEPS_PER_CHECK, TimeSlice
 
 BUFFER_BYTES = 128 * 1024**2  # a full buffer takes nothing until it is empty, which leaves one gap
-RECORD_BYTES = 400  # the estimate for an entry, run, attempt or job, without its users' data
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Entry(NamedTuple):
-    span: Span
-    source: Source
-    runs: Sequence[Run]
-    edits: Iterable[Edit]
-    marks: Mapping[str, Offboarding] = {}  # those of the records' namespaces at that time
-    size_bytes: int = 0
-    elapsed_ms: int = 0  # when it was buffered
-    earlier: Container[str] = ()  # the children whose parents are from before those marks
-
-
 class Feed:
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, postponed: Postponed) -> None:
         self.entries: deque[Entry] = deque()
         self.size_bytes = 0
         self.has_overflowed = False
         self.arrived = asyncio.Event()
         self.newest: Span | None = None  # of the last applied entry, even if that did not fit
         self._replica = replica
+        self._postponed = postponed
+        self._counted_bytes = 0  # against `BUFFER_BYTES`
 
     def on_changes(self, changes: Changes) -> None:
         state = changes.state
@@ -64,31 +54,46 @@ class Feed:
             start = 0, state.time_ms if state.jobs or state.restored else 0
         span = Span(shard, state.incarnation, start[0], state.index, start[1], state.time_ms)
         self.newest = span
-        self.has_overflowed |= self.size_bytes >= BUFFER_BYTES
-        if not self.has_overflowed:
-            self._append(span, *(((), ()) if changes.is_resync else (state.ended, state.edits)))
+        self.has_overflowed |= self._counted_bytes >= BUFFER_BYTES
+        if self.has_overflowed:
+            self._postponed.lose_track()
+        elif changes.is_resync:
+            self._postponed.lose_track()
+            self._append(self._entry(span, (), ()))
+        else:
+            for entry in self._postponed.divide(self._entry(span, state.ended, state.edits), state):
+                self._append(entry)
 
     def remove(self, count: int) -> None:
         """Forgets the oldest entries, which have been written."""
         for _ in range(count):
-            self.size_bytes -= self.entries.popleft().size_bytes
+            entry = self.entries.popleft()
+            self.size_bytes -= entry.size_bytes
+            if not entry.was_postponed:
+                self._counted_bytes -= entry.size_bytes
         if self.has_overflowed and not self.entries:
             self.has_overflowed = False
             self.mark_position()
 
     def mark_position(self) -> None:
         """Adds an empty span, which shows where a gap ends even if no further entry comes."""
-        if not self.entries and (newest := self.newest) is not None:
-            self._append(replace(newest, from_index=newest.to_index, from_ms=newest.to_ms), (), ())
+        if not self.has_overflowed and (newest := self.newest) is not None:
+            span = replace(newest, from_index=newest.to_index, from_ms=newest.to_ms)
+            self._append(self._entry(span, (), ()))
 
-    def _append(self, span: Span, runs: Sequence[Run], edits: Sequence[Edit]) -> None:
-        size = RECORD_BYTES + _runs_bytes(runs) + sum(map(_edit_bytes, edits))
+    def _entry(self, span: Span, runs: Sequence[Run], edits: Sequence[Edit]) -> Entry:
+        size = estimated_bytes(runs, edits)
         state, now_ms = self._replica.state, self._replica.clock.elapsed_ms()
         source, marks = source_of(state, span.shard), _marks(state, runs, edits)
         children = (run for run in runs if run.origin.child) if marks else ()
         earlier = {run.name for run in children if offboarding.is_earlier(state, run)}
-        self.entries.append(Entry(span, source, runs, edits, marks, size, now_ms, earlier))
-        self.size_bytes += size
+        return Entry(span, source, runs, edits, marks, size, now_ms, earlier)
+
+    def _append(self, entry: Entry) -> None:
+        self.entries.append(entry)
+        self.size_bytes += entry.size_bytes
+        if not entry.was_postponed:
+            self._counted_bytes += entry.size_bytes
         self.arrived.set()
 
 
@@ -103,27 +108,8 @@ def _marks(state: State, runs: Sequence[Run], edits: Sequence[Edit]) -> dict[str
     return {name: marks[name] for name in map(namespace_of, jobs) if name in marks}
 
 
-def _runs_bytes(runs: Sequence[Run]) -> int:
-    size, stage, origin = RECORD_BYTES * len(runs), None, None
-    for run in runs:
-        size += len(run.result)
-        if run.origin is not origin:
-            origin = run.origin
-            size += origin.input_bytes
-        if run.stage is not stage:
-            stage = run.stage
-            size += len(stage.checkpoint)
-            for attempt in stage.attempts:
-                size += RECORD_BYTES + len(attempt.details) + len(attempt.error_message)
-    return size
-
-
-def _edit_bytes(edit: Edit) -> int:
-    return sum(RECORD_BYTES + len(job.payload) for job in edit.jobs)
-
-
 async def batches(
-    entries: Sequence[Entry], time_slice: TimeSlice, scale: int = 1
+    entries: Sequence[Entry], spans: list[Span], time_slice: TimeSlice, scale: int
 ) -> AsyncIterator[Batch]:
     """Encodes the records in batches of `scale` times the usual size. The last has the spans."""
     batch, size = Batch(), 0
@@ -143,7 +129,7 @@ async def batches(
                 size += sum(map(len, records))
             if time_slice.expired():
                 await time_slice.pause()
-    batch.spans = spans.merged(entry.span for entry in entries)
+    batch.spans = spans
     yield batch
 
 

@@ -37,6 +37,15 @@ def lacking(span: Span, own: list[Span]) -> Iterator[Span]:
         yield rest
 
 
+def before(spans: Iterable[Span], limit: Span | None) -> Iterator[Span]:
+    """The spans, or their parts, that precede another. Without one, all of them."""
+    for span in spans:
+        if limit is None or span.to_index <= limit.from_index:
+            yield span
+        elif span.from_index <= limit.from_index:
+            yield replace(span, to_index=limit.from_index, to_ms=limit.from_ms)
+
+
 def previous_end_ms(span: Span, spans: list[Span]) -> int:
     """When the gap before one of the merged `spans` began; 0 for a shard's first span."""
     earlier = spans[: spans.index(span)]

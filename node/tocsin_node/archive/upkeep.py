@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from tocsin_node.archive import feed, removing, spans, writing
 from tocsin_node.archive.archive import Archive
 from tocsin_node.archive.database import KEPT, SWEPT, UNDECIDED
+from tocsin_node.archive.entries import Entry
 from tocsin_node.archive.records import Batch, Contents, Cursor, Damage, Page, Span, Unavailable
 from tocsin_node.core.access import Offboarding
 from tocsin_node.core.model import namespace_of
@@ -186,7 +187,7 @@ class Upkeep:
         time_slice, runs = TimeSlice(self._replica.clock), []
         async for part in time_slice.parts(list(state.runs.values()), RUNS_AT_ONCE):
             runs += [run for run in part if from_ms <= (run.stage.end_time_ms or -1) <= to_ms]
-        entries = [feed.Entry(replace(span, is_imported=True), source, (), ()) for span in new]
+        entries = [Entry(replace(span, is_imported=True), source, (), ()) for span in new]
         await time_slice.pause()
         jobs, marks = list(state.jobs.values()), dict(state.access.offboarded)
         entries[0] = entries[0]._replace(runs=runs, edits=[Edit(jobs)], marks=marks)

@@ -77,6 +77,8 @@ FAULTS_WINDOW_S = 300.0
 # The members' state hashes are remembered for this many of the latest snapshots.
 _COMPARED_KEPT = 4
 
+BeforeSnapshot = Callable[[], asyncio.Future[Any] | None]
+
 logger = logging.getLogger(__name__)
 
 
@@ -112,6 +114,7 @@ class Snapshots:
     Args:
         kept: the complete snapshots, newest first.
         run: runs a function in the snapshot thread.
+        before_snapshot: as `Engine.before_snapshot`.
     """
 
     def __init__(
@@ -131,6 +134,7 @@ class Snapshots:
         run: Callable[[Callable[[], Any]], asyncio.Future[Any]],
         on_fatal: Callable[[BaseException], None],
         on_progress: Callable[[], None],
+        before_snapshot: BeforeSnapshot = lambda: None,
     ) -> None:
         self._core = core
         self._id = node_id
@@ -148,6 +152,8 @@ class Snapshots:
         self._run = run
         self._on_fatal = on_fatal
         self._on_progress = on_progress
+        self._before_snapshot = before_snapshot
+        self._awaited: asyncio.Future[Any] | None = None  # by the snapshot that is being taken
         self._entries = 0
         self._bytes = 0
         self._bursts = Bursts()
@@ -205,7 +211,7 @@ class Snapshots:
     def _checkpoint(self, index: int, term: int) -> None:
         self._entries = self._bytes = 0
         self._bursts.reset()
-        if self._postponed is not None:
+        if self._postponed is not None and not self._is_held():
             self._write()  # The next snapshot is already due, so write the postponed one now.
         self._overdue = self._busy
         if self._busy:
@@ -219,6 +225,7 @@ class Snapshots:
     def _start(self, index: int, term: int) -> None:
         self._busy = True
         self._configuration = self._configurations.at(index)
+        self._awaited = self._before_snapshot()
         copied = self._capture()
         copied.add_done_callback(partial(self._guard, partial(self._copied, Base(index, term))))
 
@@ -245,7 +252,7 @@ class Snapshots:
         after a cluster restart, every node would spend time on a snapshot before any of them could
         serve.
         """
-        if self._postponed is not None and not self._is_behind():
+        if self._postponed is not None and not (self._is_behind() or self._is_held()):
             self._write()
         if self._bursts.has_ended(self._core.now()):
             self._after_burst()
@@ -265,8 +272,12 @@ class Snapshots:
 
     def _copied(self, base: Base, future: asyncio.Future[Captured]) -> None:
         self._postponed = (base, future.result())
-        if not self._is_behind():
+        if not (self._is_behind() or self._is_held()):
             self._write()
+
+    def _is_held(self) -> bool:
+        """Whether the snapshot still waits for `before_snapshot`. A replacement does not."""
+        return self._awaited is not None and not self._awaited.done() and not self._replacing
 
     def _is_behind(self) -> bool:
         return self._core.commit_index() - self._core.applied_index() > BEHIND_MAX

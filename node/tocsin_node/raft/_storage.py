@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from tocsin_node.raft._core import RaftCore
-from tocsin_node.raft._snapshots import Snapshots
+from tocsin_node.raft._snapshots import BeforeSnapshot, Snapshots
 from tocsin_node.raft.errors import JournalFailed, SnapshotDamaged, StartRefused
 from tocsin_node.raft.options import RaftOptions
 from tocsin_node.raft.storage.datadir import DataDir
@@ -100,6 +100,7 @@ class Storage:
         *,
         on_fatal: Callable[[BaseException], None],
         on_progress: Callable[[], None],
+        before_snapshot: BeforeSnapshot,
     ) -> Snapshots | None:
         """Creates the snapshot manager and registers its handlers; None if snapshots are off."""
         if self.hooks is None:
@@ -119,6 +120,7 @@ class Storage:
             run=self.run,
             on_fatal=on_fatal,
             on_progress=on_progress,
+            before_snapshot=before_snapshot,
         )
         core.handlers["snapshot_chunk"] = snapshots.handle_chunk
         core.handlers["snapshot_ack"] = snapshots.handle_ack

@@ -31,7 +31,7 @@ from tocsin_node.raft._network import Network
 from tocsin_node.raft._poller import LoopPoller
 from tocsin_node.raft._proposals import Proposal, Proposals
 from tocsin_node.raft._rollback import RollbackGuard
-from tocsin_node.raft._snapshots import Snapshots
+from tocsin_node.raft._snapshots import BeforeSnapshot, Snapshots
 from tocsin_node.raft._storage import Storage
 from tocsin_node.raft.configuration import MEMBERSHIP, Configuration
 from tocsin_node.raft.entries import ApplyFn, apply_commands, encode_entry
@@ -155,6 +155,9 @@ class Engine:
         self._fit = fit
         self._clock = clock
         self.count_standbys: Callable[[], int] = lambda: 0  # see `Fitness.standbys`
+        # Called when a snapshot begins. If it returns a future, the file is written after that is
+        # done, and until then a restart replays the entries. Set it before the engine starts.
+        self.before_snapshot: BeforeSnapshot = lambda: None
         self.started_s = 0.0  # by the event loop's clock
 
         self._syncer: Syncer | None = None
@@ -245,7 +248,12 @@ class Engine:
                 rejoining=self._folder.rejoining,
             )
             self._snapshots = storage.start_snapshots(
-                self._core, self._journal, kept, on_fatal=self._fail, on_progress=self._on_progress
+                self._core,
+                self._journal,
+                kept,
+                on_fatal=self._fail,
+                on_progress=self._on_progress,
+                before_snapshot=self.before_snapshot,
             )
             self._leader_transfer = LeaderTransfer(
                 self,

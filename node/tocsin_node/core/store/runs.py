@@ -195,6 +195,8 @@ def put_quietly(state: State, run: Run) -> None:
         state.failed_runs.put_retried(run)
     if run.name in state.changed_runs:
         state.changed_runs[run.name] = run
+    else:
+        state.altered.append(run.name)
 
 
 def _enter_extra(state: State, run: Run) -> None:

@@ -98,11 +98,11 @@ class State(FeatureState):
 
     # Without slots, CPython looks attributes up more slowly in an object with over 30 of them.
     __slots__ = (
-        "active", "base", "beginnings", "captures", "changed_jobs", "changed_runs", "due", "edits",
-        "ended", "feed", "fences", "finished", "has_edits", "incarnation", "index", "interner",
-        "jobs", "leases", "ledger", "loaded_templates", "pending", "requests", "run_indexes",
-        "runs", "runs_by_job", "schema", "term", "terms", "time_ms", "tombstones", "untriggered",
-        "versions", "waiting",
+        "active", "altered", "base", "beginnings", "captures", "changed_jobs", "changed_runs",
+        "due", "edits", "ended", "feed", "fences", "finished", "has_edits", "incarnation", "index",
+        "interner", "jobs", "leases", "ledger", "loaded_templates", "pending", "requests",
+        "run_indexes", "runs", "runs_by_job", "schema", "term", "terms", "time_ms", "tombstones",
+        "untriggered", "versions", "waiting",
     )  # fmt: skip
 
     def __init__(self, on_names: Callable[[Collection[str]], None] = lambda names: None) -> None:
@@ -148,6 +148,7 @@ class State(FeatureState):
         # even if it has also evicted or replaced them. A move adds nothing.
         self.ended: list[Run] = []
         self.edits: list[Edit] = []
+        self.altered: list[str] = []  # the runs that it changed without listing in `changed_runs`
         self.has_edits = False  # whether this entry changed a job other than by firing it
         # A cache that lets similar runs of the current log entry share one `Origin` and one initial
         # `RunProgress`. The key is the `Decision` for a scheduled run, or the payload for a
@@ -269,7 +270,7 @@ class State(FeatureState):
         self.time_ms = max(self.time_ms, stamp_ms)
         self.changed_runs, self.changed_jobs, self.changed_gates = {}, {}, {}
         self.changed_calendars, self.changed_wide, self.changed_zones = {}, {}, {}
-        self.ended, self.edits = [], []
+        self.ended, self.edits, self.altered = [], [], []
         self.run_drops_left = RUNS_DROPPED_MAX
         self.requests.begin_entry()
         self.families.ended.clear()

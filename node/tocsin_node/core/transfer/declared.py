@@ -123,6 +123,7 @@ FIELDS = {
     "alarms": LOCAL,
     "alerts": DERIVED,
     "alone_index": LOCAL,
+    "altered": LOCAL,
     "backup_time_ms": LOCAL,
     "clocks_start_time_ms": LOCAL,
     "base": LOCAL,

@@ -60,10 +60,10 @@ async def read(
     applied: Key = state.time_ms, state.index + 1, ""
     with archive.required():
         written = applied
-        if not await archive.flush() and (span := archive.unwritten):
+        if not await archive.flush(with_postponed=True) and (span := archive.unwritten):
             # The cursor must not pass the runs that are not written yet.
             written = span.from_ms, span.from_index + 1, ""
-            if written <= after:
+            if written <= after and not archive.is_catching_up:
                 raise RequestError("ARCHIVE_UNAVAILABLE", archive.reach.problem)
         coverage = await archive.coverage(parent.namespace or namespace_of(parent.job))
         sql = "SELECT end_ms FROM runs WHERE end_ms > ? ORDER BY end_ms LIMIT 1 OFFSET ?"

@@ -88,16 +88,28 @@ class Reading:
             return
         raise RequestError("ARCHIVE_UNAVAILABLE", self.reach.problem)
 
-    async def flush(self) -> bool:
-        """Waits briefly for the applied entries to be written. Returns whether they are."""
-        if not (is_written := await self._archive.flush(self._left_s() * 0.75)):
+    async def flush(self, *, with_postponed: bool = False) -> bool:
+        """Waits briefly for the applied entries to be written. Returns whether they are.
+
+        Args:
+            with_postponed: for an answer that does not add the runs in memory.
+        """
+        flush = self._archive.flush_all if with_postponed else self._archive.flush
+        if not (is_written := await flush(self._left_s() * 0.75)):
             behind = "the archive has not caught up with the newest changes"
+            if (span := self.unwritten) is not None:
+                behind += f", and is complete up to {_start_text(span.from_ms)}"
             self.reach.problem = _FAILING if self._archive.is_failing else behind
         return is_written
 
     @property
     def unwritten(self) -> Span | None:
         return self._archive.unwritten
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the archive is behind only because it has waited for a backlog."""
+        return self._archive.has_postponed_runs and not self._archive.is_failing
 
     def decode(self, decode: Callable[[bytes], _T], record: bytes, place: Damage) -> _T | None:
         """Returns None for a damaged record, and reports it to the caller and for repair."""

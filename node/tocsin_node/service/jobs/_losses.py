@@ -104,7 +104,7 @@ async def _add_archived(
     for _, losses in deleted:
         losses.ClearField(field)  # type: ignore[arg-type]
     with archive.optional():
-        await archive.flush()
+        await archive.flush(with_postponed=True)
         await archive.coverage(namespace)
         for name, losses in deleted:
             column, value = ("namespace", namespace) if name.endswith("/") else ("job", name)
