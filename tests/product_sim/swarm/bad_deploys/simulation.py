@@ -110,9 +110,7 @@ class Play(simulation.Simulation):
         self._trigger("stop")
         if plan.backfills:
             period = f"--from {at(-2):%FT%TZ} --to {at(-1):%FT%TZ}"
-            self.terminals[TEAM].run(
-                f"job backfill {JOB} {period} --again --yes --no-wait", codes=(0, 2)
-            )
+            self.terminals[TEAM].run(f"job backfill {JOB} {period} --again --yes")
         if plan.upgrades:
             self.complete(self._admin.finalize_upgrade())
         self.until(plan.back_hour)
