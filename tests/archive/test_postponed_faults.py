@@ -25,12 +25,14 @@ from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import Unavailable
 from tocsin_node.verify.scratch import Scratch
 
-WAITING_NODE = """
+NODE = """
 import runpy
-from tocsin_node.archive import backlog, postponed
+from tocsin_node.archive import archive, backlog, postponed
 
-backlog.LATE_MS, backlog.LATE_RUNS_MIN = 0, 1
-backlog.CALM_MS = postponed.WAIT_MS_MAX = 10**9
+archive.NICENESS = 0
+if {waits}:
+    backlog.LATE_MS, backlog.LATE_RUNS_MIN = 0, 1
+    backlog.CALM_MS = postponed.WAIT_MS_MAX = 10**9
 runpy.run_module("tocsin_node", run_name="__main__")
 """
 
@@ -56,10 +58,14 @@ async def test_killing_every_node_during_the_wait_leaves_no_gap(tmp_path):
         has_no_gap = rows_of(folder, "SELECT count(*) FROM spans") == [(1,)]
         return has_no_gap and archived_in(folder) == results
 
-    try:
+    def start(*, waits):
+        program = NODE.format(waits=waits)
         for node in nodes:
-            scratch.start(node, ["-c", WAITING_NODE, "--node", node, "-c", str(scratch.config)])
+            scratch.start(node, ["-c", program, "--node", node, "-c", str(scratch.config)])
         cluster.until_listening(*nodes)
+
+    try:
+        start(waits=True)
         async with working(str(scratch.config)) as (client, execute):
             before_snapshot = set(await execute(3))
             for number in range(25):
@@ -74,7 +80,7 @@ async def test_killing_every_node_during_the_wait_leaves_no_gap(tmp_path):
         for node in nodes:
             scratch.kill(node)
         assert [set(archived_in(each)) for each in folders] == [before_snapshot] * 3
-        cluster.start()
+        start(waits=False)
         await until(lambda: all(map(is_whole, folders)))
     finally:
         scratch.stop()

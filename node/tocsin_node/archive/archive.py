@@ -239,11 +239,11 @@ class Archive:
     async def change(self, function: Callable[..., _T], *arguments: Any) -> _T:
         """Calls a function that writes to the database. Raises Unavailable.
 
-        It gets only spare CPU time until the buffer fills or runs are postponed. Otherwise every
-        node would overflow in the same burst, and no peer would have the runs.
+        It gets only spare CPU time until the buffer fills. Otherwise every node would overflow in
+        the same burst, and no peer would have the runs.
         """
-        is_filling = self.has_postponed_runs or self._feed.size_bytes > feed.BUFFER_BYTES // 4
-        is_urgent = self._wanted.is_set() or is_filling
+        is_filling = self._feed.size_bytes + self._postponed.size_bytes > feed.BUFFER_BYTES // 4
+        is_urgent = self._wanted.is_set() or self._postponed.is_wanted or is_filling
         async with self._changing:
             return await (self._prompt if is_urgent else self._background).call(
                 function, *arguments

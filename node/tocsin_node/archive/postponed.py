@@ -63,6 +63,11 @@ class Postponed:
         """Whether the state is known to have every postponed run."""
         return not self.has_up_to(self._untracked_index)
 
+    @property
+    def is_wanted(self) -> bool:
+        """Whether runs are left whose wait `end_wait` has ended."""
+        return self.has_up_to(self._due_index)
+
     def has_up_to(self, index: int) -> bool:
         return bool(self.parts) and self.parts[0].span.to_index <= index
 
@@ -117,7 +122,7 @@ class Postponed:
     def _wait_s(self) -> float | None:
         if not self.parts:
             return None
-        if self.size_bytes >= WAIT_BYTES_MAX or self.has_up_to(self._due_index):
+        if self.size_bytes >= WAIT_BYTES_MAX or self.is_wanted:
             return 0
         due_ms = min(self._backlog.until_ms, self.parts[0].elapsed_ms + WAIT_MS_MAX)
         return max(0, due_ms - self._clock.elapsed_ms()) / 1_000

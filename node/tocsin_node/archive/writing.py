@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter, defaultdict
-from functools import lru_cache
+from functools import cache
 from itertools import chain, pairwise
 from operator import itemgetter
 from typing import Any
@@ -33,7 +33,7 @@ _RUN_COLUMNS = 18
 
 
 class _Run(Record, frozen=True):
-    """The start of a `Run`. Neighbours share their origin and stage, which are decoded once."""
+    """The start of a `Run`. Many share their origin and stage, which are decoded once."""
 
     name: str
     job: str
@@ -123,12 +123,13 @@ def _add_runs(sql: sqlite3.Connection, group: RunGroup) -> None:
     repeated.update(name for name, count in Counter(names).items() if count > 1)
     rows: list[tuple[Any, ...]] = []
     sizes: dict[str, int] = defaultdict(int)
+    columns_of = cache(_columns)  # Runs that share a stage are far apart when sorted by name.
     owners_ms = group.owners_ms or [0] * len(runs)
     for run, owner_ms, record in zip(runs, owners_ms, group.records, strict=True):
         if gone and (run.job, run.uid) in gone:
             continue
         namespace = run.job.partition("/")[0]
-        columns = _columns(bytes(run.origin), bytes(run.stage))
+        columns = columns_of(bytes(run.origin), bytes(run.stage))
         blob = bytearray(record)  # For `bytes`, sqlite3 first looks for an adapter.
         rows.append((namespace, run.job, run.uid, run.name, *columns, *source, owner_ms, blob))
         sizes[namespace] += len(record)
@@ -172,7 +173,6 @@ DELETE FROM runs WHERE name = ? AND EXISTS (
 """
 
 
-@lru_cache(maxsize=16)
 def _columns(encoded_origin: bytes, encoded_stage: bytes) -> tuple[object, ...]:
     origin, stage = _decode_origin(encoded_origin), _decode_stage(encoded_stage)
     return (
