@@ -3,6 +3,7 @@
 from collections import defaultdict
 
 from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.repairs import dismissed_parts
 
 
 class PartialRuns(Check):
@@ -29,7 +30,12 @@ class Stops(Check):
         if run.is_parent:
             self._failed.pop(run, None)
         elif run.parent:
-            assert not run.parent.is_stopped, f"{run} started after its parent had stopped"
+            assert not self._is_stopped(run.parent), f"{run} started after its parent had stopped"
+
+    def _is_stopped(self, parent):
+        """repair.md: a dismissed part does not count against `tolerate`."""
+        counted = set(self._failed[parent]) - dismissed_parts(self.history, parent)
+        return parent.is_stopped and len(counted) > parent.definition.tolerate
 
     def retried(self, run, before, previous_definition):
         run.is_stopped = False
@@ -40,7 +46,8 @@ class Stops(Check):
             failed.append(run.shown.part_name)
             run.parent.is_stopped = job.stop_on_failure and len(failed) > job.tolerate
         elif run.is_parent:
-            assert not (run.is_stopped and run.state == "SUCCEEDED"), f"{run} stopped and succeeded"
+            if run.state == "SUCCEEDED":
+                assert not self._is_stopped(run), f"{run} stopped and succeeded"
             if run.shown.reason.startswith("children-failed"):
                 unnamed = [name for name in self._failed[run] if name not in run.shown.reason]
                 assert not unnamed, f"{run} does not name {unnamed}"
