@@ -92,6 +92,8 @@ def assert_whole(cluster, expected=None):
 
 
 def without_new_keys(new, old):
+    if isinstance(new, list) and isinstance(old, list) and len(new) == len(old):
+        return list(map(without_new_keys, new, old))
     if not (isinstance(new, dict) and isinstance(old, dict)):
         return new
     return {key: without_new_keys(new.get(key), old[key]) for key in old}
