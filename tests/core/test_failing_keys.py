@@ -50,6 +50,17 @@ def test_each_streak_is_reported_once(while_running, after_failures, count):
     assert events(m)[1:] == [("recovered", count + 2), ("dead_letter", count)]
 
 
+@pytest.mark.parametrize(("schema", "expected"), [(11, [("dead_letter", 3)]), (12, [])])
+def test_cancelling_a_run_that_is_already_superseded_ends_the_streak(schema, expected):
+    m = watched(schema=schema)
+    fail(m, 2)
+    token = m.grant(run := trigger(m, "k"))
+    m.done(c.CancelRuns(m.request(), (trigger(m, "k"), run), ""))
+    trigger(m, "k")
+    m.fail(run, token)
+    assert events(m) == expected
+
+
 def test_a_cancelled_key_does_not_count_as_recovered():
     m = watched(schema=11)
     fail(m, 3)
