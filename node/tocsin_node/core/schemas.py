@@ -296,5 +296,5 @@ PAUSE_SPARES_TRIGGERS = 12
 # A merged `after` run did not record its times, and a later run for a covering run's own time
 # erased the success of the others. A rerun that never started could then hide such a success.
 MERGED_TIMES = 12
-# A superseded run that was also cancelled still passed its key's streak of failures to the next run.
+# A superseded run that was also cancelled still passed on its key's streak of failures.
 CANCEL_ENDS_STREAK = 12
