@@ -60,6 +60,7 @@ class Undoing:
         self._follow_last_table()
         for hour in LAST_HOUR + 2.5, LAST_HOUR + 5.5:  # Later times can depend on repaired ones.
             sim.until(hour)
+            self._finish_parents()
             self._repair()
         for row in self._rows(TEAM):
             self.left.update((row.job, label) for label in _row_labels(row))
@@ -117,6 +118,19 @@ class Undoing:
                 code = self._run(f"run retry {name} --current", codes=(0, 4))
             if code:
                 self.left.add((JOB, options["request_id"]))
+
+    def _finish_parents(self):
+        """If only parts of a triggered run were held, it can be retried once the others end."""
+        labels = {each["request_id"] for each in chain(*self._plan.triggers.values())}
+        parts = (run for run, _ in self._cancelled.values() if run.parent)
+        parents = {run.parent: _labels(run)[0] for run in parts}
+        for name, label in parents.items():
+            if name in self._cancelled or label not in labels:
+                continue
+            if name not in self._kept():
+                self.left.add((JOB, label))
+            elif self._client.get_run(name).state == "CANCELLED":
+                self._run(f"run retry {name} --current")
 
     def _finish_if_unlisted(self, name):
         """A latest-only job does not list a cancelled time. Its repair then advises a retry."""
