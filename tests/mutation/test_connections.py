@@ -1,13 +1,15 @@
-"""Swarm seeds find that stalled standbys cost leases, as they did in release 0.7.0."""
+"""Simulations find stalled standbys that cost leases, and parked ones that outlive a token."""
 
 import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught
 from tests.mutation.test_swarm import _by
 from tests.scheduler_sim.simulation import Violation
+from tests.scheduler_sim.test_standbys import revoke_before_a_failover
 from tocsin.worker._connection import Connection
+from tocsin_node.service.workers._parked import ParkedStream
 
-MUTATIONS = tuple(
+STALLS = tuple(
     Mutation(
         f"a worker never doubts its open connections ({check})",
         Connection.failed,
@@ -16,6 +18,16 @@ MUTATIONS = tuple(
         noticed_by=_by(check),
     )
     for check in ("LeasesAreKept", "Twins")
+)
+MUTATIONS = (
+    *STALLS,
+    Mutation(
+        "a parked stream's token is checked only when the stream opens",
+        ParkedStream._serve_session,
+        "self._context.check_access()",
+        "pass",
+        noticed_by=revoke_before_a_failover,
+    ),
 )
 
 

@@ -5,6 +5,7 @@ frame on can be lost, in either direction alone. A stream never skips a frame.
 """
 
 import asyncio
+import functools
 import math
 from types import SimpleNamespace
 
@@ -134,17 +135,19 @@ class Endpoint:
     def __init__(self, sim, loop, token=""):
         self.sim = sim
         self.loop = loop
-        self.token = token
+        self.token = token  # as in a credential file, which can be replaced
         self.cut_off = False  # new connections get no response
         self.on_connect = None  # a fault that strikes each new connection
         self.stalls = 0  # a channel works only until the next one
 
     def pool(self, token="", addresses=None):
         nodes = addresses or self.sim.cluster.addresses
-        if token := token or self.token:
-            credentials = Credentials(self.sim.config.cluster_id, nodes, "", token)
-            nodes = Nodes(nodes, credentials=SimpleNamespace(current=lambda: credentials))
-        return Router(nodes, dial=self.dial)
+        if not (token or self.token):
+            return Router(nodes, dial=self.dial)
+        cluster_id = self.sim.config.cluster_id
+        read = functools.cache(lambda secret: Credentials(cluster_id, nodes, "", secret))
+        file = SimpleNamespace(current=lambda: read(token or self.token))
+        return Router(Nodes(nodes, credentials=file), dial=self.dial)
 
     def dial(self, address):
         return _Channel(self, address)

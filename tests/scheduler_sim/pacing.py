@@ -3,6 +3,7 @@
 import contextlib
 from unittest import mock
 
+from tocsin._transport.channel import StandbyStream
 from tocsin.worker._session import Session
 from tocsin_node.leader.dispatch import crowd, due_times, paces, standbys, window
 
@@ -16,6 +17,15 @@ def without_standbys():
         return frame
 
     return mock.patch.object(Session, "_hello", hello)
+
+
+def without_parking(is_old=lambda address: True):
+    """Workers then answer the calls of these nodes on new streams, as with release 0.8.0."""
+
+    async def park(stream, *arguments, real=StandbyStream._park):
+        return not is_old(stream._link.address) and await real(stream, *arguments)
+
+    return mock.patch.object(StandbyStream, "_park", park)
 
 
 def paced(*, interval_s, return_s):

@@ -1,11 +1,13 @@
 """Seeds in which paced workers hold standbys, in a secured cluster that has many elections.
 
 One seed in four keeps its jobs in a second shard. The others can change their members.
+Most seeds park sessions on the standbys. In one of five only some nodes can, and in one none.
 """
 
 import asyncio
 import contextlib
 import functools
+import random
 import sys
 from collections import Counter
 from dataclasses import replace
@@ -20,7 +22,7 @@ from tests.scheduler_sim import checks, faults, simulation, workers
 from tests.scheduler_sim.__main__ import main
 from tests.scheduler_sim.history import History
 from tests.scheduler_sim.network import Endpoint
-from tests.scheduler_sim.pacing import paced
+from tests.scheduler_sim.pacing import paced, without_parking
 from tests.scheduler_sim.process import Loop
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.client import AsyncClient
@@ -32,11 +34,15 @@ from tocsin_node.leader.dispatch import standbys
 # Each is a queue and a job, with one worker that no fault strikes. The second has others too.
 PROBES = LONE, SHARED = "lone", "shared"
 TICKS_MAX = 3
+OLD_SHARES = 0, 0, 0, 0.5, 1  # of the nodes, which cannot park sessions
 
 
-def play(seed, *, script=None, verbose=False):
+def play(seed, *, script=None, verbose=False, parks=None):
+    """`parks` turns parking on or off for all nodes, whatever the seed says."""
     sim = Simulation(seed, CHECKS, verbose)
+    old_share = OLD_SHARES[seed % len(OLD_SHARES)] if parks is None else float(not parks)
     with (
+        without_parking(lambda address: random.Random(f"{seed} {address}").random() < old_share),
         cluster.stand_ins(sim),
         paced(interval_s=sim.rng.choice((0.3, 1)), return_s=3),
         mock.patch.object(self_check, "PAUSE_S", checks.SELF_CHECK_PAUSE),
@@ -152,6 +158,13 @@ def leave_dead_standbys(sim):
         worker.kill(silent=True)
 
 
+def stall_connections(sim):
+    """New connections still work."""
+    for worker in sim.workers:
+        if sim.rng.random() < 0.5:
+            worker.endpoint.stall()
+
+
 def revoke_token(sim):
     async def revoke(sim, _):
         new = await sim.new_token()
@@ -185,7 +198,7 @@ ELECTIONS = (
 )
 OTHERS = (
     *(elect_twice, elect_at_home, kill_follower),
-    *(leave_dead_standbys, revoke_token, change_members),
+    *(leave_dead_standbys, stall_connections, revoke_token, change_members),
 )
 
 
@@ -230,12 +243,36 @@ class RevocationEndsStandbys(Prompt):
         ]
 
 
+class RevokedTokensGetNoRun(checks.Check):
+    """A standby outlasts its term, but a token that was revoked in one gets no run in the next."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._revoked_terms = {}  # by token id
+
+    def run_changed(self, run):
+        state = self.history.state
+        if run.lease is not None and run.lease.token == state.index:
+            token_id = self.sim.token_of[run.lease.worker_id]
+            message = f"{run.lease.worker_id} got {run.name} with a revoked token"
+            assert self._revoked_terms.get(token_id, state.term) == state.term, message
+
+    def tick(self):
+        state = self.history.state
+        for token_id in self.sim.revoked:
+            if token_id in state.access.tokens and state.access.tokens[token_id].revoked:
+                self._revoked_terms.setdefault(token_id, state.term)
+
+
 class CoverageReturns(checks.Check):
     def awaited(self):
         return self.sim.coverage_gaps()
 
 
-CHECKS = (*checks.CHECKS, CoveredWorkersGetRuns, RevocationEndsStandbys, CoverageReturns)
+CHECKS = (
+    *checks.CHECKS,
+    *(CoveredWorkersGetRuns, RevocationEndsStandbys, RevokedTokensGetNoRun, CoverageReturns),
+)
 
 
 class Simulation(simulation.Simulation):

@@ -6,9 +6,18 @@ import pytest
 
 from tests.scheduler_sim import faults, standbys
 from tests.scheduler_sim.simulation import Violation
-from tests.scheduler_sim.standbys import PROBES, SHARED, Process, held_by, play, working_on_standbys
+from tests.scheduler_sim.standbys import (
+    LONE,
+    PROBES,
+    SHARED,
+    Process,
+    held_by,
+    play,
+    working_on_standbys,
+)
 from tocsin_node.leader.dispatch import paces
 from tocsin_node.leader.dispatch.standbys import Standbys
+from tocsin_node.service.access.streams import OpenStreams
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +29,7 @@ def test_random_histories_with_standbys(seed):
     play(seed)
 
 
-def run(script, seed=UNSHARDED):
+def run(script, seed=UNSHARDED, *, parks=True):
     """No idle worker returns by itself for 20 s, and the leader makes no spare calls."""
 
     def without_spare_time(sim):
@@ -28,7 +37,7 @@ def run(script, seed=UNSHARDED):
             script(sim)
 
     with mock.patch.object(paces, "_return_ms", return_value=20_000):
-        return play(seed, script=without_spare_time)
+        return play(seed, script=without_spare_time, parks=parks)
 
 
 def freeze(sim):
@@ -63,9 +72,13 @@ def elect_twice(sim):
     faults.hand_over(sim)
 
 
+twins = pytest.mark.parametrize("parks", [True, False], ids=["parked", "new stream"])
+
+
+@twins
 @pytest.mark.parametrize("kind", [UNSHARDED, SHARDED])
 @pytest.mark.parametrize("fault", [kill, freeze, partition, elect_twice])
-def test_ready_runs_start_at_once_and_a_long_attempt_survives(fault, kind):
+def test_ready_runs_start_at_once_and_a_long_attempt_survives(fault, kind, parks):
     def script(sim):
         name = sim.call(sim.client.trigger("default/long")).name
         sim.run_for(3)
@@ -73,7 +86,7 @@ def test_ready_runs_start_at_once_and_a_long_attempt_survives(fault, kind):
         assert sim.run_until(lambda: sim.history.state.runs[name].end_index)
         assert sim.history.state.runs[name].state == "SUCCEEDED"
 
-    run(script, kind)
+    run(script, kind, parks=parks)
 
 
 @pytest.mark.parametrize("kind", [UNSHARDED, SHARDED])
@@ -109,7 +122,8 @@ def test_dead_standbys_get_no_run_and_are_then_absent(monkeypatch):
     run(script)
 
 
-def test_every_node_ends_the_standbys_of_a_revoked_token():
+@twins
+def test_every_node_ends_the_standbys_of_a_revoked_token(parks):
     def script(sim):
         for worker in sim.workers:
             worker.freeze_for(sim.lasting(5))
@@ -118,8 +132,33 @@ def test_every_node_ends_the_standbys_of_a_revoked_token():
         kept = {each.id for each in sim.probes.values()}
         assert [held_by(node) for node in sim.cluster.nodes.values()] == [kept] * 3
 
-    run(script)
-    run(script, SHARDED)
+    run(script, parks=parks)
+    run(script, SHARDED, parks=parks)
+
+
+def revoke_before_a_failover(kind=UNSHARDED, *, parks=True):
+    """The nodes have yet to end the token's streams when the next leader calls its workers."""
+
+    def script(sim):
+        sim.workers.append(probe := sim.probes.pop(SHARED))
+        with mock.patch.object(Process, "_replace"):
+            probe.kill(silent=False)  # The others on its queue are about to lose their token.
+        with mock.patch.object(OpenStreams, "check"):
+            assert sim.run_until(standbys.revoke_token(sim).done)
+            sim.run_for(0.6)
+            served = served_after(sim, kill)
+        assert LONE in served
+        assert not sim.revoked & {sim.token_of[each.id] for each in served.values()}
+
+    checks = [each for each in standbys.CHECKS if each is not standbys.RevocationEndsStandbys]
+    with mock.patch.object(standbys, "CHECKS", checks):
+        run(script, kind, parks=parks)
+
+
+@twins
+@pytest.mark.parametrize("kind", [UNSHARDED, SHARDED])
+def test_a_revoked_token_gets_no_run_from_the_next_leader(kind, parks):
+    revoke_before_a_failover(kind, parks=parks)
 
 
 def test_a_new_member_calls_workers_that_were_not_configured_with_it():

@@ -10,11 +10,13 @@ import random
 from dataclasses import replace
 from unittest import mock
 
-from tests.product_sim import definitions
+from tests.product_sim import definitions, site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.swarm.twins import Variation
-from tests.scheduler_sim.pacing import paced, without_standbys
+from tests.scheduler_sim.pacing import paced, without_parking, without_standbys
 from tocsin.errors import ControlFlow, LeaseLost
+from tocsin_node.core.access import TOKEN_ID_LENGTH
+from tocsin_node.service.access.tokens import bearer_hash
 
 LEASES_S = (10, 10, 20, 30)
 RETURNS_WITHIN = 35  # seconds from a stall, even for an idle worker
@@ -110,11 +112,15 @@ class LeasesAreKept(Check):
 
 
 class WithStandbys(Variation):
-    """The twin whose workers hold standbys. Both plays are paced, and meet the same faults."""
+    """The twin whose workers park their sessions. Both plays are paced, and meet the same faults.
+
+    In the plain play, workers have either no standbys, or those of release 0.8.0.
+    """
 
     @contextlib.contextmanager
     def patches(self):
-        standbys = contextlib.nullcontext() if self.is_varied else without_standbys()
+        plain = self.rng.choice((without_standbys, without_parking))
+        standbys = contextlib.nullcontext() if self.is_varied else plain()
         with paced(interval_s=1, return_s=0.1), standbys:
             yield
 
@@ -122,7 +128,9 @@ class WithStandbys(Variation):
         if self.rng.random() < 0.75:
             return
         await asyncio.sleep(self.rng.choice((0.1, 1, 5)))
-        if self.rng.random() < 0.7:
+        if self.rng.random() < 0.3:
+            await self._replace_token(sim, team)
+        if self.rng.random() < 0.6:
             sim.note("fault: the workers' connections stall")
             for worker in sim.workers:
                 worker.endpoint.stall()
@@ -130,3 +138,21 @@ class WithStandbys(Variation):
             sim.note("fault: the leader changes")
             sim.cluster.change_leader(election=self.rng.uniform(0.01, 1.5))
         await asyncio.sleep(RETURNS_WITHIN)  # A second fault could rightly cost a lease.
+
+    async def _replace_token(self, sim, team):
+        """The workers' streams keep the old token, which is revoked around the next fault."""
+        sim.note(f"the workers of {team} get a new token")
+        admin, old = sim.clients["admin"], sim.tokens[team]
+        roles = [f"worker:{queue}" for queue in site.queues_of(team)]
+        sim.tokens[team] = (await admin.create_token(f"{team}-worker", roles)).secret
+        for worker in sim.workers:
+            if worker.endpoint.token == old:
+                worker.endpoint.token = sim.tokens[team]
+        token_id = bearer_hash(f"Bearer {old}")[:TOKEN_ID_LENGTH]
+        delay_s = self.rng.choice((0, 0.5, 5))
+
+        async def revoke():
+            await asyncio.sleep(delay_s)
+            await admin.revoke_token(token_id)
+
+        sim.endpoint.loop.spawn(revoke())
