@@ -16,6 +16,7 @@ from tests.scheduler_sim.checks import CHECKS, NothingIsLeftOver
 from tests.scheduler_sim.pacing import crowded, paced, without_standbys
 from tests.scheduler_sim.simulation import play
 from tests.scheduler_sim.workers import WorkerProcess
+from tocsin._transport.link import Link
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron
 from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
@@ -500,6 +501,21 @@ def test_a_worker_searches_for_a_leader_only_if_it_lacks_a_standby():
         with mock.patch.dict(connection.standbys.nodes) as nodes:
             nodes.popitem()
             assert not connection._is_in_crowd()
+
+    with paced(interval_s=1, return_s=1), mock.patch.object(paces, "_return_ms", return_value=0):
+        play(1, script=script, checks=[])
+
+
+def test_a_called_worker_does_not_search_for_the_leader_that_called_it():
+    """A search opens new connections to the other nodes once an answer is a second late."""
+
+    def script(sim):
+        connection = fleet(sim, 1)[0].session.home._connection
+        assert sim.run_until(connection.standbys.are_complete)
+        with counting(Link, "waiting") as watched:
+            fail_over(sim, silent=False)
+            assert sim.run_until(lambda: connection._welcomed and connection._term > 1)
+        assert connection._link not in [each.args[0] for each in watched.call_args_list]
 
     with paced(interval_s=1, return_s=1), mock.patch.object(paces, "_return_ms", return_value=0):
         play(1, script=script, checks=[])

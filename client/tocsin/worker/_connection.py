@@ -245,6 +245,10 @@ class Connection:
         is_crowded = self.pace is not None and (is_slow or self.pace.return_after > 0)
         return (is_crowded or self.standbys.are_complete()) and self._can_wait()
 
+    def _expects_calls(self) -> bool:
+        """Whether the next leader will probably call this worker, and its leases allow the wait."""
+        return self.standbys.are_majority(self.standbys.nodes) and self._can_wait()
+
     def _can_wait(self) -> bool:
         return all(each.duration >= PATIENT_LEASE_MIN for each in self.leases())
 
@@ -301,9 +305,11 @@ class Connection:
             self._pool, self._next_pool = self._next_pool, None
             self._is_pinned, self._avoid = True, None
             self.standbys.move_to(self._pool)
+        needs_search = not (self.is_called() and self._expects_calls())
         stream = await self._open_stream(is_first=is_first)
         self._link = stream.link
-        stream.suspects_silence = self._slow_dials is None and not self._is_in_crowd()
+        is_alone = self._slow_dials is None and not self._is_in_crowd()
+        stream.suspects_silence = needs_search and is_alone
         within = CROWDED_FIRST_FRAME_WITHIN if self._is_in_crowd() else FIRST_FRAME_WITHIN
         within = self._old_links.dial_timeout(stream.link, within, self._lease_left())
         if self.pace is not None:
@@ -402,10 +408,7 @@ class Connection:
                 longest = min(self._slow_dials**2, FIRST_TURN_MAX)
                 return random.uniform(again.pause, longest)  # noqa: S311 - jitter
         is_election = self._welcomed or failure.reason == "NO_LEADER"
-        expects_call = (
-            is_election and self.standbys.are_majority(self.standbys.nodes) and self._can_wait()
-        )
-        least = self._call_wait() if expects_call else 0.0
+        least = self._call_wait() if is_election and self._expects_calls() else 0.0
         return max(min(least, self._lease_left() / 2), self._pause_after(failure, again))
 
     def _call_wait(self) -> float:
