@@ -89,6 +89,8 @@ def test_named_tests_exist():
     for page in PAGES:
         text = re.sub(r"`[^`\n]+`", "", (ROOT / page).read_text())
         assert set(TEST_COMMENT.findall(text)) - known == set(), page
+    pacing = re.findall(r"`(test_\w+)`", (ROOT / "docs/internals/pacing.md").read_text())
+    assert set(pacing) - known == set()
 
 
 def test_every_guarantee_names_a_test():

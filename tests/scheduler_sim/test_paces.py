@@ -13,7 +13,7 @@ import pytest
 
 from tests.scheduler_sim import network
 from tests.scheduler_sim.checks import CHECKS, NothingIsLeftOver
-from tests.scheduler_sim.pacing import crowded, paced, without_standbys
+from tests.scheduler_sim.pacing import crowded, paced, without_parking, without_standbys
 from tests.scheduler_sim.simulation import play
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin._transport.link import Link
@@ -26,6 +26,7 @@ from tocsin_node.leader import incidents
 from tocsin_node.leader.dispatch import crowd, dispatcher, paces, standbys, window
 from tocsin_node.leader.dispatch.due_times import Preparation
 from tocsin_node.leader.dispatch.placement import Placement
+from tocsin_node.leader.leases import Leases
 from tocsin_node.service.workers.stream import SessionStream
 
 
@@ -269,6 +270,38 @@ def test_a_backlog_of_calls_is_served_without_spare_time(monkeypatch):
     monkeypatch.setattr(standbys, "CALLS_TOGETHER", 2)
     with paced(interval_s=3, return_s=5), crowded(1):
         play(1, script=script, checks=[each for each in CHECKS if each is not NothingIsLeftOver])
+
+
+def test_called_workers_that_return_one_by_one_share_checks_and_entries(monkeypatch):
+    """Workers of 0.8.0 open new streams, which gRPC accepts in single file."""
+    teams = [f"t{number}" for number in range(40)]
+    greet, single_file = SessionStream._greet, asyncio.Lock()
+
+    async def greet_in_turn(stream, frame):
+        async with single_file:
+            await asyncio.sleep(0.015)
+        return await greet(stream, frame)
+
+    def script(sim):
+        sim.behaviours = lasting(5)
+        for team in teams:
+            WorkerProcess(sim, (team,), slots=1)
+            create(sim, team, team)
+        sim.run_for(35)
+        fail_over(sim, silent=False)
+        with (
+            mock.patch.object(SessionStream, "_greet", greet_in_turn),
+            counting(Leases, "_begin_round") as checks,
+        ):
+            call(sim, sim.client.trigger_many([f"default/{team}" for team in teams]))
+            assert sim.run_until(lambda: len(sim.history.starts) == len(teams), 5)
+        entries = {each.token for each in sim.history.starts}
+        assert checks.call_count < len(teams)
+        assert len(entries) < 0.75 * len(teams)
+
+    monkeypatch.setattr(standbys, "SPARE_BUSY_MAX", 0)
+    with paced(interval_s=0.5, return_s=5), crowded(2), without_parking():
+        play(1, script=script, checks=())
 
 
 def test_runs_go_to_the_least_loaded_worker_even_if_it_rests():
@@ -562,6 +595,19 @@ def test_a_worker_with_the_first_turn_gets_through_to_a_slow_leader():
 
     with mock.patch.object(paces, "_return_ms", return_value=0):
         run(script)
+
+
+def test_a_worker_with_leases_gets_a_short_interval():
+    """The leader would otherwise notice its death only after a whole interval."""
+
+    def script(sim):
+        (worker,) = fleet(sim, 1)
+        session = sessions(sim).get(worker.instance_id)
+        choose = sim.cluster.leader.group.dispatcher.paces.choose
+        assert choose(session, has_leases=False).interval_ms > 20_000
+        assert choose(session, has_leases=True).interval_ms <= 2_500
+
+    run(script)
 
 
 def paces_before_a_crowd(heartbeat_in_ms, *, is_crowded=False):

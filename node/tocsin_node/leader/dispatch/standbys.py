@@ -1,8 +1,8 @@
 """Holds the workers' standbys on every node, and calls the workers when this node leads.
 
-A standby carries no run and renews no lease. On the leader, a worker that has only a standby is
+A standby gets no run and renews no lease. On the leader, a worker that has only a standby is
 represented by a session that always rests. The dispatcher prompts it like any other, which calls
-the worker, whose real session then replaces it.
+the worker. Its real session then replaces that one, whether or not it uses the standby's stream.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 
 CALLS_MAX = 160  # unanswered at once; fewer than the sessions that admission lets open together
 CALLS_TOGETHER = 32  # so that their sessions share leadership checks and log entries
-CALL_ROUND_TRIPS = 3  # the call, the new stream and the leadership check
+CALL_ROUND_TRIPS = 3  # the call, any new stream, and the leadership check
 STEP_MS = 100
 SPARE_CALLS = 8  # in each step, to workers that are not needed yet
 SPARE_BUSY_MAX = 0.5  # a busier event loop has no time for those
