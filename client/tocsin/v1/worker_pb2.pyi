@@ -519,7 +519,9 @@ class Pace(_message.Message):
 
     @_builtins.property
     def standbys(self) -> Global___StandbyPlan:
-        """Only in a HeartbeatAck, and if Hello sets `reads_standbys`. If unset, keep the open standbys."""
+        """Only if Hello sets `reads_standbys`, and never with voters in a Welcome. If unset, keep the open
+        standbys.
+        """
 
     @_builtins.property
     def ready_in(self) -> _duration_pb2.Duration:
