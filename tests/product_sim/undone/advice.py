@@ -85,6 +85,7 @@ def _follow_all(sim, team):
 def _follow(sim, team, command, source):
     sim.following = f"`{command}` from `{source}`"
     asks = command.startswith(("tocsin job repair", "tocsin job reconcile"))
+    asks |= " --filter " in command
     if command.startswith("tocsin run cancel"):
         sim.note_cancellation(command.split()[3])
     sim.terminals[team].run(command + " --yes" * asks, codes=EXIT_CODES)
