@@ -197,12 +197,15 @@ class Model:
                 work.finished.clear()
 
     def _replace_interrupted(self, new):
-        """A run that waits for its next attempt gets no call when a newer run cancels it."""
         for work in self.jobs[new.job].work.values():
-            for call in work.calls.values():
-                if call.result == "interrupted" and call.run != new.run:
-                    call.result = "cancelled"
-                    self.ended(call)
+            self._cancel_interrupted(work, except_run=new.run)
+
+    def _cancel_interrupted(self, work, except_run=""):
+        """A run or part that waits for its next attempt gets no call when it is cancelled."""
+        for call in work.calls.values():
+            if call.result == "interrupted" and call.run != except_run:
+                call.result = "cancelled"
+                self.ended(call)
 
     def ended(self, call):
         self._change_count += 1
@@ -300,6 +303,8 @@ class Model:
         job = self.jobs[work.job]
         for each in self._of_same_run(work):
             each.request = "cancel part" if only_part else "cancel"
+        if not only_part:
+            self._cancel_interrupted(work)
         if work.is_due:
             work.is_due = False
             if work.is_stuck or not self.is_latest_only(job):
