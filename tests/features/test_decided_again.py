@@ -129,6 +129,21 @@ async def test_a_run_for_an_excluded_time_is_cancelled_and_is_no_undone_work(sho
     assert [call.job for call in shop.calls].count("mail") == 1
 
 
+@pytest.mark.parametrize("verb", UNDO)
+async def test_no_run_waits_for_the_excluded_times_that_a_cancelled_run_covered(shop, verb):
+    hourly, total = {"cron": HOURLY}, EVERY_TIME | {"needs": "shop/remind"}
+    await exclude_hours(shop, "1-3")
+    shop.deploy("bad", remind=hourly, sum=total)
+    shop.stop()
+    await shop.cluster.advance("3h")
+    shop.deploy("good", remind=hourly | OFF, sum=total)
+    shop.tocsin(UNDO[verb])
+    await shop.resume()
+    shop.tocsin("job repair shop/remind --from 2027-01-01 --no-wait")
+    await shop.cluster.advance("1h")
+    assert (shop.hours("remind"), shop.hours("sum")) == ([4], [1, 2, 3, 4])
+
+
 async def test_the_started_parts_of_an_excluded_time_are_cancelled(shop):
     await exclude_hours(shop, 1)
     shop.deploy("bad", remind={"cron": HOURLY, "parts": 3})

@@ -283,13 +283,12 @@ class _Upstream:
         job, until_ms = self._job, question.until_ms
         results = self._own_results(question, after_ms, part)
         for time_ms, result in results.items():
-            if result is RunState.CANCELLED and is_excluded(self._state, job.template, time_ms):
-                continue  # It had a run only under an earlier definition.
-            if result is not RunState.SUCCEEDED:
+            if result is not RunState.SUCCEEDED and not self._is_withdrawn(time_ms, result):
                 yield Gap(_OF_STATE.get(result, Why.UNFINISHED), job.name, time_ms)
         yield from (gap for gap in self._left_gaps(question) if gap.time_ms not in results)
         for first_ms, last_ms, kept in self._stretches(question, after_ms):
-            time_ms = next((t for t in self._times(first_ms, last_ms, kept) if t not in results), 0)
+            times = (t for t in self._times(first_ms, last_ms, kept) if t not in results)
+            time_ms = self._first_wanted(times)
             if time_ms and (why := self._why(time_ms, kept, question.need)) is not None:
                 spec = self._state.definition(job.name, kept.version) if kept else None
                 end_ms = windows.timetable(job, spec).latest_at_or_before(last_ms, time_ms - 1)
@@ -298,6 +297,19 @@ class _Upstream:
             table = windows.timetable(job)
             time_ms = table.next_after(max(after_ms, job.next_time_ms - 1)) or job.next_time_ms
             yield Gap(Why.PAUSED if job.paused else Why.NOT_DUE, job.name, time_ms, "", until_ms)
+
+    def _is_withdrawn(self, time_ms: int, result: RunState | None) -> bool:
+        """Whether a time had a run only under an earlier definition."""
+        is_cancelled = result is RunState.CANCELLED
+        return is_cancelled and is_excluded(self._state, self._job.template, time_ms)
+
+    def _first_wanted(self, times: Iterator[int]) -> int:
+        """The first time that is not withdrawn, or 0. A cancelled run can cover several."""
+        if self._job.template.exclusions:
+            for time_ms in islice(times, EXCLUDED_MAX):
+                if not self._is_withdrawn(time_ms, self._reader.at(time_ms)):
+                    return time_ms
+        return next(times, 0)
 
     def _left_gaps(self, question: Question) -> Iterator[Gap]:
         """The times of a window that were undone when the job was deleted."""
