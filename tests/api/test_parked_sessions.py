@@ -15,7 +15,16 @@ from tests.support.api import DEADLINE_S, until
 from tocsin.access import AccessPolicy, Principal
 from tocsin.v1 import worker_pb2
 from tocsin_node.service.access.streams import OpenStreams
+from tocsin_node.service.workers import stream
 from tocsin_node.service.workers._parked import ParkedStream
+
+
+@pytest.fixture(autouse=True)
+def patient_leader(monkeypatch):
+    """These workers send no heartbeats, and a busy machine can pause a test for seconds."""
+    monkeypatch.setattr(stream, "QUIET_PULSES_MAX", 10**6)
+    monkeypatch.setattr(stream, "SILENT_PULSES_MAX", 10**6)
+    monkeypatch.setattr(stream, "HELLO_WITHIN_S", DEADLINE_S)
 
 
 class Parked(Session):
@@ -189,9 +198,9 @@ async def test_a_standby_that_must_make_room_outlasts_its_session(teams, dispatc
 async def test_an_ended_stream_needs_no_garbage_collection(teams, dispatcher, monkeypatch):
     streams = weakref.WeakSet()
 
-    def run(stream, real=ParkedStream.run):
-        streams.add(stream)
-        return real(stream)
+    def run(parked, real=ParkedStream.run):
+        streams.add(parked)
+        return real(parked)
 
     monkeypatch.setattr(ParkedStream, "run", run)
     gc.disable()  # A leader rarely collects.

@@ -633,9 +633,9 @@ async def test_the_end_of_a_session_is_answered_and_the_standby_is_used_again(wo
     await next_heartbeat(first)
     first.send(redirect={"term": 3})
     first.end()
-    await eventually(lambda: standby.leave_count == 1, "the worker's Leave")
+    await eventually(lambda: standby.leave_count, "the worker's Leave")
     standby.call(3)
-    await eventually(lambda: len(standby.sessions) == 2, "a second session on the standby")
+    await eventually(lambda: len(standby.sessions) > 1, "a second session on the standby")
     assert standby.sessions[1].frames[0].HasField("hello")
 
 

@@ -64,10 +64,9 @@ class StandbyStream:
 
         After a change of the credential file, only a new stream has the current token.
         """
-        is_leaving = self._sending is not None and not self._sending.done()
-        if self._parked is None or self._session or is_leaving or pool.token() != self._token:
+        if self._parked is None or self._session or pool.token() != self._token:
             return None
-        call = self._session = _SessionCall(self._parked, self._leave)
+        call = self._session = _SessionCall(self._parked, self._sending, self._leave)
         return SessionStream(pool, self._link.node, lambda _: lambda metadata: call, is_parked=True)
 
     def close_after_session(self, *, is_closing: bool) -> None:
@@ -139,12 +138,19 @@ class StandbyStream:
 
 
 class _SessionCall:
-    """One session of a Park stream, with the methods of a gRPC call of its own."""
+    """One session of a Park stream, with the methods of a gRPC call of its own.
 
-    def __init__(self, parked: Any, on_leave: Callable[..., None]) -> None:
+    Args:
+        sending: the stream's previous write, which gRPC may report after the node has answered it.
+    """
+
+    def __init__(
+        self, parked: Any, sending: asyncio.Task[None] | None, on_leave: Callable[..., None]
+    ) -> None:
         self.is_open = True  # until this side leaves
         self.has_node_left = False
         self._parked = parked
+        self._sending = sending
         self._on_leave = on_leave
         self._is_writing = False
         self._frames: deque[Any] = deque()  # the last may be EOF or an error, and then stays
@@ -164,9 +170,11 @@ class _SessionCall:
         return first if first is grpc.aio.EOF else self._frames.popleft()
 
     async def write(self, frame: worker_pb2.SessionRequest) -> None:
+        self._is_writing = True
+        if self._sending is not None and not self._sending.done():
+            await asyncio.wait([self._sending])
         if not self.is_open:
             raise asyncio.InvalidStateError("the session has ended")
-        self._is_writing = True
         await self._parked.write(worker_pb2.ParkRequest(session=frame))
         self._is_writing = False
 
