@@ -178,10 +178,17 @@ class Undoing:
         undo = self._plan.edit.undo
         if undo is Undo.PERIOD:
             self._run(f"job repair {JOB} --from {at(-2):%FT%TZ} {UNATTENDED}", INCOMPLETE)
+        if self._plan.upgrades and self._plan.edit.field in edits.DROP_TIMES:
+            self._repair_unlisted_times()
         if undo is Undo.CANCELLED:
             self._repair_cancelled_triggers()
         if undo is Undo.CANCELLED and self._plan.upgrades:
             self._retry_unlisted_triggers()
+
+    def _repair_unlisted_times(self):
+        if self._plan.start == edits.CRON:
+            period = f"--from {at(1):%FT%TZ} --to {at(self._plan.back_hour):%FT%TZ}"
+            self._run(f"job repair {JOB} {period} {UNATTENDED}", INCOMPLETE)
 
     def _repair_cancelled_triggers(self):
         """The repair of one that is still kept must not be refused."""
