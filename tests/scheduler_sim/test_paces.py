@@ -554,6 +554,22 @@ def test_a_called_worker_does_not_search_for_the_leader_that_called_it():
         play(1, script=script, checks=[])
 
 
+def test_a_worker_does_not_look_for_the_next_leader_on_the_silent_one_that_it_left():
+    """Its standby there still seems to be open, and a dial on it would wait for up to 10 s."""
+
+    def script(sim):
+        connection = fleet(sim, 1)[0].session.home._connection
+        assert sim.run_until(connection.standbys.are_complete)
+        silent = connection._link
+        fail_over(sim, silent=True)
+        assert sim.run_until(lambda: connection._welcomed and connection._term > 1)
+        (follower,) = connection.standbys.nodes.keys() - {silent, connection._link}
+        assert {connection._open_link(is_first=True) for _ in range(20)} == {follower}
+
+    with paced(interval_s=1, return_s=1):
+        play(1, script=script, checks=[])
+
+
 def test_sessions_with_an_unused_shard_return_last_and_slowly_but_are_awaited():
     class Idle:
         reads_ready_in = False

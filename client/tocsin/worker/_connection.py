@@ -112,6 +112,7 @@ class Connection:
         self._slow_redials = 0  # since the last session
         self._timed_out: set[str] = set()  # nodes, since the last session
         self._old_links = OldLinks()
+        self._left_silent: set[Link] = set()  # those given up just before the latest session
         self._pool = self._first_pool = pool
         self._next_pool: Pool | None = None  # replaces `_pool` when the next stream opens
         self._shard = shard
@@ -200,6 +201,7 @@ class Connection:
             others = [each for each in others if nodes[each] != self._leader_id]
         elif leader is not None or not self.standbys.are_majority(live):
             return None
+        others = [each for each in others if each not in self._left_silent] or others
         return random.choice(others) if others else None  # noqa: S311 - spreads the load
 
     async def _choose(self, *, is_first: bool = False) -> str:
@@ -343,7 +345,7 @@ class Connection:
             self.standbys.drop(self._old_links.given_up - {stream.link})
         if stream.is_parked:  # A new stream's headers name the term.
             stream.link.term = first.welcome.term
-        self._old_links = OldLinks()
+        self._left_silent, self._old_links = self._old_links.given_up, OldLinks()
         self._call, self._term, self._leader_id = None, first.welcome.term, first.welcome.node_id
         self.standbys.make_room(stream.link)
         self._welcomed, self._slow_dials, self._slow_redials = True, None, 0
