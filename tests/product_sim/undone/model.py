@@ -333,8 +333,10 @@ class Model:
         job = self.jobs[name]
         nameless_runs = {row.run for row in rows if row.part_count and not row.parts}
         retried_runs = {row.run for row in rows if row.running}
+        blaming_runs = {row.run for row in rows if row.kind == "stuck" and part in row.parts}
         for work in job.work.values():
-            is_stopped = work.is_stuck and part in work.calls  # It hangs, or has failed beside one.
+            has_ended = part in work.calls and work.calls[part].result in ("failed", "cancelled")
+            is_stopped = work.is_stuck and (has_ended or work.run in blaming_runs)
             is_named = work.entry and not (work.entry.before_upgrade or work.run in nameless_runs)
             if part in work.unfinished and (is_named or is_stopped):
                 work.finished.add(part)
