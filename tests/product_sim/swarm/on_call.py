@@ -221,6 +221,8 @@ class OnCall:
             self.next_ms = min(self.next_ms, expiry_ms)
             return
         since_ms = self._expired_ms.setdefault(name, now_ms)
+        if now_ms < since_ms + scale.look_ms:  # Time must not jump over the leader's next look.
+            self.next_ms = min(self.next_ms, since_ms + scale.look_ms)
         wait_ms = 2 * scale.lasts_ms + 2 * scale.look_ms + COMMIT_MS
         if now_ms < since_ms + wait_ms:
             self.next_ms = min(self.next_ms, since_ms + wait_ms)
