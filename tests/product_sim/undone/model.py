@@ -215,7 +215,9 @@ class Model:
                 work.finished.add(call.part)
                 work.parts.update(call.names)
             is_dismissed = work.request == "dismiss" or call.part in work.finished
-            goes_on = work.request == "cancel part" and work.running
+            # repair.md: a run with tolerated parts succeeds again, whatever their retries do.
+            is_tolerated = work.entry and work.entry.why == "tolerated"
+            goes_on = is_tolerated or (work.request == "cancel part" and work.running)
             if call.result == "cancelled" and work.is_stuck and not (is_dismissed or goes_on):
                 # A repair may start the run again before `settle` sees that it has ended.
                 job = self.jobs[call.job]
