@@ -27,5 +27,8 @@ def test_rows_match_their_requests():
             assert row.effect is Effect.WRITE, path
         if rpc.server_streaming:
             assert row.route in (Route.LOCAL, Route.LEADER_STREAM), path
-        if row.effect is Effect.WRITE:
+        if row.name == "WorkerService/Park":
+            # Every node holds the stream, but a follower redirects each session that begins on it.
+            assert (row.effect, row.route) == (Effect.WRITE, Route.LOCAL)
+        elif row.effect is Effect.WRITE:
             assert row.route in (Route.LEADER, Route.LEADER_STREAM), path

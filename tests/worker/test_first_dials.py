@@ -21,7 +21,7 @@ class Dialler:
         )
 
     async def dial(self):
-        with mock.patch("tocsin.worker._connection.open_session", return_value=self.stream):
+        with mock.patch("tocsin.worker._standbys.open_session", return_value=self.stream):
             return await self.connection.dial(worker_pb2.Hello())
 
     async def fail(self, after_s, **details):
