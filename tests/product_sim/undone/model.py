@@ -73,6 +73,7 @@ class Work:
     is_superseded: bool = False  # its key was cancelled, or got a newer run
     is_written_off: bool = False
     may_await_repair: bool = False
+    may_be_restarted: bool = False  # it was stuck when its team asked for a repair in this step
     request: str = ""  # "cancel" or "dismiss", perhaps with " part", until the run has ended
     change_number: int = 0  # orders the results that `settle` has yet to see
     due_since: datetime | None = None
@@ -226,6 +227,9 @@ class Model:
                 is_certain = not may_be_replaced or bool(work.time and not self.is_latest_only(job))
                 quiet = None if may_be_replaced and self._is_skip_quiet(job) is not False else False
                 self._enter(job, work, "cancelled while stuck", quiet=quiet, is_certain=is_certain)
+            elif call.result == "interrupted" and work.may_be_restarted and not work.entry:
+                # The attempt may have lost its lease before the repair's cancellation reached it.
+                self._enter(self.jobs[call.job], work, "cancelled while stuck", is_certain=False)
 
     # Requests
 
@@ -283,6 +287,7 @@ class Model:
         for job in self.present(team):
             for work in job.work.values():
                 work.may_await_repair |= work.is_due and self.lacks_input(job, work)
+                work.may_be_restarted = work.is_stuck
 
     def triggered(self, name, run, key=""):
         if key:
@@ -363,6 +368,8 @@ class Model:
                     self._conclude(job, work)
             for work in [work for work in job.work.values() if work.is_due]:
                 self._wait_or_skip(job, work)
+            for work in job.work.values():
+                work.may_be_restarted = False
 
     def _come_due(self, job):
         """Returns the new scheduled times that have had no call."""
