@@ -29,6 +29,7 @@ from bench.fleet.usage import Duty, Meter, Part
 from tocsin import Cron, Job, Run
 
 LEAD_S = 12  # lets the leader read the jobs ahead, as it would in production
+STAND_BY_S = 20  # from the last worker's heartbeat until a busy fleet has opened all its standbys
 PATIENCE_S = 900
 COMPARED = (
     *("herd_s", "worst_s", "tick_wait_s", "workers_cpu_s"),
@@ -163,7 +164,7 @@ class Midnight:
             return LEAD_S + store_s
         if options.shards > 1:
             return LEAD_S + store_s + INTERVAL_S_MAX
-        return LEAD_S + max(store_s, heartbeat_interval_s(options.workers))
+        return LEAD_S + max(store_s, heartbeat_interval_s(options.workers) + STAND_BY_S)
 
     async def _run_herd(self, meter: Meter, leader: str) -> Found:
         company, jobs = self._company, self._options.jobs
