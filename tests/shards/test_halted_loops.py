@@ -203,3 +203,19 @@ async def test_a_half_installed_or_half_purged_namespace_is_left_alone():
             await assert_left_alone(source, 5)
         await assert_left_alone(source)
         await workers[0].close()
+
+
+@virtual
+async def test_cancelling_a_parent_stops_its_parts_while_a_move_waits_for_them():
+    async with shard(0) as source:
+        await source.create("a/parts", fan_out=FanOut(2))
+        parent, worker = await source.trigger("a/parts"), source.worker()
+        worker.hello.features.append("fan-out")
+        await worker.greet()
+        parts = await worker.take_runs(2)
+        await source.propose(c.BeginDeparture(EPOCH, ("a",), 1))
+        await advance(source, Step.QUIET)
+        await source.propose(c.CancelRuns(source.request(), (parent,), "cancelled by request"))
+        await asyncio.sleep(0.5)
+        assert [source.run(part).cancel_requested for part in parts] == [True, True]
+        await worker.close()

@@ -32,6 +32,10 @@ class Moves:
         """Whether a move has halted this namespace, or the namespace of this job or run."""
         return name.partition("/")[0] in self.halted
 
+    def has_sealed(self, name: str) -> bool:
+        """Whether a halt also rejects cancellations and results, which a quiet namespace takes."""
+        return self.halts(name) and not (self.departure and self.departure.step is Step.QUIET)
+
     def unfinished(self) -> Move | None:
         newest = next(reversed(self.history.values()), None)
         return newest if newest is not None and newest.end_time_ms is None else None

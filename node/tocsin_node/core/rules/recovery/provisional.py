@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, Origin, Run, RunProgress, RunState
-from tocsin_node.core.movement import Step
 from tocsin_node.core.rules.recovery import outages, restores
 from tocsin_node.core.store.jobs import put_job
 from tocsin_node.core.store.runs import put_quietly, put_rescheduled, put_run
@@ -75,8 +74,9 @@ def end(state: State, agreed_ms: int) -> None:
 
 
 def _move_durations(state: State, step: _TimeStep) -> None:
+    """Leaves out sealed namespaces, because a move seals only while cluster time is known."""
     for run in list(state.runs.values()):
-        if _may_move(run, step) and not _is_being_copied(state, run.name):
+        if _may_move(run, step) and not state.moves.has_sealed(run.name):
             _move_run(state, run, step)
     _move_jobs(state, step)
     for scope, gate in list(state.gates.items()):
@@ -84,17 +84,11 @@ def _move_durations(state: State, step: _TimeStep) -> None:
             state.spend(scope, replace(gate, level_time_ms=step.moved(gate.level_time_ms)))
     for fence in list(state.fences.values()):
         # A renewal does not record its time, so any live fence may have had one.
-        if fence.end_time_ms > step.until_ms and not _is_being_copied(state, fence.run):
+        if fence.end_time_ms > step.until_ms and not state.moves.has_sealed(fence.run):
             state.fences.put(replace(fence, end_time_ms=fence.end_time_ms + step.length_ms))
     for request_id, request in list(state.requests.items()):
         if step.covers(request.time_ms):
             state.requests[request_id] = replace(request, time_ms=step.moved(request.time_ms))
-
-
-def _is_being_copied(state: State, name: str) -> bool:
-    """Whether a move has sealed the namespace. It does so only while cluster time is known."""
-    departure = state.moves.departure
-    return state.moves.halts(name) and not (departure and departure.step is Step.QUIET)
 
 
 def _may_move(run: Run, step: _TimeStep) -> bool:
@@ -166,7 +160,7 @@ def _move_jobs(state: State, step: _TimeStep) -> None:
         if deadline.skipped and step.covers(deadline.from_ms):
             _move_deadline(state, deadline.name, step.length_ms)
     for job in list(state.jobs.values()):
-        if job.watch is None or job.deleted or _is_being_copied(state, job.name):
+        if job.watch is None or job.deleted or state.moves.has_sealed(job.name):
             continue
         success_ms = job.watch.last_success_ms
         if success_ms is not None and step.covers(success_ms):
