@@ -206,7 +206,7 @@ class DueWork:
             self._failing_version = self.job.version
 
     def _cancel(self, run, shown, now_ms):
-        if any(words in shown.reason for words in BY_A_PERSON):
+        if shown.reason == "dismissed" or any(words in shown.reason for words in BY_A_PERSON):
             if shown.origin.key:
                 self._dropped.pop(shown.origin.key, None)
             return
