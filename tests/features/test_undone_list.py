@@ -254,6 +254,26 @@ async def test_resume_with_skip_adds_nothing(nights):
     assert (nights.done, await nights.listed()) == (["a 01T01", "a 01T02"], [])
 
 
+async def test_resume_with_skip_writes_off_no_failure_whose_repair_was_waiting(nights):
+    await nights.job("a", **EACH_TIME)
+    await nights.job("mail", cron="")
+    nights.broken |= {"a 01T01", "mail -"}
+    await nights.client.trigger("pay/mail")
+    await nights.to("01T02:00")
+    nights.broken.clear()
+    await nights.client.pause_queue("default")
+    for job in "pay/a", "pay/mail":
+        await nights.client.repair_undone(job)
+        await nights.client.pause_job(job, hold=True)
+        await nights.client.resume_job(job, skip=True)
+    await nights.client.resume_queue("default")
+    await nights.to("01T03:00")
+    assert (nights.done, await nights.listed()) == ([], ["a 01T01: cancelled", "mail -: cancelled"])
+    await nights.client.repair_undone("pay/")
+    await nights.to("01T04:00")
+    assert (sorted(nights.done), await nights.listed()) == (["a 01T01", "mail -"], [])
+
+
 async def test_tolerated_listed_parts_are_quiet(nights):
     await nights.job("bill", listed=True, tolerate=1)
     await nights.job("fixed", parts=["acme", "globex"], tolerate=1, **EACH_TIME)

@@ -294,6 +294,15 @@ def marked(state: State, run: Run, disposal: Disposal) -> Run:
     return run
 
 
+def skipped(state: State, run: Run) -> Run:
+    """Marks a run that `resume --skip` cancels. It adds no entry, and a retry keeps its own."""
+    if counts_as_triggered(run):
+        is_listed = _stays_listed(state, run)
+    else:
+        is_listed = _entry_for(state, run) is not None
+    return run if is_listed else marked(state, run, Disposal.DISMISS)
+
+
 def add_stuck(state: State, run: Run) -> None:
     """Lists an unfinished run whose stuck attempt is being stopped, until the run succeeds."""
     whole = run if run.origin.child is None else children.awaiting(state, run)
