@@ -96,7 +96,7 @@ class Run:
     def is_next_time(self):
         """Whether it is a fixed delay's run that has not started, which an edit may remove."""
         is_waiting = self.state in ("PENDING", "RETRY_WAIT") and not self.was_assigned
-        return self.cause == "FIXED_DELAY" and is_waiting and not self.shown.hand_retry_count
+        return self.cause == "FIXED_DELAY" and is_waiting and not self.lost_index
 
     @property
     def is_again(self):

@@ -69,7 +69,8 @@ class Simulation(simulation.Simulation):
         self.tokens = {}  # of each team's workers
         self.subscriptions = {}  # the `Notify` of each
         self._disturbed_time = 0.0
-        self._uncalled_until = {}  # by the id of a leader that died without closing connections
+        self._uncalled_until = 0.0
+        self._silent_ids = set()  # of leaders that died without closing their connections
 
     # For actions and checks
 
@@ -124,8 +125,10 @@ class Simulation(simulation.Simulation):
         self._disturbed_time = self.world.now + 1
         leader = self.cluster.leader
         super().inject(fault)
-        if leader and leader.dead and leader.silent:
-            self._uncalled_until[leader.id] = self.world.now + UNCALLED_RETURN_WITHIN
+        if leader and leader.dead:
+            self._uncalled_until = self.world.now + UNCALLED_RETURN_WITHIN
+            if leader.silent:
+                self._silent_ids.add(leader.id)
 
     # Phases
 
@@ -194,8 +197,8 @@ class Simulation(simulation.Simulation):
                     self.act(_pause, life.name)
 
     def _awaits_uncalled_workers(self, leader):
-        """A node that restarts and leads again has lost the standbys on which it would call."""
-        may_wait = self.world.now < self._uncalled_until.get(leader.id, 0)
+        """network.md: a worker may take minutes to replace its standby on a silent node."""
+        may_wait = leader.id in self._silent_ids and self.world.now < self._uncalled_until
         return may_wait and len(leader.group.dispatcher.workers()) < len(self.workers)
 
     def _tick(self):
