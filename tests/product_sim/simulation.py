@@ -25,6 +25,7 @@ CATCH_UP_MS = 2_000  # after a silent pause; a minute would outlast most histori
 SETTLES_WITHIN = 2.0  # seconds in which a new leader and its workers have caught up
 # worker-protocol.md: the seconds of a heartbeat's interval, of silence, and of a wait for a call.
 UNCALLED_RETURN_WITHIN = 1 + 3 + 3
+DEAD_DIAL_WITHIN = 10  # on a standby whose node went silent in an earlier term
 
 
 def play(seed, *, checks=CHECKS, script=None, limits=None, verbose=False):
@@ -126,7 +127,8 @@ class Simulation(simulation.Simulation):
         leader = self.cluster.leader
         super().inject(fault)
         if leader and leader.dead:
-            self._uncalled_until = self.world.now + UNCALLED_RETURN_WITHIN
+            dials = DEAD_DIAL_WITHIN * len(self._silent_ids - {leader.id})
+            self._uncalled_until = self.world.now + UNCALLED_RETURN_WITHIN + dials
             if leader.silent:
                 self._silent_ids.add(leader.id)
 

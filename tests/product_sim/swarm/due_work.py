@@ -58,6 +58,11 @@ class Unfinished:
         return max([now_ms - self.working_ms, *attempts])
 
 
+def _dismissed_parts(shown):
+    family = shown.stage.family
+    return int.from_bytes(family.dismissed).bit_count() if family else 0
+
+
 class Excuses:
     """When work was paused, and when an outage or a shard move stopped it."""
 
@@ -159,6 +164,8 @@ class DueWork:
         run, due_ms = table.get(shown.name), max(shown.due_time_ms, now_ms)
         if run is None or shown.hand_retry_count > run.shown.hand_retry_count:
             run = Unfinished(shown, due_ms, due_ms)
+        elif _dismissed_parts(shown) > _dismissed_parts(run.shown):
+            run = Unfinished(shown, due_ms, due_ms)  # repair.md: its clocks start again.
         elif shown.due_time_ms != run.shown.due_time_ms:
             if shown.origin.key and shown.payload != run.shown.payload:
                 self.drop(run.due_ms, now_ms, run.shown)
