@@ -324,6 +324,19 @@ def test_a_sync_warns_about_a_queue_that_the_worker_does_not_serve(client):
     assert worker.sync(client).warnings == ()
 
 
+async def test_a_repeated_trigger_whose_run_is_gone_does_not_advise_a_sync(cluster):
+    worker = app()
+    function = worker.job(keep_runs=1)(work)
+    await cluster.serve(worker)
+    await worker.sync_async()
+    for request_id in ("first", "second"):
+        await function.using(request_id=request_id).trigger_async()
+        await cluster.advance(1)
+    with pytest.raises(NotFound) as raised:
+        await function.using(request_id="first").trigger_async()
+    assert (raised.value.reason, raised.value.hint) == ("RUN_NOT_FOUND", None)
+
+
 async def test_a_trigger_before_the_first_sync_says_what_is_missing(cluster):
     function = app().job(work)
     with pytest.raises(NotFound, match="tocsin job sync"):

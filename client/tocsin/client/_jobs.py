@@ -487,7 +487,8 @@ class JobCalls(RunCalls):
                 release 0.9.0 on every node.
 
         Raises:
-            NotFound: The job does not exist.
+            NotFound: The job does not exist. If `reason` is `RUN_NOT_FOUND`, the request ID has
+                already created a run, which is no longer kept.
             InvalidArgument: The name or request ID is invalid, the ID was used for a different
                 request, the payload is too large, `at` or `delay` is out of range, a parameter
                 is unknown, missing or not allowed, or the job lacks a part or host in `only`.

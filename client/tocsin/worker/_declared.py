@@ -319,7 +319,8 @@ def _suggesting_sync() -> Iterator[None]:
     try:
         yield
     except NotFound as error:
-        error.hint = "store the declared jobs first: tocsin job sync MODULE:WORKER"
+        if error.reason != "RUN_NOT_FOUND":  # That answers a repeat whose run is no longer kept.
+            error.hint = "store the declared jobs first: tocsin job sync MODULE:WORKER"
         raise
 
 
