@@ -268,7 +268,7 @@ def test_every_example_is_in_the_list_and_tried_here() -> None:
     here = Path(__file__)
     tried = here.read_text()
     names = sorted(path.name for path in EXAMPLES.iterdir() if path.suffix in (".py", ".sh"))
-    assert len(names) == 8, json.dumps(names)
+    assert len(names) == 9, json.dumps(names)
     for name in names:
         assert f"`{name}`" in listed
-        assert name in tried or here.with_name(f"test_{name}").exists(), name
+        assert name in tried or any(ROOT.glob(f"tests/*/test_{name}")), name

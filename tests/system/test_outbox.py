@@ -1,0 +1,338 @@
+"""examples/outbox.py on a real PostgreSQL server, judged by the calls of its handler.
+
+Kills use real nodes and workers. The other tests use virtual time, and call the relay themselves.
+"""
+
+import asyncio
+import functools
+import importlib
+import re
+import shlex
+import sys
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from tests.docs.pages import ROOT, block, blocks
+from tests.support import waiting
+from tests.support.cluster import running
+from tests.support.postgres import running_postgres
+from tocsin import ApiError, Client, Permanent
+from tocsin.testing import Cluster
+
+EXAMPLES = ROOT / "examples"
+CONFIRM = "shop/confirm"
+RECORDING_WORKER = """
+import os
+from outbox import worker
+
+@worker.before_attempt
+def record(ctx):
+    os.write(1, f"\\ncall of {ctx.run} attempt {ctx.attempt}\\n".encode())
+
+worker.run()
+"""
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    with running_postgres() as server:
+        yield f"host={server.folder} user=tocsin dbname=postgres"
+
+
+@pytest.fixture
+def outbox(postgres, monkeypatch):
+    """The example's module, with empty tables."""
+    monkeypatch.setenv("DATABASE_URL", postgres)
+    monkeypatch.syspath_prepend(EXAMPLES)
+    module = importlib.import_module("outbox")
+    with module.connect() as db:
+        db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+    module.create_tables()
+    yield module
+    del sys.modules["outbox"]
+
+
+def query(outbox, statement, *values):
+    with outbox.connect() as db:
+        cursor = db.execute(statement, values)
+        return [row[0] for row in cursor] if cursor.description else None
+
+
+def place(outbox, count=1):
+    with outbox.connect() as db:
+        return [outbox.place_order(db, "ann@example.com") for _ in range(count)]
+
+
+def rows(outbox):
+    return query(outbox, "SELECT request_id::text FROM outbox")
+
+
+def confirmations(outbox):
+    return query(outbox, "SELECT confirmations FROM orders ORDER BY id")
+
+
+def test_the_page_shows_the_example():
+    shown = [each.text for each in blocks("docs/guide/recipes.md")[:2]]
+    source = (EXAMPLES / "outbox.py").read_text()
+    assert [text in source for text in shown] == [True, True]
+
+
+class Site:
+    """Three nodes, and workers that run the example."""
+
+    def __init__(self, outbox, scratch, client):
+        self.outbox = outbox
+        self.scratch = scratch
+        self.client = client
+        self.until = functools.partial(waiting.until, logs=self.output)
+        self.workers = []
+
+    def start(self, name, arguments):
+        self.scratch.environment[name] = {
+            "TOCSIN_ENDPOINTS": str(self.scratch.config),
+            "PYTHONUNBUFFERED": "1",
+        }
+        self.scratch.start(name, arguments)
+        return self.scratch.processes[name]
+
+    def start_worker(self, arguments=("-c", RECORDING_WORKER)):
+        self.workers.append(f"worker-{len(self.workers)}")
+        self.start(self.workers[-1], list(arguments))
+
+    def output(self):
+        return "\n".join(self.scratch.tail(name, 100_000) for name in self.workers)
+
+    def confirmed(self):
+        return Counter(map(int, re.findall(r"confirming order (\d+)", self.output())))
+
+    def leader(self):
+        try:
+            return self.client.cluster_status().leader_id
+        except ApiError:
+            return ""
+
+    def is_idle(self):
+        if rows(self.outbox):
+            return False
+        return all(run.state == "SUCCEEDED" for run in self.client.list_runs(CONFIRM))
+
+    def send_without_deleting(self, blocker):
+        """Returns the process ID of the relay's backend, once it waits to delete accepted rows."""
+        with self.outbox.connect() as db:
+            orders = [self.outbox.place_order(db, "bob@example.com") for _ in range(5)]
+            db.execute("UPDATE outbox SET send_time = 'infinity'")
+        # This lock stops a DELETE, but not an UPDATE of `send_time`.
+        blocker.execute("SELECT FROM outbox FOR KEY SHARE")
+        query(self.outbox, "UPDATE outbox SET send_time = now()")
+        blocked = "SELECT pid FROM pg_stat_activity WHERE %s = ANY(pg_blocking_pids(pid))"
+        (backend,) = self.until(lambda: query(self.outbox, blocked, blocker.info.backend_pid))
+        for request_id in rows(self.outbox):
+            self.client.wait_run(f"{CONFIRM}/manual-{request_id}", waiting.PATIENCE_S)
+        assert set(orders) <= set(self.confirmed())
+        return backend
+
+    def assert_one_run_for_each_order(self):
+        self.until(self.is_idle)
+        orders = query(self.outbox, "SELECT id FROM orders")
+        assert sorted(self.confirmed()) == sorted(orders)
+        # A slow machine may add attempts, but only a second run repeats an attempt's number.
+        calls = re.findall(rf"call of ({CONFIRM}/\S+) attempt (\d+)", self.output())
+        assert len(calls) == len(set(calls))
+        assert len({run for run, _ in calls}) == len(orders) - 1  # the first worker records none
+        assert set(confirmations(self.outbox)) == {1}
+
+
+@pytest.fixture
+def site(outbox, tmp_path, monkeypatch):
+    monkeypatch.chdir(EXAMPLES)
+    with running(tmp_path, 3) as cluster, Client(cluster.scratch.config, timeout=60) as client:
+        yield Site(outbox, cluster.scratch, client)
+
+
+def follow_the_page(site):
+    order, sync, work = map(shlex.split, block("guide/recipes.md", "outbox:worker").splitlines())
+    assert site.start("order", order[1:]).wait(60) == 0, site.scratch.tail("order")
+    assert site.scratch.tail("order") == "placed order 1"
+    assert site.start("sync", ["-m", *sync]).wait(60) == 0, site.scratch.tail("sync")
+    site.start_worker(["-m", *work])
+    site.until(site.is_idle)
+    assert site.confirmed() == {1: 1}
+
+
+def test_each_commit_gets_one_run_despite_rollbacks_and_kills(site, outbox):
+    follow_the_page(site)
+    site.scratch.processes["worker-0"].terminate()
+    assert site.scratch.processes["worker-0"].wait(60) == 0
+    site.start_worker()
+
+    with outbox.connect() as db:
+        outbox.place_order(db, "rolled-back@example.com")
+        db.rollback()
+        outbox.place_order(db, "kept@example.com")
+        with db.transaction(force_rollback=True):
+            outbox.place_order(db, "savepoint@example.com")
+    site.assert_one_run_for_each_order()
+    assert site.confirmed().keys() == {1, 3}
+
+    # The relay is killed after Tocsin has accepted its rows.
+    with outbox.connect() as blocker:
+        backend = site.send_without_deleting(blocker)
+        site.scratch.kill(site.workers[-1])
+    site.until(lambda: backend not in query(outbox, "SELECT pid FROM pg_stat_activity"))
+    assert len(rows(outbox)) == 5
+    site.start_worker()
+    site.assert_one_run_for_each_order()
+
+    # The leader that accepted the rows is killed, and the relay sends them to the next one.
+    with outbox.connect() as blocker:
+        backend = site.send_without_deleting(blocker)
+        leader = site.until(site.leader)
+        site.scratch.kill(leader)
+        assert query(outbox, "SELECT pg_terminate_backend(%s)", backend) == [True]
+    site.assert_one_run_for_each_order()
+
+    # The leader is killed while the relay works through a backlog.
+    site.scratch.start_node(leader)
+    before = len(site.confirmed())
+    place(outbox, 60)
+    leader = site.until(site.leader)
+    site.until(lambda: len(site.confirmed()) > before)
+    place(outbox, 20)
+    site.scratch.kill(leader)
+    place(outbox, 20)
+    site.assert_one_run_for_each_order()
+
+
+class Shop:
+    """The example on virtual time, with its schedules paused."""
+
+    def __init__(self, outbox, cluster):
+        self.outbox = outbox
+        self.cluster = cluster
+        self.keys = []  # of the calls of `confirm`
+
+    def record(self, ctx):
+        if ctx.job == CONFIRM:
+            self.keys.append(ctx.idempotency_key)
+
+    async def relay(self):
+        await asyncio.to_thread(self.outbox.relay)
+        await self.cluster.advance(1)
+
+    async def send_without_deleting(self):
+        with self.outbox.connect() as db:
+            due = db.execute(self.outbox.DUE_ROWS).fetchall()
+        assert await asyncio.to_thread(self.outbox.send, due) == {}
+        await self.cluster.advance(1)
+
+    async def trigger_another_run(self):
+        """It evicts the run before it, and lets the cluster forget expired request IDs."""
+        await self.cluster.client.trigger(CONFIRM, args={"order_id": 0})
+        await self.cluster.advance(1)
+        self.keys.pop()
+
+
+@pytest.fixture
+async def shop(outbox):
+    async with Cluster.embedded() as cluster:
+        shop = Shop(outbox, cluster)
+        outbox.client = functools.cache(cluster.sync_client)
+        outbox.worker.before_attempt(shop.record)
+        await cluster.serve(outbox.worker)
+        await outbox.worker.sync_async()
+        await cluster.advance(0.5)
+        for job in (outbox.relay, outbox.check_outbox):
+            await cluster.client.pause_job(job.name)
+        yield shop
+
+
+async def test_a_row_that_commits_after_a_newer_one_is_sent(shop, outbox):
+    with outbox.connect() as slow:
+        outbox.place_order(slow, "slow@example.com")
+        place(outbox)
+        await shop.relay()
+        assert (len(shop.keys), confirmations(outbox)) == (1, [1])
+    await shop.relay()
+    assert (len(shop.keys), confirmations(outbox), rows(outbox)) == (2, [1, 1], [])
+
+
+async def test_two_relays_that_read_the_same_rows_create_one_run_each(shop, outbox, monkeypatch):
+    barrier = threading.Barrier(2, timeout=waiting.PATIENCE_S)
+    send = outbox.send
+
+    def send_together(due):
+        assert len(due) == 10
+        barrier.wait()
+        return send(due)
+
+    monkeypatch.setattr(outbox, "send", send_together)
+    place(outbox, 10)
+    with ThreadPoolExecutor(2) as pool:
+        await asyncio.gather(*(asyncio.wrap_future(pool.submit(outbox.relay)) for _ in range(2)))
+    await shop.cluster.advance(1)
+    assert (len(shop.keys), confirmations(outbox), rows(outbox)) == (10, [1] * 10, [])
+
+
+async def test_refused_rows_stay_and_are_reported_while_the_others_are_sent(shop, outbox):
+    insert = "INSERT INTO outbox (job, payload) SELECT %s, %s FROM generate_series(1, %s)"
+    query(outbox, insert, "Not a name", "{}", 1)
+    place(outbox)
+    query(outbox, insert, CONFIRM, " " * 524_288, 1)
+    query(outbox, insert, "shop/typo", "{}", 1_000)
+    await shop.relay()
+    await shop.relay()
+    assert confirmations(outbox) == [1]
+    reasons = Counter(query(outbox, "SELECT split_part(error, ':', 1) FROM outbox"))
+    assert reasons == {"FIELD_INVALID": 1, "PAYLOAD_TOO_LARGE": 1, "JOB_NOT_FOUND": 1_000}
+    outbox.check_outbox()
+
+    query(outbox, "UPDATE outbox SET create_time = create_time - interval '6 minutes'")
+    query(outbox, "UPDATE outbox SET send_time = create_time")
+    place(outbox)
+    await shop.relay()
+    assert confirmations(outbox) == [1, 1]
+    with pytest.raises(Permanent, match=r"minutes: 1002; .* for Not a name: FIELD_INVALID"):
+        outbox.check_outbox()
+
+    query(outbox, "DELETE FROM outbox WHERE job != 'Not a name'")
+    query(outbox, "INSERT INTO orders (email) VALUES ('late@example.com')")
+    correct = "UPDATE outbox SET job = %s, payload = %s, send_time = now()"
+    query(outbox, correct, CONFIRM, '{"order_id": 3}')
+    await shop.relay()
+    assert (len(shop.keys), confirmations(outbox), rows(outbox)) == (3, [1, 1, 1], [])
+    outbox.check_outbox()
+
+
+def test_a_trigger_that_can_never_work_fails_its_transaction(outbox):
+    with outbox.connect() as db, pytest.raises(TypeError, match="order"):
+        outbox.enqueue(db, outbox.confirm, order=1)
+    with pytest.raises(psycopg.errors.CheckViolation):
+        query(outbox, "INSERT INTO outbox (job, payload) VALUES ('a', repeat('x', 5000000))")
+    assert rows(outbox) == []
+
+
+@pytest.mark.parametrize(
+    ("time", "keep_runs", "calls"),
+    [
+        ("2027-01-01T23:59:00Z", 1, 1),
+        ("2027-01-02T00:01:00Z", 10, 1),
+        ("2027-01-02T00:01:00Z", 1, 2),
+    ],
+)
+async def test_a_request_id_protects_a_row_for_a_day_or_while_its_run_is_kept(
+    shop, outbox, time, keep_runs, calls
+):
+    await shop.cluster.client.update_job(CONFIRM, keep_runs=keep_runs)
+    place(outbox)
+    await shop.send_without_deleting()
+    await shop.cluster.advance("12h")
+    await shop.send_without_deleting()  # A repeat does not extend the protection.
+    await shop.cluster.advance(time)
+    await shop.trigger_another_run()
+    await shop.relay()
+    assert (len(shop.keys), len(set(shop.keys))) == (calls, 1)
+    assert (confirmations(outbox), rows(outbox)) == ([1], [])
