@@ -162,8 +162,12 @@ class DueWork:
 
     def _follow(self, table, shown, now_ms):
         run, due_ms = table.get(shown.name), max(shown.due_time_ms, now_ms)
-        if run is None or shown.hand_retry_count > run.shown.hand_retry_count:
+        if run is None:
             run = Unfinished(shown, due_ms, due_ms)
+        elif shown.hand_retry_count > run.shown.hand_retry_count:
+            run = Unfinished(shown, due_ms, due_ms)
+            if parent := shown.origin.child and self.runs.get(shown.origin.child.parent):
+                self.runs[parent.shown.name] = Unfinished(parent.shown, now_ms, now_ms, now_ms)
         elif _dismissed_parts(shown) > _dismissed_parts(run.shown):
             run = Unfinished(shown, due_ms, due_ms)  # repair.md: its clocks start again.
         elif shown.due_time_ms != run.shown.due_time_ms:
