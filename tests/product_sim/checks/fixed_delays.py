@@ -17,7 +17,8 @@ class FixedDelays(Check):
         self._removed = {}  # by life: the unstarted run that this entry has removed
 
     def created(self, run):
-        if run.cause != "FIXED_DELAY":
+        # A repair can bring back a run of a deleted job of this name, which counts as a retry.
+        if run.cause != "FIXED_DELAY" or run.shown.hand_retry_count:
             return
         life, delay = run.life, run.definition.fixed_delay
         old = self._links.get(life)
