@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from itertools import chain
 from pathlib import Path
 
 import click
@@ -18,6 +19,8 @@ from tests.support.cli import FakeClient
 from tocsin import errors
 from tocsin._transport.retry import out_of_time
 from tocsin.cli import _failures, _needs_node, cli
+from tocsin.cli._sections import UNLISTED, SectionedCommand
+from tocsin.cli.job._option_sections import option_sections
 
 Tocsin = Callable[..., Result]
 
@@ -50,7 +53,7 @@ def test_the_promised_commands_are_there() -> None:
 def test_every_command_has_help_with_an_example(tocsin: Tocsin, path: tuple[str, ...]) -> None:
     result = tocsin(*path, "--help")
     assert result.exit_code == 0
-    examples = result.stdout.partition("Examples:")[2].partition("Options:")[0]
+    examples = re.split("[Oo]ptions:", result.stdout.partition("Examples:")[2])[0]
     assert " ".join(["tocsin", *path]).strip() in examples
     assert " RANGE " not in result.stdout, "an option takes a number and no range"
 
@@ -66,6 +69,37 @@ def test_the_help_of_job_lists_every_command_in_one_section(tocsin: Tocsin) -> N
     sections = tocsin("job", "--help").stdout.partition("\nDefine jobs:\n")[2]
     listed = re.findall(r"^  ([\w-]+) ", sections, re.MULTILINE)
     assert sorted(listed) == sorted(cli.get_command(None, "job").commands), "add it to _GROUPS"
+    assert re.search(r"Recover work:\n  repair .*\n  dismiss ", sections)
+
+
+def _flags_by_heading(help_text: str) -> dict[str, list[str]]:
+    sections = re.findall(r"^(\w.*):\n((?:  .*\n)+)", help_text, re.MULTILINE)
+    flag = re.compile(r"^  (?:-\w, )?(--[\w-]+)", re.MULTILINE)
+    return {title: flag.findall(body) for title, body in sections}
+
+
+@pytest.mark.parametrize("name", ["create", "update", "preview"])
+def test_the_help_of_a_job_command_has_every_option_in_one_section(tocsin: Tocsin, name) -> None:
+    sections = _flags_by_heading(tocsin("job", name, "--help").stdout)
+    assert sections.get(UNLISTED) is None, "add the option to cli/job/_option_sections.py"
+    command = cli.get_command(None, "job").get_command(None, name)
+    flags = [each.opts[-1] for each in command.params if isinstance(each, click.Option)]
+    assert sorted(chain(*sections.values())) == sorted([*flags, "--help"])
+    title, everyday = next(iter(sections.items()))
+    assert (title, everyday[0]) == ("Everyday options", "--cron")
+    assert len(everyday) <= 15
+
+
+def test_the_sections_name_each_option_of_job_create_once(tocsin: Tocsin) -> None:
+    shown = _flags_by_heading(tocsin("job", "create", "--help").stdout)
+    assert shown == option_sections("--update", "--dry-run")
+
+
+def test_an_option_without_a_section_is_still_shown() -> None:
+    params = [click.Option(["--old"]), click.Option(["--new"])]
+    command = SectionedCommand("c", params=params, sections={"First": ["--old", "--help"]})
+    shown = _flags_by_heading(command.get_help(click.Context(command)) + "\n")
+    assert shown == {"First": ["--old", "--help"], UNLISTED: ["--new"]}
 
 
 def test_a_variable_with_one_underscore_gets_a_warning(tocsin, tmp_path, monkeypatch) -> None:

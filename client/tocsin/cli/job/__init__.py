@@ -45,7 +45,7 @@ _GROUPS = {
     "Deploy from files or code": ("validate", "diff", "apply", "export", "sync"),
     "Inspect and control": ("list", "get", "trigger", "pause", "resume"),
     "Look back": ("occurrences", "explain", "audit", "grid", "graph", "history"),
-    "Recover work": ("backfill", "repair", "reconcile", "move-runs", "dismiss"),
+    "Recover work": ("repair", "dismiss", "backfill", "reconcile", "move-runs"),
 }
 
 

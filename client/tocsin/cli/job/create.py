@@ -25,9 +25,11 @@ from tocsin.cli._options import (
     pass_settings,
 )
 from tocsin.cli._schedule_notes import note_schedules
+from tocsin.cli._sections import SectionedCommand
 from tocsin.cli._values import usage_errors
 from tocsin.cli._workers import missing_worker
 from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job._option_sections import option_sections
 from tocsin.cli.job._summary import (
     summary,
 )
@@ -39,7 +41,7 @@ from tocsin.types import (
 )
 
 
-@click.command()
+@click.command(cls=SectionedCommand, sections=option_sections("--update", "--dry-run"))
 @click.argument("name", shell_complete=_complete.jobs)
 @field_options(*FIELDS)
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")

@@ -25,8 +25,10 @@ from tocsin.cli._options import (
     pass_settings,
 )
 from tocsin.cli._output import Column
+from tocsin.cli._sections import SectionedCommand
 from tocsin.cli._values import INSTANT, usage_errors
 from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job._option_sections import option_sections
 from tocsin.errors import ConfigError, Unavailable
 from tocsin.types import (
     Fire,
@@ -35,7 +37,7 @@ from tocsin.types import (
 )
 
 
-@click.command()
+@click.command(cls=SectionedCommand, sections=option_sections("--after", "--count", "--offline"))
 @click.argument("name", required=False, shell_complete=_complete.jobs)
 @field_options(*SCHEDULE_FIELDS, *EXCLUSION_FIELDS)
 @click.option(

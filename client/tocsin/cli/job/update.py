@@ -25,9 +25,11 @@ from tocsin.cli._files import BadInput
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._schedule_notes import note_schedules
+from tocsin.cli._sections import SectionedCommand
 from tocsin.cli._values import usage_errors
 from tocsin.cli.job import _outlook
 from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job._option_sections import option_sections
 from tocsin.cli.job.files import exported, read_jobs, require_payload
 from tocsin.errors import InvalidArgument
 from tocsin.types import Job
@@ -36,7 +38,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 
-@click.command()
+@click.command(cls=SectionedCommand, sections=option_sections("--unset", "--dry-run"))
 @click.argument("name", shell_complete=_complete.jobs)
 @field_options(*(replace(field, default="") for field in FIELDS))
 @click.option(
