@@ -64,3 +64,26 @@ async def test_blocked_jobs_are_shown_and_a_stranded_run_is_moved(
             await expect(main).not_to_contain_text("Blocked")
             assert {run.handler for run in await cluster.runs("mail/digest")} == {"send_v2"}
             await page.goto("about:blank")
+
+
+async def test_a_jobs_page_notes_that_its_workers_are_on_one_host(page, inspect, monkeypatch):
+    monkeypatch.setattr(Alarms, "active", lambda *_, **__: [])  # a stopped clock raises one
+    workers = [Worker(host=host) for host in ("web1", "web2")]
+    for worker in workers:
+        worker.handler("send")(lambda ctx: None)
+    async with Cluster.embedded(now=datetime.now(UTC)) as cluster:
+        client, note = cluster.client, page.locator("#single-host")
+        await cluster.serve(workers[0])
+        await client.apply_job("mail/digest", handler="send", cron="0 0 29 2 *")
+        monkeypatch.setattr(backend, "open_channel", lambda to, ca: cluster._embedded.wire.dial(to))
+        address = free_address()
+        async with serving(Settings(endpoints=client.nodes, listen=address)):
+            await page.goto(f"http://{address}/jobs/mail/digest")
+            await expect(note).to_contain_text("that can run this job are on web1")
+            await expect(page.locator("h1")).to_have_text("digest")  # It has no badge.
+            await inspect("single-host")
+            await cluster.serve(workers[1])
+            await page.reload()
+            await expect(page.locator("#recent")).to_be_visible()
+            await expect(note).to_have_count(0)
+            await page.goto("about:blank")

@@ -34,7 +34,7 @@ EXEMPT = {
         GetDiagnosticsRequest.compare_states UpdateJobRequest.related SearchJobsRequest.blocked
         LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
         ListStallsRequest.notifications ListStallsRequest.undone ListStallsRequest.ignored_shebangs
-        ListStallsRequest.failing ListStallsRequest.undone_work
+        ListStallsRequest.failing ListStallsRequest.undone_work ListStallsRequest.single_host
         ListStallsRequest.script_warnings GetJobRequest.with_failures GetJobRequest.with_subscribers
         ListStallsRequest.short_leases ListWorkersRequest.queue ListWorkersRequest.query
         ListWorkersRequest.state ListWorkersRequest.with_counts ListRunsRequest.with_small_payloads
@@ -47,6 +47,7 @@ EXEMPT = {
         Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate
         TriggerJobsRequest.Trigger.traceparent TriggerJobsRequest.Trigger.tracestate
         Completions.Item.details Heartbeat.stopping Heartbeat.stuck AttemptDetails.signalled_by
+        Hello.machine
     """,
     "it offers a feature, or is sent only after the leader has offered one": """
         Hello.reads_groups Hello.reads_columns Hello.reads_confirmations Hello.forgotten_token

@@ -8,6 +8,8 @@ except parked sessions, which are at the end. The JavaScript worker keeps no sta
 import asyncio
 import contextlib
 import json
+import os
+import socket
 import time
 
 import grpc
@@ -144,6 +146,7 @@ async def test_a_run_is_confirmed_executed_and_reported(worker, stream):
     hello = await stream.frame("hello")
     assert (hello.slots, list(hello.queues), hello.incarnation) == (SLOTS, ["default"], "")
     assert set(hello.handlers) == {"echo", "fail", "obey", "linger"}
+    assert hello.machine == ("" if os.getenv("KUBERNETES_SERVICE_HOST") else socket.gethostname())
     lease = await running(worker, stream, "obey")
     assert worker.calls == [(name_of(lease), 1, f"{RUN}#7")]
     await stream.credit(SLOTS - 1, 1)

@@ -32,6 +32,7 @@ from tocsin.worker._arguments import call_arguments
 from tocsin.worker._assigned import Assignment
 from tocsin.worker._attempt import Attempt, Environment, WorkerServices
 from tocsin.worker._executor import LoopQueue
+from tocsin.worker._identity import Identity
 from tocsin.worker._lease import Lease
 
 RUN = "default/report/20261129T070000Z"
@@ -899,3 +900,15 @@ def test_the_error_for_a_mistyped_argument_names_it() -> None:
     context: Any = SimpleNamespace(params={})
     with pytest.raises(tocsin.AttemptFailed, match="argument: 'name'; the run has: 'nmae'"):
         call_arguments("greet", lambda ctx, name: None, context, b'{"nmae": 1}', raw=False)
+
+
+@pytest.mark.parametrize(
+    ("name", "kubernetes", "sent"),
+    [("web1", "", "web1"), ("pod-7f9c", "set", ""), ("caf\udce9", "", "")],
+    ids=["machine", "pod", "undecodable"],
+)
+def test_hello_names_the_machine_only_if_it_is_known(monkeypatch, name, kubernetes, sent):
+    monkeypatch.setattr("socket.gethostname", lambda: name)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", kubernetes)
+    identity = Identity("w", "i", ["default"], ["work"], 1, {}, "test")
+    assert identity.hello([], "", 0).machine == sent

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Collection
 from pathlib import Path
 
 from tocsin._transport import credentials
@@ -11,6 +12,12 @@ from tocsin._transport.addresses import split_address
 
 FOLDER = Path(".tocsin")
 CREDENTIALS = FOLDER / "admin.cred"
+CLUSTER_ID = "dev"
+
+
+def is_cluster(cluster_id: str | None, node_ids: Collection[str]) -> bool:
+    """Whether a cluster is the one that `tocsin dev` creates."""
+    return cluster_id == CLUSTER_ID and len(node_ids) == 1
 
 
 def is_own(path: Path) -> bool:

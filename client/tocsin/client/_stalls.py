@@ -75,6 +75,7 @@ class StallCalls(ServiceCalls):
         script_warnings: bool = False,
         failing: bool = False,
         undone_work: bool = False,
+        single_host: bool = False,
     ) -> list[StallGroup]:
         """Returns up to 100 causes that keep work from starting, those with the most jobs first.
 
@@ -93,6 +94,8 @@ class StallCalls(ServiceCalls):
                 failed with no success or dismissal since.
             undone_work: Instead, list the jobs with an `undone_count`, and those with failures
                 from before 0.9.0. Until every node runs that release, it is the same as `undone`.
+            single_host: Instead, list the scheduled jobs whose workers are all on one host, with a
+                group for each host.
 
         Example:
             >>> queue = client.pause_queue("default")
@@ -110,6 +113,7 @@ class StallCalls(ServiceCalls):
             script_warnings=script_warnings,
             failing=failing,
             undone_work=undone_work,
+            single_host=single_host,
         )
         for tries_left in reversed(range(SCAN_TRIES)):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)
@@ -119,6 +123,7 @@ class StallCalls(ServiceCalls):
                     UNDONE_KINDS if undone else UNHEARD_KINDS if notifications else ()
                 )
                 kinds = FAILING_KINDS if failing else kinds
+                kinds = ("single_host",) if single_host else kinds
                 kinds = ("ignored_shebang",) if ignored_shebangs else kinds
                 kinds = SCRIPT_KINDS if script_warnings else kinds
                 kinds = ("short_lease",) if short_leases else kinds

@@ -1317,6 +1317,7 @@ class ListStallsRequest(_message.Message):
     SCRIPT_WARNINGS_FIELD_NUMBER: _builtins.int
     FAILING_FIELD_NUMBER: _builtins.int
     UNDONE_WORK_FIELD_NUMBER: _builtins.int
+    SINGLE_HOST_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
@@ -1360,6 +1361,10 @@ class ListStallsRequest(_message.Message):
     are `undone` (see `Job.undone_count`) and `undone_earlier` (failures from before that schema, which
     are quiet). An older leader ignores this field. Default: false.
     """
+    single_host: _builtins.bool
+    """Instead of stalls, list the jobs that have a `GetJobResponse.single_host`. The kind is
+    `single_host`, and the subject is the host. An older leader ignores this field. Default: false.
+    """
     def __init__(
         self,
         *,
@@ -1372,10 +1377,11 @@ class ListStallsRequest(_message.Message):
         script_warnings: _builtins.bool = ...,
         failing: _builtins.bool = ...,
         undone_work: _builtins.bool = ...,
+        single_host: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "stale_ok", b"stale_ok", "undone", b"undone", "undone_work", b"undone_work"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "single_host", b"single_host", "stale_ok", b"stale_ok", "undone", b"undone", "undone_work", b"undone_work"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2538,6 +2544,12 @@ class GetJobResponse(_message.Message):
     DEPENDANTS_FIELD_NUMBER: _builtins.int
     FAILURES_FIELD_NUMBER: _builtins.int
     SUBSCRIBERS_FIELD_NUMBER: _builtins.int
+    SINGLE_HOST_FIELD_NUMBER: _builtins.int
+    single_host: _builtins.str
+    """The host of all the workers that can run the job. Empty if they are on several, if there is no
+    worker, or if a host is unknown. Also empty for a job that expects no run or has `each_host`, for
+    workers with the label `autoscaled=true`, and under `tocsin dev`.
+    """
     @_builtins.property
     def job(self) -> Global___Job:
         """The current state of the job."""
@@ -2561,10 +2573,11 @@ class GetJobResponse(_message.Message):
         dependants: _abc.Iterable[_builtins.str] | None = ...,
         failures: Global___Failures | None = ...,
         subscribers: Global___Subscribers | None = ...,
+        single_host: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures", "job", b"job", "subscribers", b"subscribers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "failures", b"failures", "job", b"job", "subscribers", b"subscribers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "failures", b"failures", "job", b"job", "single_host", b"single_host", "subscribers", b"subscribers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -371,6 +371,7 @@ class Hello(_message.Message):
     READS_STANDBYS_FIELD_NUMBER: _builtins.int
     READS_READY_IN_FIELD_NUMBER: _builtins.int
     PREFETCHES_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Required. A display name, such as the host and process ID. 1 to 128 printable characters."""
     instance_id: _builtins.str
@@ -413,6 +414,11 @@ class Hello(_message.Message):
     """The worker follows `Pace.ready_in` and `Pace.crowded`."""
     prefetches: _builtins.bool
     """The worker would like to hold runs beyond its slots. See `Credit.prefetch`."""
+    machine: _builtins.str
+    """The name of the machine, which `tocsin doctor` uses to find jobs that depend on one. `host` takes
+    its place. Unlike `host`, it joins no roster. A name that `host` would not allow, and `localhost`,
+    count as unknown. Default: unknown.
+    """
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The queues to take runs from, at most 1,000. Default: `default`."""
@@ -470,10 +476,11 @@ class Hello(_message.Message):
         reads_standbys: _builtins.bool = ...,
         reads_ready_in: _builtins.bool = ...,
         prefetches: _builtins.bool = ...,
+        machine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fleet_return", b"fleet_return"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "listing_handlers", b"listing_handlers", "prefetches", b"prefetches", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_ready_in", b"reads_ready_in", "reads_shards", b"reads_shards", "reads_standbys", b"reads_standbys", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "fleet_return", b"fleet_return", "forgotten_token", b"forgotten_token", "handlers", b"handlers", "held", b"held", "host", b"host", "incarnation", b"incarnation", "instance_id", b"instance_id", "labels", b"labels", "listing_handlers", b"listing_handlers", "machine", b"machine", "prefetches", b"prefetches", "queues", b"queues", "reads_columns", b"reads_columns", "reads_confirmations", b"reads_confirmations", "reads_groups", b"reads_groups", "reads_pace", b"reads_pace", "reads_ready_in", b"reads_ready_in", "reads_shards", b"reads_shards", "reads_standbys", b"reads_standbys", "sdk", b"sdk", "slots", b"slots", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -44,6 +46,7 @@ class Identity:
             slots=self.slots,
             labels=self.labels,
             host=self.host,
+            machine=_machine(),
             sdk=self.sdk,
             held=held,
             incarnation=incarnation,
@@ -59,6 +62,14 @@ class Identity:
             listing_handlers=self.listing_handlers,
             forgotten_token=forgotten_token,
         )
+
+
+def _machine() -> str:
+    """This machine's name, or "" if it is unknown. A pod's host name is not that of its machine."""
+    if os.environ.get("KUBERNETES_SERVICE_HOST"):
+        return ""
+    name = socket.gethostname()
+    return name if name.isascii() else ""
 
 
 def to_be_kept(table: LeaseTable, open_: Iterable[Key], ended: set[Key]) -> list[worker_pb2.Lease]:

@@ -26,6 +26,7 @@ from tocsin._input import documents
 from tocsin._input import files as input_files
 from tocsin._transport import credentials
 from tocsin._transport.addresses import join_address, split_address
+from tocsin._transport.dev_folder import CLUSTER_ID as DEV_ID
 from tocsin_node.clock import HostClock
 from tocsin_node.config import SECTIONS, Config, ConfigError, NodeConfig, load, parse, parse_node
 from tocsin_node.runtime.ports import free_ports
@@ -229,7 +230,7 @@ def local_node(path: Path, node_id: str) -> Config:
     if not path.exists():
         listeners = zip(("raft", "api", "web"), free_ports(3), strict=True)
         node = {"id": node_id, **{name: f"127.0.0.1:{port}" for name, port in listeners}}
-        document = {"version": 1, "cluster_id": "dev", "data_dir": "data", "nodes": [node]}
+        document = {"version": 1, "cluster_id": DEV_ID, "data_dir": "data", "nodes": [node]}
         document |= NEW_SETTINGS
         path.with_name(ADMIN_FILE).unlink(missing_ok=True)
         write_private(path, yaml.safe_dump(document, sort_keys=False).encode())

@@ -30,6 +30,7 @@ CALLS = {
     "jobs": ("ListStalls", {"failing": True}),
     "leases": ("ListStalls", {"short_leases": True}),
     "scripts": ("ListStalls", {"script_warnings": True}),
+    "redundancy": ("ListStalls", {"single_host": True}),
     "queues": ("ListQueues", {}),
     "advice": ("ListJobs", {"filter": "queue=red"}),
     "snoozes": ("ListRuns", {"filter": "snoozed<2100-01-01 child=any"}),

@@ -17,7 +17,7 @@ from tocsin.cli.doctor._survey import survey_cluster, survey_host
 from tocsin.cli.doctor._work import survey_work
 
 # These checks can report each of thousands of queues or workers, so only the first few are printed.
-FLEET_CHECKS = "queues", "workers", "hosts"
+FLEET_CHECKS = "queues", "workers", "hosts", "redundancy"
 SHOWN_MAX = 10
 
 
@@ -47,7 +47,7 @@ def doctor(
     With --team, the nodes are not checked, and the viewer role of a namespace is enough.
     A job that is blocked, failing or late, or has undone work, then fails a check.
 
-    Exit code: 0 if there are at most warnings, 8 if a check failed or could not run.
+    Exit code: 0 if there are at most notes and warnings, 8 if a check failed or could not run.
 
     \b
     Examples:
@@ -76,10 +76,7 @@ def doctor(
     ]
     _output.show_object(
         settings,
-        lambda: {
-            "healthy": healthy,
-            "findings": [asdict(each) | {"level": each.level.value} for each in findings],
-        },
+        lambda: _as_json(findings, healthy=healthy),
         name="healthy" if healthy else "unhealthy",
         text=lambda: _print(findings, wide=settings.output == "wide" or bool(search)),
     )
@@ -91,8 +88,18 @@ def doctor(
         ctx.exit(EXIT_DEGRADED)
 
 
+def _as_json(findings: Sequence[Finding], *, healthy: bool) -> dict[str, object]:
+    """Notes have their own list, because programs may take an unknown level for a failure."""
+    rows = [asdict(each) | {"level": each.level.value} for each in findings]
+    return {
+        "healthy": healthy,
+        "findings": [row for row in rows if row["level"] != Level.NOTE],
+        "notes": [row for row in rows if row["level"] == Level.NOTE],
+    }
+
+
 def _failures(findings: Sequence[Finding]) -> int:
-    return sum(each.level not in (Level.OK, Level.WARNING) for each in findings)
+    return sum(each.level in (Level.FAILED, Level.SKIPPED) for each in findings)
 
 
 def _print(findings: Sequence[Finding], *, wide: bool) -> None:

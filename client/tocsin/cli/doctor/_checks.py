@@ -38,6 +38,7 @@ _ALARM_FIXES = {
 
 class Level(enum.StrEnum):
     OK = "ok"
+    NOTE = "note"
     WARNING = "warning"
     FAILED = "failed"
     SKIPPED = "skipped"
@@ -388,14 +389,16 @@ def failing(groups: Iterable[StallGroup]) -> Iterator[Finding]:
         yield Finding("jobs", stall.subject, stall.message, Level.FAILED, stall.fix)
 
 
-def job_warnings(check: str, groups: Iterable[StallGroup]) -> Iterator[Finding]:
-    """Warns of each group, and names its jobs if the caller may see them."""
+def job_warnings(
+    check: str, groups: Iterable[StallGroup], level: Level = Level.WARNING
+) -> Iterator[Finding]:
+    """Reports each group, and names its jobs if the caller may see them."""
     for group in groups:
         more = group.job_count - len(group.jobs)
         names = ", ".join(group.jobs) + (f" and {more} more" if more else "")
         message = f"{group.stall.message} ({names if group.jobs else f'{more} in all'})"
         subject = group.stall.subject or "jobs"
-        yield Finding(check, subject, message, Level.WARNING, group.stall.fix)
+        yield Finding(check, subject, message, level, group.stall.fix)
 
 
 def undone(groups: Iterable[StallGroup], level: Level = Level.WARNING) -> Iterator[Finding]:

@@ -32,6 +32,7 @@ _SCANS: dict[str, dict[str, bool]] = {
     "scripts": {"script_warnings": True},
 }
 _TEAM_SCANS = _SCANS | {"jobs": {"failing": True}}
+_NOTE_SCANS = {"redundancy": {"single_host": True}}
 
 
 def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Finding]:
@@ -40,7 +41,7 @@ def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Findi
     level = Level.FAILED if for_team else Level.WARNING
     unanswered = Level.SKIPPED if for_team else Level.WARNING
     with settings.client() as client:
-        groups, errors = _scan(client, scans)
+        groups, errors = _scan(client, scans | _NOTE_SCANS)
         fleet = list(_fleet(client, groups.get("notifications", [])))
         if for_team and any(each.stall.kind == "no_worker" for each in groups.get("stalls", [])):
             # A queue is not served just because it has a worker for another handler.
@@ -53,6 +54,7 @@ def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Findi
         for check in "notifications", "leases", "scripts":
             yield from _checks.job_warnings(check, groups.get(check, []))
         yield from _checks.undone(groups.get("undone", []), level)
+        yield from _checks.job_warnings("redundancy", groups.get("redundancy", []), Level.NOTE)
         try:
             yield from _snoozes(client)
         except ApiError as error:
@@ -61,7 +63,8 @@ def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Findi
         fix = fix_for(problem)
         if _is_unknown_method(problem):
             fix = "repeat this when the leader runs this release"
-        yield Finding(check, "cluster", problem.message, unanswered, fix)
+        own_level = Level.NOTE if check in _NOTE_SCANS else unanswered
+        yield Finding(check, "cluster", problem.message, own_level, fix)
 
 
 def _scan(

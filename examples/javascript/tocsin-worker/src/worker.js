@@ -143,6 +143,8 @@ class Worker {
     return {
       worker_id: `${os.hostname()}-${process.pid}`,
       instance_id: this.#instanceId,
+      // A pod's host name is not that of its machine.
+      machine: process.env.KUBERNETES_SERVICE_HOST ? '' : os.hostname(),
       sdk: `tocsin-javascript/${version}`,
       queues: this.#config.queues,
       handlers: Object.keys(this.#config.handlers),

@@ -16,7 +16,7 @@ from collections.abc import Iterable
 import msgspec
 
 from tocsin import _http_features, _scripts
-from tocsin_node.core.model import Run
+from tocsin_node.core.model import JobSpec, Run
 
 Features = tuple[str, ...]
 
@@ -87,3 +87,12 @@ def required_by(run: Run, payload: bytes) -> Features:
     if run.template.handler in BY_HANDLER:
         required += of_payload(run.template.handler, payload)
     return required if run.origin.child is None else required + of_child(run)
+
+
+def of_job(spec: JobSpec, payload: bytes) -> Features:
+    """What `required_by` returns for a job's next run or its children, apart from a host."""
+    required: Features = ("params",) if spec.params else ()
+    required += of_payload(spec.handler, payload)
+    if spec.fan_out is None:
+        return required
+    return required + (of_listed(spec.handler) if spec.is_listed else (FAN_OUT,))

@@ -87,6 +87,7 @@ class Session:
     stream: WorkerStream
     features: frozenset[str] = frozenset()
     host: str = ""
+    machine: str = ""  # reported even by a worker that joins no roster; "" if unknown
     # The command that would add the worker's host to the roster, if the roster was too full to
     # accept it. `host` is then empty.
     refused_join: JoinHost | None = None

@@ -46,6 +46,7 @@ from tocsin_node.service.jobs._subscribers import subscribers
 from tocsin_node.service.overview import failures
 from tocsin_node.service.stalls.messages import job_with_stalls
 from tocsin_node.service.stalls.service import Stalls
+from tocsin_node.service.stalls.single_host import SingleHosts
 
 SCAN_NAMES = 1_000  # pending runs that are examined at each end of a job's list
 DEPENDANTS_SHOWN = 100
@@ -124,6 +125,7 @@ class JobReads(ServiceBase):
             proto.idle_allowance.FromMilliseconds(allowance.idle_ms)
         dependants = {*state.dependants.get(name, ()), *state.needed_by.get(name, ())}
         after = nsmallest(DEPENDANTS_SHOWN, filter(context.caller.sees, dependants))
+        host = SingleHosts(self._replica, self._stalls.serving, diagnosis).of(job)
         failed = notified = None
         if request.with_subscribers:
             notified = subscribers(state, name, context.caller, diagnosis)
@@ -131,7 +133,7 @@ class JobReads(ServiceBase):
         if request.with_failures:
             failed = await failures.of_job(state, job, context.caller, self._slices.begin())
         return job_pb2.GetJobResponse(
-            job=proto, dependants=after, failures=failed, subscribers=notified
+            job=proto, dependants=after, failures=failed, subscribers=notified, single_host=host
         )
 
     def _oldest_waits_for(self, job: str) -> str:

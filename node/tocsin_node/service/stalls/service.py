@@ -32,11 +32,12 @@ from tocsin_node.service.job_scope import JobScope, batches
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.paging.problems import ProblemScan
-from tocsin_node.service.stalls import failed_work, failing, shebangs, short_leases
+from tocsin_node.service.stalls import failed_work, failing, shebangs, short_leases, single_host
 from tocsin_node.service.stalls.central_paging import CentralPaging
 from tocsin_node.service.stalls.reconciling import Reconciling
 from tocsin_node.service.stalls.short_leases import ShortLeases
-from tocsin_node.service.stalls.survey import StallScan, by_namespace
+from tocsin_node.service.stalls.single_host import SingleHosts
+from tocsin_node.service.stalls.survey import StallScan, by_key, by_namespace
 from tocsin_node.service.stalls.undone import UndoneList
 from tocsin_node.service.stalls.unheard import UnheardScan
 from tocsin_node.service.stalls.updates import Update, in_line_order
@@ -110,6 +111,7 @@ class Stalls(ServiceBase):
             scripts,
             request.failing,
             request.undone_work,
+            request.single_host,
         )
         newest = job_pb2.ListStallsResponse.FromString(await self._scans.result(key, compute))
         newest.outdated = self._scans.is_outdated(key)
@@ -127,6 +129,10 @@ class Stalls(ServiceBase):
             every_kind = request.script_warnings
             found = self._scripts.find(state, scope.batches(), pace, every_kind=every_kind)
             response = await by_namespace(found, shebangs.stall, scope, pace)
+        elif request.single_host:
+            hosts = SingleHosts(self._replica, self.serving, self.diagnosis(caller))
+            found = hosts.find(scope.batches(), pace)
+            response = await by_key(found, single_host.stall, scope, pace)
         elif request.failing:
             problems = ProblemScan(state, now_ms, self.serving, caller)
             response = await failing.scan(state, problems, scope, pace)

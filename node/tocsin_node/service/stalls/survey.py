@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterator
 from heapq import nsmallest
 from itertools import islice
+from typing import TypeVar
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ScopeKind, namespace_of
@@ -25,6 +26,7 @@ GROUPS_SHOWN = 100
 GROUPS_MAX = 5_000  # most distinct causes; jobs with any other cause are only counted
 
 Group = job_pb2.ListStallsResponse.Group
+_Key = TypeVar("_Key")
 
 
 def order(group: Group) -> tuple[int, int, str]:
@@ -39,18 +41,33 @@ async def by_namespace(
     pace: TimeSlice,
 ) -> job_pb2.ListStallsResponse:
     """Groups jobs by their kind of problem. Those that the caller cannot see share a group."""
-    response, groups = job_pb2.ListStallsResponse(), dict[tuple[str, str], Group]()
-    async for name, kind in found:
+
+    def key(name: str, kind: str) -> tuple[str, str]:
+        return namespace_of(name) if scope.caller.sees(name) else "", kind
+
+    keyed = ((name, key(name, kind)) async for name, kind in found)
+    return await by_key(keyed, lambda each: stall(*each), scope, pace)
+
+
+async def by_key(
+    found: AsyncIterator[tuple[str, _Key]],
+    stall: Callable[[_Key], job_pb2.Stall],
+    scope: JobScope,
+    pace: TimeSlice,
+) -> job_pb2.ListStallsResponse:
+    """Groups jobs by the key that comes with each. It names only jobs that the caller may view."""
+    response, groups = job_pb2.ListStallsResponse(), dict[_Key, Group]()
+    async for name, key in found:
         if scope.covers(name):
-            subject = namespace_of(name) if scope.caller.sees(name) else ""
-            key = subject, kind
-            group = groups[key] = groups.get(key) or Group(stall=stall(*key))
+            group = groups[key] = groups.get(key) or Group(stall=stall(key))
             group.job_count += 1
             response.job_count += 1
-            if subject:
+            is_example = len(group.jobs) < EXAMPLES or name < group.jobs[-1]
+            if is_example and scope.caller.sees(name):
                 group.jobs[:] = sorted([*group.jobs, name])[:EXAMPLES]
     largest: list[Group] = []
-    async for some in pace.parts(groups.values()):
+    # Removing the groups frees them in slices too.
+    async for some in pace.parts(map(groups.pop, list(groups))):
         largest = sorted(largest + some, key=order)[:GROUPS_SHOWN]
     response.groups.extend(largest)
     return response

@@ -84,6 +84,7 @@ def session_of(
         stream=stream,
         features=of_worker(hello.features, hello.listing_handlers or handlers),
         host=hello.host,
+        machine=_machine(hello.machine),
         reads_shards=hello.reads_shards,
         reads_pace=hello.reads_pace,
         reads_ready_in=hello.reads_ready_in,
@@ -95,6 +96,12 @@ def check_name(faults: Violations, field: str, name: str) -> None:
     """Validates a name. Names are logged, so a line break in one could forge log lines."""
     if not 1 <= len(name) <= NAME_LENGTH_MAX or not name.isprintable():
         faults.expected(field, name, f"1 to {NAME_LENGTH_MAX} printable characters")
+
+
+def _machine(name: str) -> str:
+    """A worker does not choose its machine's name, so a useless one is dropped, not refused."""
+    is_placeholder = name.partition(".")[0] == "localhost"
+    return name if CHILD_NAME.fullmatch(name) and not is_placeholder else ""
 
 
 def _check_labels(faults: Violations, labels: Mapping[str, str]) -> None:

@@ -106,6 +106,7 @@ async def job(view: View) -> Response:
         job=found.job,
         subscribers=_subscribers(found),
         has_central_paging=found.subscribers.central_paging,
+        single_host=found.single_host,
         dependants=found.dependants,
         definition=definition_of(found.job, view.settings.config),
         timeline=timeline,

@@ -1,0 +1,74 @@
+"""Finds the scheduled jobs whose workers are all on one host, and would stop with it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+
+from tocsin._transport import dev_folder
+from tocsin.v1 import job_pb2
+from tocsin_node.core.model import Job
+from tocsin_node.leader.dispatch import explain, features
+from tocsin_node.leader.dispatch.ready import Key as Route
+from tocsin_node.leader.dispatch.sessions import Serving, Session
+from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import TimeSlice
+
+AUTOSCALED_LABEL = "autoscaled"
+ROUTES_MAX = 2_000  # in the cache; a much larger table would be slow to grow and to free
+
+
+class SingleHosts:
+    """Caches results across jobs, so create one for each response."""
+
+    def __init__(self, replica: Replica, serving: Serving, diagnosis: Diagnosis) -> None:
+        self._state = replica.state
+        self._serving = serving
+        self._diagnosis = diagnosis
+        self._is_dev = dev_folder.is_cluster(replica.config.cluster_id, replica.config.node_ids)
+        self._by_route: dict[Route, str] = {}
+
+    async def find(
+        self, batches: Iterable[list[str]], pace: TimeSlice
+    ) -> AsyncIterator[tuple[str, str]]:
+        """Yields the name and the host of each job that has only one."""
+        for batch in batches:
+            for job in filter(None, map(self._state.job, batch)):
+                if host := self.of(job):
+                    yield job.name, host
+                if pace.expired():
+                    await pace.pause()
+
+    def of(self, job: Job) -> str:
+        """The host of all the workers that can run a job; "" if there is none, or it is unknown."""
+        spec = job.template
+        if self._is_dev or spec.is_each_host or not self._diagnosis.expects_run(job, spec):
+            return ""
+        if self._state.access.lacks_grant(spec.queue, job.name):
+            return ""  # The queue's workers belong to other teams.
+        required = features.of_job(spec, job.payload)
+        route = spec.queue, spec.handler, required
+        if route not in self._by_route:
+            if len(self._by_route) >= ROUTES_MAX:
+                self._by_route.clear()
+            offering = self._serving(spec.queue, spec.handler) or ()
+            self._by_route[route] = _shared_host(explain.able(required, offering))
+        return self._by_route[route]
+
+
+def _shared_host(workers: Iterable[Session]) -> str:
+    shared = ""
+    for worker in workers:
+        host = worker.host or worker.machine
+        if not host or worker.labels.get(AUTOSCALED_LABEL) == "true":
+            return ""
+        if shared and host != shared:
+            return ""
+        shared = host
+    return shared
+
+
+def stall(host: str) -> job_pb2.Stall:
+    message = f"jobs would wait if host {host} failed, because all their workers are on it"
+    fix = "start a worker for the same queues and handlers on another host"
+    return job_pb2.Stall(kind="single_host", subject=host, message=message, fix=fix)
