@@ -16,6 +16,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support import waiting
+from tests.support.api import free_address
 from tocsin import Client
 from tocsin._transport import credentials, dev_folder
 from tocsin._transport.addresses import split_address
@@ -23,6 +24,7 @@ from tocsin.cli import cli
 from tocsin.cli._reload import Watch
 from tocsin.errors import NotAllowed
 from tocsin_node.cli import dev as dev_command
+from tocsin_node.security import provision
 
 TOCSIN = [sys.executable, "-m", "tocsin"]
 
@@ -237,3 +239,43 @@ def test_an_interrupt_while_a_run_is_printed_logs_nothing(monkeypatch, caplog):
         asyncio.run(dev_command._supervise(None, lambda uses: None, 0))
     gc.collect()
     assert not caplog.records
+
+
+def test_dev_keeps_a_chosen_port_and_serves_a_new_queue_unasked(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    provision.local_node(make_dev_folder(), "n1")  # as an earlier start without a port left it
+    address = free_address()
+    port = f"--port={split_address(address)[1]}"
+    with dev(port, prints="ready:"), Client() as client:
+        assert f"dashboard: http://{address}/" in Path("log").read_text()
+        create = "job create pay/a --queue=slow --at=+30d --command=date"
+        assert "worker" not in CliRunner().invoke(cli, create).output
+        until(lambda: client.get_job("pay/a").stalls == () and client.list_workers(queue="slow"))
+        assert "start" not in CliRunner().invoke(cli, "doctor --team").output
+
+        own = CliRunner().invoke(cli, "job create pay/b --queue=slow --handler=own")
+        assert "no worker offers handler own" in own.stderr
+    assert provision.local_node(dev_command.CLUSTER_FILE, "n1").node("n1").web_address == address
+    assert credentials.read(dev_folder.CREDENTIALS).web == (f"http://{address}",)
+
+
+def make_dev_folder():
+    dev_folder.FOLDER.mkdir(mode=0o700)
+    return dev_command.CLUSTER_FILE
+
+
+def test_a_port_that_cannot_be_used_is_refused_and_not_kept(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    path = make_dev_folder()
+    before = provision.local_node(path, "n1").node("n1")
+    with (
+        socket.create_server(("127.0.0.1", 0)) as taken,
+        pytest.raises(provision.ProvisionError, match="another --port"),
+    ):
+        provision.local_node(path, "n1", web_port=taken.getsockname()[1])
+    with pytest.raises(provision.ERRORS, match=before.api_address):
+        provision.local_node(path, "n1", web_port=split_address(before.api_address)[1])
+    assert provision.local_node(path, "n1").node("n1") == before
+    for port in "0", "65536", "web":
+        result = CliRunner().invoke(cli, ["dev", "--port", port])
+        assert (result.exit_code, "--port" in result.stderr) == (2, True)

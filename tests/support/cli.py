@@ -189,6 +189,9 @@ class FakeClient:
     def _optional(self):
         return contextlib.nullcontext()
 
+    def _is_dev(self):
+        return False
+
     def _shard_addresses(self):
         return []
 

@@ -29,6 +29,7 @@ _BUILT_IN = {
     CELERY_HANDLER: ("tocsin worker celery APP", "default"),
     NOTIFY_HANDLER: ("tocsin worker notify", NOTIFY_QUEUE),
 }
+_IN_DEV = SHELL_HANDLER, HTTP_HANDLER, NOTIFY_HANDLER  # `tocsin dev` runs these workers
 
 
 def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
@@ -44,6 +45,8 @@ def missing_worker(client: Client, job: Job | Run, *, options: str = "") -> str:
         return ""  # the command succeeded; a failed advisory check must not fail it
     if any(job.handler in each.handlers and job.queue in each.queues for each in workers):
         return ""
+    if job.handler in _IN_DEV and client._is_dev():
+        return ""  # It adds the queue to its own workers within seconds.
     missing = f"no worker offers handler {job.handler} on queue {job.queue} yet"
     if job.handler in _BUILT_IN:
         command, queue = _BUILT_IN[job.handler]

@@ -9,6 +9,7 @@ from pathlib import Path
 from types import GenericAlias, TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_args, overload
 
+from tocsin._transport import dev_folder
 from tocsin._transport.channel import Router
 from tocsin.client._async import TIMEOUT, AsyncClient, Endpoints
 from tocsin.client._portal import Portal
@@ -154,6 +155,9 @@ class Client:
         waiting = self._async.wait_for_runs([run], timeout, check=check)
         (ended,) = await self._portal.run_async(waiting)
         return ended
+
+    def _is_dev(self) -> bool:
+        return dev_folder.is_cluster(self._async._pool.caller.cluster_id, self.nodes)
 
     def _shard_addresses(self) -> list[str]:
         """The known API addresses of the shards other than home."""

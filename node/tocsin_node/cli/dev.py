@@ -25,6 +25,7 @@ from tocsin.cli import _output, _reload
 from tocsin.cli._children import Child
 from tocsin.cli._files import BadInput
 from tocsin.cli._grants import QUEUES, grant
+from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, pass_settings, zone_option
 from tocsin.cli._runs import output_of
 from tocsin.cli._worker_options import destinations_dir_option, host_options, secrets_dir_option
@@ -46,6 +47,8 @@ START_S = 60.0
 STEP_S = 2.0  # for the calls that repeat, so that a dead node is noticed soon
 POLL_S = 0.1
 OUTPUT_LINES = 10
+LIST_S = 2.0  # between two listings of the stored jobs
+LIST_SHARE_MAX = 0.05  # of the time; with many jobs, they are listed less often
 
 
 class _Source(click.Path):
@@ -55,6 +58,21 @@ class _Source(click.Path):
         if isinstance(value, str) and is_reference(value) and not os.path.lexists(value):
             return value
         return super().convert(value, param, ctx)
+
+
+class _StoredJobs:
+    """Grants the queues of jobs that other commands store, so that they do not show as blocked."""
+
+    def __init__(self) -> None:
+        self._due = 0.0
+
+    def grant_if_due(self, client: Client) -> None:
+        began = time.monotonic()
+        if began < self._due:
+            return
+        uses = ((job.name, job.queue) for job in client.list_jobs())
+        grant(client, [("default", "default"), *uses])
+        self._due = began + max(LIST_S, (time.monotonic() - began) / LIST_SHARE_MAX)
 
 
 @click.command()
@@ -69,6 +87,13 @@ class _Source(click.Path):
     default=None,
     help="Load the jobs again when a file changes. If you pass --reload, a file that is invalid "
     "at the start does not stop the command.  [default: reload]",
+)
+@click.option(
+    "--port",
+    type=Whole(1, 65_535),
+    metavar="PORT",
+    help="Port of the dashboard and the HTTP API, on 127.0.0.1. Later starts keep it.  "
+    "[default: a free port]",
 )
 @secrets_dir_option
 @destinations_dir_option
@@ -90,6 +115,7 @@ def dev(
     *,
     source: Path | str | None,
     reload: bool | None,
+    port: int | None,
     secrets_dir: Path | None,
     destinations_dir: Path | None,
     tz: str | None,
@@ -108,7 +134,7 @@ def dev(
     \b
     Examples:
       tocsin dev
-      tocsin dev mycrontab
+      tocsin dev mycrontab --port 8080
       tocsin dev jobs.yaml --secrets-dir secrets
       tocsin dev jobs:worker
     """
@@ -125,7 +151,7 @@ def dev(
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup
             signal.signal(number, signal.default_int_handler)
-    with contextlib.suppress(KeyboardInterrupt), _folder() as config, _stopping() as children:
+    with contextlib.suppress(KeyboardInterrupt), _folder(port) as config, _stopping() as children:
         _warn_of_variables(config.node(NODE).api_address)
         is_new = not (config.node_data_dir(NODE) / "identity.json").exists()
         arguments = [f"--config={CLUSTER_FILE}", f"--node={NODE}", *(["--new-cluster"] * is_new)]
@@ -143,8 +169,8 @@ def dev(
         workers = Workers(children, commands, host=as_host, verbose=verbose)
         watch = _reload.Watch(files.files if files and reload is not False else list)
         with settings.client() as client, replace(settings, timeout_s=STEP_S).client() as quick:
-            stored = ((job.name, job.queue) for job in client.list_jobs())
-            grant(client, [("default", "default"), *stored])
+            stored = _StoredJobs()
+            stored.grant_if_due(client)
             revision = client.cluster_status().applied_index
             if files is not None:
                 with _surviving_errors() if reload else contextlib.nullcontext():
@@ -172,12 +198,13 @@ def dev(
                         grant(quick, uses)
                         uses.clear()
                     workers.serve(_granted(quick))
+                    stored.grant_if_due(quick)
 
             stopping.run(_supervise(settings, step, revision))
 
 
 @contextlib.contextmanager
-def _folder() -> Iterator[Config]:
+def _folder(port: int | None) -> Iterator[Config]:
     """Locks the folder, sets it up if necessary, and yields the node's configuration."""
     make_folder(FOLDER, 0o700)
     if not is_own(FOLDER):
@@ -190,7 +217,7 @@ def _folder() -> Iterator[Config]:
             raise click.ClickException("tocsin dev is already running in this directory") from None
         write_files({FOLDER / ".gitignore": b"*\n"})
         try:
-            config = provision.local_node(CLUSTER_FILE, NODE)
+            config = provision.local_node(CLUSTER_FILE, NODE, web_port=port)
         except provision.ERRORS as error:
             raise BadInput(str(error)) from error
         yield config

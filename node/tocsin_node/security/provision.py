@@ -8,6 +8,7 @@ admin.cred          a root admin's credential file
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import socket
@@ -222,33 +223,55 @@ def _hosts(folder: Path, certificate: Path, config: Config | None) -> list[str] 
     return config.hosts().get(certificate.stem) if config else None
 
 
-def local_node(path: Path, node_id: str) -> Config:
+def local_node(path: Path, node_id: str, *, web_port: int | None = None) -> Config:
     """Prepares a secured one-node cluster on loopback, or renews its certificate.
 
     Deleting the credential file makes this issue a new one. The data is kept.
+
+    Args:
+        web_port: replaces the dashboard's port in the cluster file.
     """
     if not path.exists():
         listeners = zip(("raft", "api", "web"), free_ports(3), strict=True)
         node = {"id": node_id, **{name: f"127.0.0.1:{port}" for name, port in listeners}}
-        document = {"version": 1, "cluster_id": DEV_ID, "data_dir": "data", "nodes": [node]}
-        document |= NEW_SETTINGS
+        created = {"version": 1, "cluster_id": DEV_ID, "data_dir": "data", "nodes": [node]}
+        created |= NEW_SETTINGS
         path.with_name(ADMIN_FILE).unlink(missing_ok=True)
-        write_private(path, yaml.safe_dump(document, sort_keys=False).encode())
+        write_private(path, yaml.safe_dump(created, sort_keys=False).encode())
     if not path.with_name(ADMIN_FILE).exists():
         shutil.rmtree(path.with_name(CERTS_FOLDER), ignore_errors=True)
         secure_in_place(path)
     config = load(path, env={})
-    # The admin token is sent to the web port without TLS, so no other program may hold it.
-    for address in config.node(node_id).advertised.values():
+    document = _document(path)
+    if web_port is not None:
+        document["nodes"][0]["web"] = f"127.0.0.1:{web_port}"
+        config = parse(yaml.safe_dump(document), path=path.absolute(), env={})
+    _require_free_ports(config.node(node_id), path)
+    if web_port is not None:
+        write_private(path, yaml.safe_dump(document, sort_keys=False).encode(), replace=True)
+    _follow_web_urls(path.with_name(ADMIN_FILE), config)
+    renew(config.certs_dir, days=certs.DAYS, config=config)
+    return config
+
+
+def _require_free_ports(node: NodeConfig, path: Path) -> None:
+    """The admin token is sent to the web port without TLS, so no other program may hold it."""
+    for address in node.advertised.values():
         try:
             socket.create_server(split_address(address)).close()
         except OSError as error:
-            raise ProvisionError(
-                f"cannot listen on {address}: stop the program that uses it, or delete {path} to "
-                "choose new ports"
-            ) from error
-    renew(config.certs_dir, days=certs.DAYS, config=config)
-    return config
+            fix = f"stop the program that uses it, or delete {path} to choose new ports"
+            if address == node.web_address:
+                fix = f"{os.strerror(error.errno or 0)}; choose another --port"
+            raise ProvisionError(f"cannot listen on {address}: {fix}") from error
+
+
+def _follow_web_urls(path: Path, config: Config) -> None:
+    """Updates the addresses from which the holder of a credential file reads run logs."""
+    old = credentials.read(path)
+    new = replace(old, web=tuple(config.web_urls().values()))
+    if new != old:
+        write_private(path, credentials.dumps(new).encode(), replace=True)
 
 
 def secure_in_place(path: Path) -> Path:
