@@ -29,6 +29,7 @@ from tocsin.cli._sections import SectionedCommand
 from tocsin.cli._values import usage_errors
 from tocsin.cli._workers import missing_worker
 from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job._flag_errors import flag_errors
 from tocsin.cli.job._option_sections import option_sections
 from tocsin.cli.job._summary import (
     summary,
@@ -51,6 +52,7 @@ from tocsin.types import (
 @global_options
 @pass_settings
 @usage_errors()
+@flag_errors()
 def create(
     settings: Settings, /, *, name: str, move_runs: bool, keep_paused_times: bool, **options: Any
 ) -> None:

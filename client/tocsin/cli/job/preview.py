@@ -28,6 +28,7 @@ from tocsin.cli._output import Column
 from tocsin.cli._sections import SectionedCommand
 from tocsin.cli._values import INSTANT, usage_errors
 from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job._flag_errors import flag_errors
 from tocsin.cli.job._option_sections import option_sections
 from tocsin.errors import ConfigError, Unavailable
 from tocsin.types import (
@@ -58,6 +59,7 @@ from tocsin.types import (
 @global_options
 @pass_settings
 @usage_errors()
+@flag_errors()
 def preview(
     settings: Settings, /, *, name: str | None, after: datetime | None, count: int, **options: Any
 ) -> None:

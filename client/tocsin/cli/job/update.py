@@ -29,6 +29,7 @@ from tocsin.cli._sections import SectionedCommand
 from tocsin.cli._values import usage_errors
 from tocsin.cli.job import _outlook
 from tocsin.cli.job._field_options import field_options
+from tocsin.cli.job._flag_errors import flag_errors
 from tocsin.cli.job._option_sections import option_sections
 from tocsin.cli.job.files import exported, read_jobs, require_payload
 from tocsin.errors import InvalidArgument
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
 @global_options
 @pass_settings
 @usage_errors()
+@flag_errors()
 def update(
     settings: Settings,
     /,
