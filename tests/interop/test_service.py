@@ -49,9 +49,10 @@ class Service:
         self.web = web
         self.file = web.folder / "worker.cred"
         self.process = self.lines = self.issued = None
+        self.queue = "default"  # that its token may serve
 
     async def issue_token(self, **fields):
-        self.issued = await self.web.client.create_token("js", ["worker:default"])
+        self.issued = await self.web.client.create_token("js", [f"worker:{self.queue}"])
         admin = credentials.read(self.web.cluster.admin_file)
         content = replace(admin, token=self.issued.secret, **fields)
         credentials.write(self.file, content, replace=True)
@@ -77,11 +78,12 @@ class Service:
 
 
 @contextlib.asynccontextmanager
-async def serving(folder, *, secured=False, web=True, env=(), **options):
+async def serving(folder, *, secured=False, web=True, env=(), queue="default", **options):
     unpack(folder)
     (folder / "service.cjs").write_text(SERVICE)
     async with asyncio.timeout(PATIENCE_S), web_cluster(folder, secured=secured, web=web) as found:
         service = Service(found)
+        service.queue = queue
         if secured:
             await service.issue_token()
             options["credentials"] = str(service.file)
@@ -115,6 +117,16 @@ async def test_a_worker_leaves_the_process_alone(tmp_path):
         waiting = await service.start("wait")
         await service.stop()
         assert (await waiting.wait()).attempts[0].error.kind == "draining"
+
+
+async def test_a_worker_gets_and_keeps_the_only_queue_of_its_credential(tmp_path):
+    async with serving(tmp_path, secured=True, queue="red") as service:
+        admin = service.web.client
+        await admin.apply_job("red/say", handler="say", queue="red", args={"text": ""})
+        await admin.create_token("js", ["worker:blue"])
+        await service.event("leader")
+        run = await admin.trigger("red/say")
+        assert await service.event("started") == run.name
 
 
 async def test_the_hint_for_a_missing_log_names_the_option(tmp_path):

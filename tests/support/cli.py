@@ -192,6 +192,15 @@ class FakeClient:
     def _is_dev(self):
         return False
 
+    def _has_token(self):
+        return False
+
+    def _own_namespace(self):
+        return ""
+
+    def _parent_of(self, name):
+        return name.removesuffix("/") if "/" in name or not name else f"default/{name}"
+
     def _shard_addresses(self):
         return []
 

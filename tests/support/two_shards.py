@@ -19,6 +19,7 @@ FILES = {
     *(f"service.test_trigger_{name}" for name in ("many", "stream")),
     *(f"service.access.test_{name}" for name in ("isolation", "needs", "params", "usage")),
     "service.access.test_single_host",
+    "service.access.test_bare_names",
     "service.access.test_team_pause",
     "service.access.test_undone_work",
     "web.test_api",

@@ -48,7 +48,10 @@ _JSON_KEYS = ("args", "http", "kubernetes")
 _PAYLOAD_KEYS = ("args", "payload_base64")
 # The keys that are not options of `tocsin job create`, each with its value and description.
 FILE_KEYS = {
-    "job": ("name", "Required. `namespace/job`, or a bare name in the `default` namespace."),
+    "job": (
+        "name",
+        "Required. `namespace/job`, or a bare name in `default` or your team's namespace.",
+    ),
     "schedules": ("list of mappings", "Several schedules, each with its own schedule keys."),
     "args": ("mapping", "Keyword arguments for `handler`, sent as JSON."),
     "http": ("mapping", "A whole HTTP request, instead of `url` and its keys."),

@@ -23,6 +23,7 @@ from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_stranded import Review, foresee, review_edits
+from tocsin._specs.job_team import displaced, duplicates, in_own_namespace
 from tocsin._specs.job_undo import removal_warnings
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_waiting import WaitingRuns
@@ -139,11 +140,16 @@ def _plan(
 ) -> _Plan:
     """Changes nothing. Raises SyncError with every reason for which the sync must not begin."""
     ambiguous: list[str] = []
-    documents = [_owned(each.document, app) for each in declarations]
+    placed = in_own_namespace(client, [each.document for each in declarations])
+    declarations = [
+        replace(each, document=document)
+        for each, document in zip(declarations, placed, strict=True)
+    ]
+    documents = [_owned(document, app) for document in placed]
     documents = resolved(client, documents, ambiguous.append)
     errors = list(_argument_errors(declarations))
-    if circular := cycles(documents):
-        raise SyncError([*errors, *map(str, circular)])
+    if faults := [*duplicates(documents), *cycles(documents)]:
+        raise SyncError([*errors, *map(str, faults)])
     with partial.collecting(None):  # pruning needs every shard
         owned = {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
     declared = {document.name for document in documents}
@@ -156,6 +162,9 @@ def _plan(
     answers, refused = _validate(client, app, documents, owned, keep=keep_paused_times)
     errors += refused
     errors += _needed(client, documents, obsolete)
+    created = {answer.job.name for answer in answers if answer.created}
+    new = (document for document in documents if document.name in created)
+    errors += map(str, displaced(client, new, obsolete))
     if errors:
         raise SyncError(errors)
 

@@ -51,17 +51,18 @@ def _given(ctx: click.Context, param: click.Parameter) -> set[Any]:
 
 
 def _jobs(client: Client, incomplete: str) -> Iterator[str]:
-    """Full job names, and short names for jobs in the namespace `default`."""
+    """Full job names, and short names for the jobs that need no namespace."""
     namespace, slash, _ = incomplete.partition("/")
     if slash:
         yield from (job.name for job in client.list_jobs(namespace, stale_ok=True))
         return
-    bare = (job.name.removeprefix("default/") for job in client.list_jobs("default", stale_ok=True))
+    own = client._own_namespace() or "default"
+    bare = (job.name.removeprefix(f"{own}/") for job in client.list_jobs(own, stale_ok=True))
     yield from islice(bare, LOOKED_AT_MAX // 2)
     yield from (
         job.name
         for job in client.list_jobs(stale_ok=True)
-        if incomplete or not job.name.startswith("default/")
+        if incomplete or not job.name.startswith(f"{own}/")
     )
 
 

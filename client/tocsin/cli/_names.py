@@ -1,7 +1,8 @@
 """Resolves job, run and namespace names on the command line, and checks that they exist.
 
-A bare name is a job in the namespace `default`, and a namespace ends in a slash. A name that does
-not exist is an error, because an empty result would look like good news.
+A bare name is a job in the namespace `default`, or in the only one that the credential allows. A
+namespace ends in a slash. A name that does not exist is an error, because an empty result would
+look like good news.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def resolve_run(
                 client.get_job(name, stale_ok=stale)
             except (NotAllowed, NotFound):
                 raise error from None
-    job = parent_of(name)
+    job = client._parent_of(name)
     runs = iter(client.list_runs(job, stale_ok=stale, with_archived=archived))
     for run in runs:
         is_next_time = archived and (run.cause, run.state) == ("FIXED_DELAY", "PENDING")
@@ -91,7 +92,7 @@ def refuse_parent(run: Run) -> Run:
 
 
 def is_job(name: str) -> bool:
-    """Whether a name given in place of a run name is that of a job in `default`.
+    """Whether a name given in place of a run name is bare, or that of a job in `default`.
 
     Raises:
         click.UsageError: the name is empty, as with an unset shell variable.
@@ -101,13 +102,6 @@ def is_job(name: str) -> bool:
     part = name.removeprefix("default/")
     # `default/X` is a run of a job called `default` if X looks like a run ID.
     return "/" not in part and (part == name or not _RUN_PART.fullmatch(part))
-
-
-def parent_of(name: str) -> str:
-    """The API's parent: `namespace/` means the namespace, a bare name a job of `default`."""
-    if name.endswith("/"):
-        return name.removesuffix("/")
-    return name if not name or "/" in name else f"default/{name}"
 
 
 def check_exists(client: Client, parent: str, *, stale: bool = False) -> None:
@@ -127,12 +121,12 @@ def check_exists(client: Client, parent: str, *, stale: bool = False) -> None:
 
 @contextmanager
 def suggesting_namespace(client: Client, parent: str, *, stale: bool = False) -> Iterator[None]:
-    """Extends an error about the job `default/NAME` if the caller can see a namespace NAME."""
+    """Extends an error about a job if the caller can see a namespace of the same name."""
     try:
         yield
     except (NotAllowed, NotFound) as error:
-        name = parent.removeprefix("default/")
-        if name != parent and _has_jobs(client, name, stale=stale):
+        namespace, _, name = parent.partition("/")
+        if name and namespace in ("default", name) and _has_jobs(client, name, stale=stale):
             error.message += f"; for the namespace, write {name}/"
         raise
 

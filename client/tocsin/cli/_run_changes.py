@@ -33,7 +33,7 @@ def sweep(
     settings: Settings,
     change: Callable[..., WideChange],
     *,
-    parent: str,
+    job: str,
     verb: str,
     done: str,
     dry_run: bool,
@@ -86,10 +86,11 @@ def sweep(
         _output.show_object(settings, lambda: data, name=str(result.changed_count), text=tell)
 
     with settings.client() as client:
+        parent = client._parent_of(job)
         if cancelled:
             _warn_of_fixed_delays(client, cancelled, parent)
         if dry_run or not yes:
-            found = change(client, validate_only=True)
+            found = change(client, parent, validate_only=True)
             if not found.matched_count:
                 check_exists(client, parent)
             if dry_run:
@@ -103,6 +104,7 @@ def sweep(
                 _output.confirm(f"{verb} {counted_runs(found.matched_count)}{timers}?")
         result = change(
             client,
+            parent,
             progress=lambda so_far: _output.note(f"{counted_runs(so_far.changed_count)} so far"),
         )
         if not result.matched_count:

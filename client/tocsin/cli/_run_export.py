@@ -14,7 +14,7 @@ import click
 from tocsin._durable import write_private
 from tocsin.cli import _complete, _files, _output
 from tocsin.cli._json import as_json
-from tocsin.cli._names import check_exists, parent_of
+from tocsin.cli._names import check_exists
 from tocsin.cli._options import Settings, cluster_options, pass_settings
 from tocsin.cli._reach import note_reach
 from tocsin.errors import ApiError
@@ -91,7 +91,7 @@ def export(
             note_reach([reach])
 
     with settings.client() as client:
-        parent = parent_of(job)
+        parent = client._parent_of(job)
         if not resumed:
             check_exists(client, parent)
             if not archived and _has_archive(client, parent):

@@ -86,9 +86,9 @@ def workers_for(client: Client, queue: str) -> str:
     )
 
 
-def missing_workers(client: Client, jobs: Iterable[Job]) -> list[str]:
-    """The message of `missing_worker` for each distinct queue and handler of some definitions."""
-    samples = {(job.queue or "default", job.handler): job for job in jobs}
+def missing_workers(client: Client, jobs: Iterable[tuple[Job, str]]) -> list[str]:
+    """The message of `missing_worker` for each distinct handler and queue of (job, queue)."""
+    samples = {(queue, job.handler): job for job, queue in jobs}
     found = (
         missing_worker(client, replace(job, queue=queue))
         for (queue, _), job in islice(samples.items(), CHECKED_MAX)

@@ -142,9 +142,11 @@ def onboard(
     with settings.client() as client:
         _review(client, policy, yes=yes, merge=True)
     issue(settings, policy, files, reuse=True)
-    _output.note(
-        f"Name the team's jobs {team}/NAME. Its jobs and workers need --queue {queues[0]}."
-    )
+    advice = f"With these credentials, a job NAME means {team}/NAME"
+    if len(queues) == 1:
+        _output.note(f"{advice}, and jobs and workers use the queue {queues[0]}.")
+    else:
+        _output.note(f"{advice}. Its jobs and workers need a queue, such as --queue {queues[0]}.")
     _output.note(route_advice(team))
 
 

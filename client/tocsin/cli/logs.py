@@ -84,7 +84,7 @@ def _run_name(client: Client, name: str, follow: bool) -> str:
                 raise
         else:
             return _names.refuse_parent(found).name
-    job, chosen = _names.parent_of(name), ""
+    job, chosen = client._parent_of(name), ""
     for run in client.list_runs(job, with_archived=True):
         if not chosen:
             _names.refuse_parent(run)

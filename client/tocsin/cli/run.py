@@ -26,7 +26,6 @@ from tocsin.cli._names import (
     check_exists,
     is_job,
     may_be_job,
-    parent_of,
     read_run,
     refuse_parent,
     resolve_run,
@@ -178,7 +177,7 @@ def list_(
     ).strip()
     reaches: list[ArchiveReach] = []
     with settings.client() as client:
-        parent = parent_of(job)
+        parent = client._parent_of(job)
         if parent_run is not None:
             run = read_run(client, parent_run, stale=stale)
             parent, wanted = parent or run.job, f"parent={run.name} {wanted}".strip()
@@ -420,7 +419,7 @@ def watch(
     left = count
     caught_up = from_revision > 0
     with settings.client() as client:
-        parent = parent_of(job)
+        parent = client._parent_of(job)
         check_exists(client, parent)
         for changes in client.watch_runs(
             parent=parent,
@@ -583,10 +582,10 @@ def cancel(
     if _by_filter(names, bulk["filter_"], bulk["job"]):
         sweep(
             settings,
-            lambda client, **options: client.cancel_matching(
-                bulk["filter_"], parent_of(bulk["job"]), reason, **options
+            lambda client, parent, **options: client.cancel_matching(
+                bulk["filter_"], parent, reason, **options
             ),
-            parent=parent_of(bulk["job"]),
+            job=bulk["job"],
             verb="cancel",
             cancelled=bulk["filter_"],
             done="cancel requested for",
@@ -694,21 +693,20 @@ def retry(
         if not bulk["current"]:
             with settings.client() as client, contextlib.suppress(ApiError):
                 filter_ = "" if bulk["filter_"].strip() == "*" else bulk["filter_"]
-                runs = islice(
-                    client.list_runs(parent_of(bulk["job"]), filter_), OUTDATED_CHECKS_MAX
-                )
+                parent = client._parent_of(bulk["job"])
+                runs = islice(client.list_runs(parent, filter_), OUTDATED_CHECKS_MAX)
                 _note_outdated(run for run in runs if _is_retried(run, bulk))
         refused = sweep(
             settings,
-            lambda client, **options: client.retry_matching(
+            lambda client, parent, **options: client.retry_matching(
                 bulk["filter_"],
-                parent_of(bulk["job"]),
+                parent,
                 current_definition=bulk["current"],
                 ignore_needs=bulk["ignore_needs"],
                 include_cancelled_keys=bulk["include_cancelled_keys"],
                 **options,
             ),
-            parent=parent_of(bulk["job"]),
+            job=bulk["job"],
             verb="retry",
             done="requeued",
             dry_run=bulk["dry_run"],

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from google.protobuf.message import Message
 
 from tocsin._newer_fields import newest_field
+from tocsin._team import own_namespace
 from tocsin._transport.channel import Router, Stubs
 from tocsin._transport.directory import pinned
 from tocsin.errors import ApiError, FailedPrecondition
-from tocsin.v1 import cluster_pb2
+from tocsin.v1 import access_pb2, cluster_pb2
 
 if TYPE_CHECKING:
     from grpc.aio import UnaryUnaryMultiCallable
@@ -45,6 +46,27 @@ class ServiceCalls:
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         """Has one shard alone answer the calls that are made in the block."""
         return pinned(shard)
+
+    def _has_token(self) -> bool:
+        return bool(self._pool.caller.token())
+
+    async def _own_namespace(self) -> str:
+        """The namespace that the credential gives a bare job name, or empty if that is `default`.
+
+        The nodes apply this to every name in a request. Ask only where the client itself needs the
+        full name. The answer is not cached, because roles can change.
+        """
+        if not self._has_token():
+            return ""
+        request = access_pb2.WhoAmIRequest()
+        response = await self._pool.call(lambda s: s.access.WhoAmI, request, within=self.timeout)
+        return own_namespace(response.principal.roles)
+
+    async def _parent_of(self, name: str) -> str:
+        """The API's parent for a job's name, which may be bare, or for `NAMESPACE/`."""
+        if "/" in name or not name:
+            return name.removesuffix("/")
+        return f"{await self._own_namespace() or 'default'}/{name}"
 
     def _pages(
         self, method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Page]], request: _Req

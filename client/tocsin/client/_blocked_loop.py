@@ -39,13 +39,13 @@ class LoopWorker:
 
     worker_id: str
     instance_id: str
-    queues: Collection[str]
+    queues: Callable[[], Collection[str]]
     async_handlers: Collection[str]
     is_serving: Callable[[], bool]
     warned_jobs: set[str] = field(default_factory=set)
 
     def would_run(self, run: Run) -> bool:
-        return run.queue in self.queues and run.handler in self.async_handlers
+        return run.queue in self.queues() and run.handler in self.async_handlers
 
 
 _workers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, weakref.WeakSet[LoopWorker]]

@@ -113,9 +113,13 @@ class HistoryCalls(ServiceCalls):
             1 future timer
         """
         namespaces: dict[str, dict[str, list[str]]] = {}
+        implied = ""
         for slashes, names in ((1, items(jobs)), (2, items(runs))):
             for name in names:
-                full = name if name.count("/") >= slashes else f"default/{name}"
+                full = name
+                if name.count("/") < slashes:
+                    implied = implied or await self._own_namespace() or "default"
+                    full = f"{implied}/{name}"
                 namespace, _, own = full.partition("/")
                 namespaces.setdefault(namespace, {}).setdefault(own, []).append(name)
         found: dict[str, Losses] = {}

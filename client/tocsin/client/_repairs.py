@@ -49,7 +49,7 @@ class RepairCalls(ServiceCalls):
             True
         """
         request = job_pb2.RepairUndoneRequest(
-            parent=_job_or_namespace(to_name(parent)),
+            parent=await self._parent_of(to_name(parent)),
             run=run,
             gap=gap,
             relist=relist,
@@ -175,8 +175,3 @@ class RepairCalls(ServiceCalls):
         """
         done = await self.dismiss(name, from_time=from_time, to_time=to_time, request_id=request_id)
         return done.job
-
-
-def _job_or_namespace(name: str) -> str:
-    """A bare name is a job in the default namespace, as for every other method that changes one."""
-    return name.removesuffix("/") if "/" in name or not name else f"default/{name}"

@@ -88,7 +88,8 @@ class Client:
 
     Calls go to the leader, and are retried across leader changes until `timeout`. Methods that
     return an iterator make their calls, and raise their errors, as you iterate. A job name without
-    a namespace is in the namespace `default`.
+    a namespace is in the namespace `default`, unless the credential allows just one other
+    namespace. It is then in that one.
 
     Many methods take these options:
 
@@ -139,6 +140,15 @@ class Client:
 
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         return self._async._pinned(shard)
+
+    def _has_token(self) -> bool:
+        return self._async._has_token()
+
+    def _own_namespace(self) -> str:
+        return self._portal.run(self._async._own_namespace())
+
+    def _parent_of(self, name: str) -> str:
+        return self._portal.run(self._async._parent_of(name))
 
     @contextmanager
     def _optional(self) -> Iterator[None]:

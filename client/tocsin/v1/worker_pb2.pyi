@@ -421,7 +421,9 @@ class Hello(_message.Message):
     """
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The queues to take runs from, at most 1,000. Default: `default`."""
+        """The queues to take runs from, at most 1,000. Default: `default`. If that is the only one, and
+        the token may serve just one other queue, the worker gets that one; see `Welcome.queues`.
+        """
 
     @_builtins.property
     def handlers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -786,6 +788,7 @@ class Welcome(_message.Message):
     PACE_FIELD_NUMBER: _builtins.int
     ALLOWS_PREFETCH_FIELD_NUMBER: _builtins.int
     READS_LOGS_FIELD_NUMBER: _builtins.int
+    QUEUES_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """The leader's node ID."""
     term: _builtins.int
@@ -834,6 +837,12 @@ class Welcome(_message.Message):
     def pace(self) -> Global___Pace:
         """Replaces `heartbeat_interval` until a heartbeat is acknowledged. Only if Hello sets `reads_pace`."""
 
+    @_builtins.property
+    def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Set if the token's only queue has replaced `Hello.queues`. Send it in later Hellos, so that the
+        worker can still reconnect after its principal gets a second queue.
+        """
+
     def __init__(
         self,
         *,
@@ -853,10 +862,11 @@ class Welcome(_message.Message):
         pace: Global___Pace | None = ...,
         allows_prefetch: _builtins.bool = ...,
         reads_logs: _builtins.bool = ...,
+        queues: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "pace", b"pace", "shards", b"shards"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_prefetch", b"allows_prefetch", "heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "reads_groups", b"reads_groups", "reads_logs", b"reads_logs", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_prefetch", b"allows_prefetch", "heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "queues", b"queues", "reads_groups", b"reads_groups", "reads_logs", b"reads_logs", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -341,6 +341,7 @@ class Application:
             self._modules.add(function.__module__)
         made = _declared.Triggering(
             document.name,
+            document.job.name,
             known.parameters,
             known.handler,
             document.job.payload,

@@ -95,6 +95,7 @@ class Connection:
         self.frame_time = clock()  # when the last frame arrived
         self.pace: Pace | None = None
         self.leases: Callable[[], list[Lease]] = list
+        self._identity = identity
         self.standbys = Standbys(pool, identity, self._called)
         self._is_idle, self._on_call = is_idle, on_call
         self._call: Link | None = None  # of a leader whose call is yet to be answered
@@ -352,6 +353,9 @@ class Connection:
         self._timed_out.clear()
         self._relayed_to = first.welcome.node_id if first.welcome.relayed else ""
         self._log_welcome(first.welcome)
+        if first.welcome.queues:
+            self._identity.queues = tuple(first.welcome.queues)
+            log.info("serving %s, the credential's only queue", ", ".join(first.welcome.queues))
         if first.welcome.host_refusal:
             log.warning(
                 "%s; this worker takes no each_host runs until there is room. An admin can remove "

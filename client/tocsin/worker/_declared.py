@@ -47,7 +47,7 @@ class JobFunction(Protocol[_P, _R_co]):
     """A function that is declared with `Worker.job`. Calling it runs it directly.
 
     Attributes:
-        name: The job's full name, such as `default/report`.
+        name: The job's full name, such as `default/report`. It does not depend on a credential.
 
     Example:
         >>> worker = Worker(app="shop")
@@ -129,9 +129,14 @@ _CELERY_METHODS = {"delay": "trigger(...)", "apply_async": "using(delay=...).tri
 
 @dataclass(frozen=True)
 class Triggering:
-    """Implements the methods of a `JobFunction`, such as `trigger`, for one declared job."""
+    """Implements the methods of a `JobFunction`, such as `trigger`, for one declared job.
+
+    Attributes:
+        declared_name: The name for requests. If it is bare, the credential decides its namespace.
+    """
 
     name: str
+    declared_name: str
     parameters: Parameters
     handler: _Function
     job_payload: bytes
@@ -220,12 +225,12 @@ class Triggering:
             raise TypeError("an AsyncClient needs trigger_async")
         request = self._request(args, kwargs)
         with _suggesting_sync():
-            return (self.client or self.default_client()).trigger(self.name, **request)
+            return (self.client or self.default_client()).trigger(self.declared_name, **request)
 
     async def trigger_async(self, /, *args: Any, **kwargs: Any) -> TriggeredRun | AsyncTriggeredRun:
         if isinstance(self.client, AsyncClient):
             with _suggesting_sync():
-                return await self.client.trigger(self.name, **self._request(args, kwargs))
+                return await self.client.trigger(self.declared_name, **self._request(args, kwargs))
         return await asyncio.to_thread(self.trigger, *args, **kwargs)
 
     def reschedule(self, run: str, /, **when: Any) -> Run:
@@ -239,26 +244,28 @@ class Triggering:
         return await asyncio.to_thread(self.reschedule, run, **when)
 
     def prepare(self, /, *args: Any, **kwargs: Any) -> Trigger:
-        return Trigger(self.name, **self._request(args, kwargs))
+        return Trigger(self.declared_name, **self._request(args, kwargs))
 
     def get(self, key: str, /) -> Run:
         if isinstance(self.client, AsyncClient):
             raise TypeError("an AsyncClient needs get_async")
-        return (self.client or self.default_client()).get_by_key(self.name, key)
+        return (self.client or self.default_client()).get_by_key(self.declared_name, key)
 
     async def get_async(self, key: str, /) -> Run:
         if isinstance(self.client, AsyncClient):
-            return await self.client.get_by_key(self.name, key)
+            return await self.client.get_by_key(self.declared_name, key)
         return await asyncio.to_thread(self.get, key)
 
     def cancel(self, keys: str | Iterable[str], /, **options: Any) -> int:
         if isinstance(self.client, AsyncClient):
             raise TypeError("an AsyncClient needs cancel_async")
-        return (self.client or self.default_client()).cancel_by_key(self.name, keys, **options)
+        return (self.client or self.default_client()).cancel_by_key(
+            self.declared_name, keys, **options
+        )
 
     async def cancel_async(self, keys: str | Iterable[str], /, **options: Any) -> int:
         if isinstance(self.client, AsyncClient):
-            return await self.client.cancel_by_key(self.name, keys, **options)
+            return await self.client.cancel_by_key(self.declared_name, keys, **options)
         return await asyncio.to_thread(self.cancel, keys, **options)
 
     def as_job(self, name: str, /, **options: Any) -> Job:
@@ -268,8 +275,10 @@ class Triggering:
         if not isinstance(run, str):
             raise TypeError(f"expected a run's name or request ID, got {type(run).__name__}")
         if "/" not in run:
-            return f"{self.name}/manual-{run}"
-        if run.rpartition("/")[0] not in (self.name, self.name.removeprefix("default/")):
+            return f"{self.declared_name}/manual-{run}"
+        job = run.rpartition("/")[0]
+        is_own = job in (self.name, self.name.removeprefix("default/"))
+        if not is_own and job.partition("/")[2] != self.declared_name:
             raise ValueError(f"{run} is not a run of {self.name}")
         return run
 

@@ -19,13 +19,13 @@ FEATURES = (
 )
 
 
-@dataclass(frozen=True)
+@dataclass
 class Identity:
     """Describes a worker process to the leader. It is sent in Hello, a stream's first frame."""
 
     worker_id: str
     instance_id: str
-    queues: Sequence[str]
+    queues: Sequence[str]  # as given, until a leader replaces them with the credential's only one
     handlers: Sequence[str]
     slots: int
     labels: Mapping[str, str]

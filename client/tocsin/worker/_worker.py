@@ -632,7 +632,7 @@ class Worker(Application):
         self._on_loop = _blocked_loop.LoopWorker(
             worker_id=identity.worker_id,
             instance_id=identity.instance_id,
-            queues=self.queues,
+            queues=lambda: identity.queues,
             async_handlers={name for name, each in self._handlers.items() if each.is_async},
             is_serving=lambda: self._session is not None,
         )

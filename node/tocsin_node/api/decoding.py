@@ -7,7 +7,7 @@ bytes. These limits are far above those of any handler, which reports a smaller 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any
 
@@ -50,12 +50,6 @@ class Decoder:
                 return message
         except DecodeError as error:
             raise RequestError("FIELD_INVALID", f"the request cannot be read: {error}") from None
-
-    async def decode_each(
-        self, parse: Parse, frames: AsyncIterable[bytes], caller: Caller
-    ) -> AsyncIterator[Message]:
-        async for data in frames:
-            yield await self.decode(parse, data, caller)
 
 
 def _count(kind: Descriptor, data: bytes, path: str, *, is_nested: bool) -> Iterator[None]:

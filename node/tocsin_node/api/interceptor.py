@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
+    AsyncIterator,
     Awaitable,
     Callable,
     Iterable,
@@ -37,6 +38,7 @@ from tocsin_node.api.metadata import (
     call_context,
 )
 from tocsin_node.api.relay import Relay
+from tocsin_node.service.access import bare_names
 from tocsin_node.service.access.guard import Guard
 from tocsin_node.service.access.redaction import redacted
 from tocsin_node.service.call_queue import CallQueue
@@ -115,10 +117,13 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                 if method.permission.public:
                     self._guard.limit_public(len(data), context)
                 request = await self._decoder.decode(parse, data, context.caller)
+                team = self._guard.resolve_names(method, request, context)
                 if self._shards is not None and self._shards.applies(context):
                     response = await self._shards.route(method, request, context)
                 else:
                     response = await self._router.route(method, handler, request, context)
+                if team is not None and team.has_named_columns:
+                    response = bare_names.with_results(request, response)
             except Exception as error:
                 await self._fail(call, error, method, request)
             trailing = self._leader_metadata()
@@ -169,14 +174,22 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                 async with self._guard.stream(method, context):
                     relay = self._relay
                     if relay is None or not await relay.serve(method, frames, call.write, context):
-                        await handler(
-                            self._decoder.decode_each(parse, frames, context.caller), context
-                        )
+                        await handler(self._requests(method, parse, frames, context), context)
             except Exception as error:
                 await self._fail(call, error, method)
             call.set_trailing_metadata(self._leader_metadata(hinted=hinted))
 
         return serve
+
+    async def _requests(
+        self, method: Method, parse: Parse, frames: AsyncIterable[bytes], context: CallContext
+    ) -> AsyncIterator[Message]:
+        has_names = bool(context.caller.namespace)
+        async for data in frames:
+            request = await self._decoder.decode(parse, data, context.caller)
+            if has_names:
+                self._guard.resolve_names(method, request, context)
+            yield request
 
     async def _admit(self, method: Method, call: Any, *, streaming: bool) -> CallContext:
         context = call_context(call, streaming=streaming)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from tocsin._team import TEAM_AWARE
 from tocsin_node.service.context import CallContext
 
 AUTHORIZATION_KEY = "authorization"
@@ -56,6 +57,8 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
             context.allow_partial = value == "1"
         elif key == SHARD_AWARE_KEY:
             context.shard_aware = value == "1"
+        elif key == TEAM_AWARE:
+            context.team_aware = value == "1"
         elif key == REQUEST_TIME_KEY and not streaming and _REQUEST_TIME.fullmatch(value):
             context.request_time_ms = int(value)
     return context

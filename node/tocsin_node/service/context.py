@@ -32,6 +32,7 @@ class CallContext:
             rejects the part if the whole batch may have been applied under the same request id,
             before the cluster had shards; see shards/spanning/unsplit.py.
         shard_aware: the caller understands the errors that only a cluster with shards returns.
+        team_aware: the caller knows that a bare job name can mean its credential's namespace.
         allow_partial: a read that spans shards may leave out those that cannot answer.
         missing: the shards that such a read left out.
         owner: the shard that answered a call for one namespace; set by routing.
@@ -52,6 +53,7 @@ class CallContext:
     forwarded: bool = False
     relay: bool = False
     shard_aware: bool = False
+    team_aware: bool = False
     allow_partial: bool = False
     missing: Sequence[int] = ()
     owner: int | None = None

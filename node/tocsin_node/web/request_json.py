@@ -15,15 +15,15 @@ from tocsin import _convert
 from tocsin._convert.common import wire_duration
 from tocsin._input.tree import join, shown
 from tocsin._specs import job_data
-from tocsin._specs.job_documents import KEYS, BadDocuments, full_name
+from tocsin._specs.job_documents import KEYS, BadDocuments
 from tocsin.errors import InvalidArgument, NotAllowed
 from tocsin.params import text_of
 from tocsin.schedule import duration
 from tocsin.types._event_groups import EVENT_GROUPS, event_kinds
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.jobs import SCHEDULES_MAX
+from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
 from tocsin_node.service.access.caller import Caller, Role
-from tocsin_node.service.access.permission import namespaces_of
 from tocsin_node.web import openapi
 
 ERROR_LENGTH_MAX = 600
@@ -58,7 +58,7 @@ def read(document: dict[str, Any], kind: Descriptor, caller: Caller) -> tuple[An
     for path, keys in _file_jobs(document, kind).items():
         try:
             job = job_data.read(keys)
-            job = job_data.in_namespace(job, full_name(job.name).partition("/")[0])
+            job = job_data.in_namespace(job, _namespace_of(job.name, caller))
             message = json_format.MessageToDict(_convert.to_job(job))
         except BadDocuments as error:
             raise _refusal(error, path) from None
@@ -73,8 +73,9 @@ def read(document: dict[str, Any], kind: Descriptor, caller: Caller) -> tuple[An
 def _check_job(keys: dict[str, Any], path: str, kind: Descriptor, caller: Caller) -> None:
     """Makes the checks that need no parsing."""
     name = keys.get("job", keys.get("name"))
-    for namespace in namespaces_of([name] if isinstance(name, str) else []):
-        if kind in _EDITS and not caller.has(Role.EDITOR, namespace):
+    if kind in _EDITS and name and isinstance(name, str):
+        namespace = _namespace_of(name, caller)
+        if not caller.has(Role.EDITOR, namespace):
             if kind is not _APPLY:
                 raise denial(caller, Role.EDITOR, namespace)
             keys.clear()
@@ -83,6 +84,10 @@ def _check_job(keys: dict[str, Any], path: str, kind: Descriptor, caller: Caller
         if isinstance(items := keys.get(key), list) and len(items) > SCHEDULES_PARSED_MAX:
             problem = f"got {len(items)} schedules, allowed: at most {SCHEDULES_MAX}"
             raise _invalid(join(path, key), problem)
+
+
+def _namespace_of(name: str, caller: Caller) -> str:
+    return namespace_of(name) if "/" in name else caller.namespace or DEFAULT_NAMESPACE
 
 
 def denial(caller: Caller, role: Role, scope: str = "") -> NotAllowed:

@@ -30,6 +30,7 @@ from tests.product_sim.swarm import (
     watched,
 )
 from tests.product_sim.swarm.bad_deploys import twins as bad_deploys
+from tests.product_sim.swarm.bare_names import BareNames
 from tests.product_sim.swarm.durations import NoEarlyEnd
 from tests.product_sim.swarm.explained import Explained
 from tests.product_sim.swarm.low_bounds import LowBounds
@@ -80,8 +81,10 @@ def play(seed, *, verbose=False):
     In one of 16, the whole cluster restarts without an agreed time.
     In half of the paced seeds, one team makes a crowd. One in 32 plays twins of a larger crowd.
     One in 32 plays twins with and without a bad deploy, and one in 32 has a flood of events.
-    One in 32 checks the limit and order of each key.
+    One in 32 checks the limit and order of each key. One in 64 plays twins with bare names.
     """
+    if seed % 64 == 62:
+        return twins.play(seed, BareNames, verbose=verbose)
     if seed % 32 == 22:
         return keys.play(seed, verbose=verbose)
     if seed % 32 == 21:

@@ -111,7 +111,7 @@ async def test_jobs_and_workers_cannot_use_another_teams_queue(teams, red):
         assert "not granted" in (await red.error(method, job=job)).message
     assert (await red.call("ApplyJobs", jobs=[job])).results[0].status.code == PERMISSION_DENIED
     worker = await teams.user("worker:red")
-    for queues, role in ((["red", "blue"], "worker:blue"), ([], "worker:default")):
+    for queues, role in ((["red", "blue"], "worker:blue"), (["red", "default"], "worker:default")):
         error = await worker.error("Session", hello=greeting("red", queues=queues))
         assert error.detail == {"role": role}
         assert "--queue red" in error.message

@@ -28,6 +28,7 @@ import grpc
 from google.rpc import status_pb2
 
 from tocsin._newer_fields import newest_field
+from tocsin._team import TEAM_AWARE
 from tocsin._transport import call_queue, discovery, partial
 from tocsin._transport import retry as _retry
 from tocsin._transport.channel._endpoints import Nodes
@@ -646,6 +647,8 @@ class Pool:
             within -= time.monotonic() - since
         first_sent = self._caller.first_sent(request)
         metadata = (*self._call_metadata(), *first_sent, *partial.metadata())
+        if getattr(request, "validate_only", False):
+            metadata += ((TEAM_AWARE, "1"),)
         return await self._send(link, method, request, metadata, within, pinned=pinned)
 
     async def confirm(

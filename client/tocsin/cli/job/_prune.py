@@ -18,6 +18,7 @@ from tocsin._owner_labels import APP_LABEL, owner_label
 from tocsin._specs import job_owners, losses
 from tocsin._specs.job_documents import Document, comes_after
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
+from tocsin._specs.job_team import is_bare
 from tocsin._specs.job_undo import is_stopped, removal_warnings
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._files import BadInput, list_files, warn
@@ -96,6 +97,12 @@ def check_namespace(
         return
     first = others[0]
     more = f" and {len(others) - 1:,} more are" if others[1:] else " is"
+    if not (has_variables or prune) and is_bare(first):
+        raise BadInput(
+            f"{first.where}{more} outside the namespace {namespace}, so nothing was stored. "
+            f"--namespace does not move jobs; write job: {namespace}/{first.job.name}, or use a "
+            f"credential whose only namespace is {namespace}"
+        )
     if has_variables or not prune:
         raise BadInput(
             f"{first.where}{more} outside the namespace {namespace}, so nothing was stored. "

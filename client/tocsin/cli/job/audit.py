@@ -17,7 +17,7 @@ from tocsin._specs.relative_times import RelativeTime, parse_time, resolve_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stalls
 from tocsin.cli._json import as_json
-from tocsin.cli._names import parent_of, read_run
+from tocsin.cli._names import read_run
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options, stale_option
 from tocsin.cli._output import Column
 from tocsin.cli._values import Parsed, usage_errors
@@ -77,7 +77,7 @@ def audit(
       tocsin job audit --from 2026-11-01
     """
     with settings.client() as client:
-        parent = parent_of(name)
+        parent = client._parent_of(name)
         audits = client.audit_jobs(
             parent,
             from_time=from_time,

@@ -12,7 +12,6 @@ from tocsin._specs import losses
 from tocsin._specs.job_owners import delete_warnings
 from tocsin._transport import partial
 from tocsin.cli import _complete, _output, _plan
-from tocsin.cli._names import parent_of
 from tocsin.cli._options import (
     Settings,
     global_options,
@@ -91,7 +90,7 @@ def delete(
                 yes=yes,
             )
             return
-        gone, lost = {parent_of(name) for name in names}, {}
+        gone, lost = set(map(client._parent_of, names)), {}
         for name in names:
             lost[name] = _delete_named(
                 client,
@@ -227,7 +226,8 @@ def _refuse_or_warn(
 ) -> None:
     """Warns about the jobs that depend on one. Asks on a terminal, and otherwise needs `--yes`."""
     shown = dependants[:DEPENDANTS_SHOWN]
-    needing = [each for each in shown if parent_of(name) in needed_by(client, each)]
+    full = client._parent_of(name)
+    needing = [each for each in shown if full in needed_by(client, each)]
     following = [each for each in shown if each not in needing]
     more = f" and {len(dependants) - len(shown)} more" if len(dependants) > len(shown) else ""
     names = ", ".join(following) + more

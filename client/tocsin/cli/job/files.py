@@ -38,7 +38,8 @@ from tocsin._specs.job_documents import (
 )
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_stranded import foresee, is_edit
-from tocsin._specs.job_upstream import has_bare_names, resolved
+from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, is_bare
+from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_variables import Variables
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
 from tocsin._specs.times import show_local, shown_duration, shown_instant
@@ -82,6 +83,7 @@ class _Plan:
     obsolete: Sequence[Job] = ()
     returning: Sequence[str] = ()  # the jobs that only an earlier prune has paused
     outlooks: Outlooks = field(default_factory=Outlooks)
+    queues: dict[str, str] = field(default_factory=dict)  # by job, with the defaults filled in
 
 
 @dataclass
@@ -189,17 +191,19 @@ def apply(
         has_variables=bool(var or var_file),
     )
     read = read_jobs(settings, files, var, var_file)
-    documents = read.good
-    _prune.check_namespace(documents, namespace, prune=prune, has_variables=bool(var or var_file))
-    _note_folders(documents)
+    has_variables = bool(var or var_file)
     began = datetime.now(UTC)
     with settings.client() as client:
+        documents = placed(client, read).good
+        _prune.check_namespace(documents, namespace, prune=prune, has_variables=has_variables)
+        _note_folders(documents)
         answers = _validated(client, documents, keep=keep_paused_times)
         plan = _plan_of(client, documents, answers)
         if strict and not fail_on_warning and _all_ok(plan.results):
             _outlook.enforce(plan.outlooks, read.warnings)
         if prune and _all_ok(plan.results):
             plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
+            _refuse_displacing(client, plan)
         if fail_on_warning and _all_ok(plan.results):
             warn(_foreseen(client, plan, move=move_runs))
             _outlook.enforce_none(plan.outlooks)
@@ -228,11 +232,19 @@ def _plan_of(
         if not isinstance(answer, Applied):
             continue
         plan.outlooks.add(answer)
+        plan.queues[document.name] = answer.job.queue
         if is_edit(answer) or answer.job.warnings or _prune.is_pruned(answer.job):
             plan.edits.append(answer)
     plan.returning = _prune.returning(client, plan.edits)
     plan.outlooks.resume(plan.returning)
     return plan
+
+
+def _refuse_displacing(client: Client, plan: _Plan) -> None:
+    pairs = zip(plan.documents, plan.results, strict=True)
+    new = (document for document, result in pairs if result.created)
+    if faults := list(displaced(client, new, plan.obsolete)):
+        raise BadInput(BadDocuments(faults).format_message())
 
 
 def _plan_warnings(client: Client, plan: _Plan, *, dry_run: bool) -> list[str]:
@@ -297,7 +309,8 @@ def _follow_up(
     _outlook.note_caveats(plan.outlooks)
     _stranded.note_stranded(client, edits, move=move, dry_run=dry_run)
     warn(warnings)
-    for missing in missing_workers(client, jobs):
+    queued = ((each.job, plan.queues[each.name]) for each in changed)
+    for missing in missing_workers(client, queued):
         _output.note(missing)
 
 
@@ -393,8 +406,10 @@ def diff(
         has_variables=bool(var or var_file),
     )
     read = read_jobs(settings, files, var, var_file)
-    _prune.check_namespace(read.good, namespace, prune=prune, has_variables=bool(var or var_file))
+    has_variables = bool(var or var_file)
     with settings.client() as client:
+        read = placed(client, read)
+        _prune.check_namespace(read.good, namespace, prune=prune, has_variables=has_variables)
         answers = list(_validated(client, read.good, keep=keep_paused_times))
         if faults := refusals(read.good, answers):
             raise BadInput(BadDocuments(faults).format_message())
@@ -409,6 +424,7 @@ def diff(
         lines = [line for change in changes for line in _lines(change, verbs)]
         if prune:
             plan.obsolete = _prune.plan(client, read.good, namespace, labels, all_owners=all_owners)
+            _refuse_displacing(client, plan)
         lost = _prune.count(client, plan.obsolete)
         for job in plan.obsolete:
             verbs[job.name] = "pause" if job.active_run_count else "delete"
@@ -585,7 +601,11 @@ def _cluster_faults(settings: Settings, read: Documents) -> list[Fault]:
     """
     try:
         with settings.client() as client:
-            return refusals(read.good, _answers(client, read.good, read.names))
+            names = read.names
+            if any(map(is_bare, read.good)) and (own := client._own_namespace()):
+                names |= {f"{own}/{name.removeprefix('default/')}" for name in names}
+            good = with_full_names(client, read).good
+            return refusals(good, _answers(client, good, names))
     except TocsinError:
         return []
 
@@ -705,9 +725,9 @@ def read_files(
 
 
 def with_full_names(client: Client, read: Documents) -> Documents:
-    """Decides what the bare names in `after` mean, which can reveal a cycle."""
-    good = resolved(client, read.good, lambda text: warn([text]))
-    return replace(read, good=good, faults=[*read.faults, *cycles(good)])
+    """Decides what the bare names mean, which can reveal a duplicate or a cycle."""
+    good = resolved(client, in_own_namespace(client, read.good), lambda text: warn([text]))
+    return replace(read, good=good, faults=[*read.faults, *duplicates(good), *cycles(good)])
 
 
 def read_jobs(
@@ -718,15 +738,20 @@ def read_jobs(
     *,
     has_folder: bool = True,
 ) -> Documents:
-    """Like `read_files`, but raises BadInput with all their errors."""
+    """Like `read_files`, but raises BadInput with all their errors. Call `placed` next."""
     read = read_files(files, var, var_file, has_folder=has_folder)
-    if any(has_bare_names(each.job) for each in read.good):
-        with settings.client() as client:
-            read = with_full_names(client, read)
     if read.faults:
         # Validating many jobs would delay errors that are already known.
         more = _cluster_faults(settings, read) if 0 < len(read.good) <= CHUNK else []
         raise BadInput(BadDocuments([*read.faults, *more]).format_message())
+    return read
+
+
+def placed(client: Client, read: Documents) -> Documents:
+    """Like `with_full_names`, but raises BadInput."""
+    read = with_full_names(client, read)
+    if read.faults:
+        raise BadInput(BadDocuments(read.faults).format_message())
     return read
 
 

@@ -14,7 +14,6 @@ from tocsin._specs.relative_times import parse_past_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
-from tocsin.cli._names import parent_of
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings, stale_option
 from tocsin.cli._reach import note_reach
@@ -94,7 +93,7 @@ def jobs_as_of(client: Client, names: Sequence[str], time: datetime) -> list[Job
     """The past definitions of jobs and namespaces. Warns of the jobs that were created since."""
     found: dict[str, Job] = {}
     for name in names:
-        parent = parent_of(name)
+        parent = client._parent_of(name)
         if not (jobs := client.jobs_as_of(parent, time)):
             what = parent if "/" in parent else f"in namespace {parent}"
             message = f"there was no job {what} at {shown_instant(time, milliseconds=True)}"

@@ -8,7 +8,7 @@ import click
 
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
-from tocsin.cli._names import check_namespace, parent_of, suggesting_namespace
+from tocsin.cli._names import check_namespace, suggesting_namespace
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.types import ReconciledJob, Reconciliation
 
@@ -37,9 +37,10 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
       tocsin job reconcile shop/
       tocsin job reconcile shop/remind
     """
-    parent = parent_of(name)
-    with settings.client() as client, suggesting_namespace(client, parent):
-        found = client.reconcile_runs(parent, validate_only=dry_run)
+    with settings.client() as client:
+        parent = client._parent_of(name)
+        with suggesting_namespace(client, parent):
+            found = client.reconcile_runs(parent, validate_only=dry_run)
         if name.endswith("/") and not found.job_count:
             check_namespace(client, name[:-1])
     if settings.output == "name":

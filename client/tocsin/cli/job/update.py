@@ -31,7 +31,7 @@ from tocsin.cli.job import _outlook
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job._flag_errors import flag_errors
 from tocsin.cli.job._option_sections import option_sections
-from tocsin.cli.job.files import exported, read_jobs, require_payload
+from tocsin.cli.job.files import exported, placed, read_jobs, require_payload
 from tocsin.errors import InvalidArgument
 from tocsin.types import Job
 
@@ -117,10 +117,11 @@ def edit(settings: Settings, /, *, name: str, move_runs: bool, keep_paused_times
     path, stored = Path(file.name), False
     try:
         click.edit(filename=file.name)
-        document, *others = read_jobs(settings, [file.name], has_folder=False).good
-        if others or document.name != old.name:
-            raise BadInput(f"the file must define only the job {old.name}")
+        read = read_jobs(settings, [file.name], has_folder=False)
         with settings.client() as client:
+            document, *others = placed(client, read).good
+            if others or document.name != old.name:
+                raise BadInput(f"the file must define only the job {old.name}")
             _store(
                 settings,
                 client,

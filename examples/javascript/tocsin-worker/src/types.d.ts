@@ -13,7 +13,7 @@ export interface WorkerOptions {
   endpoints?: string[];
   /** The path of a credential file, which may be replaced at any time. Default: `$TOCSIN_CREDENTIALS`. */
   credentials?: string;
-  /** The queues to serve, 1 to 1,000. Default: `['default']`. */
+  /** The queues to serve, 1 to 1,000. Default: `['default']`, or the only queue that the credential may serve. */
   queues?: string[];
   /** Attempts to run at once, 1 to 10,000. Default: 4. */
   slots?: number;

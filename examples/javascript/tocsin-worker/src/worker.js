@@ -43,6 +43,8 @@ class Worker {
   });
   #instanceId = randomUUID();
   #incarnation = '';
+  /** @type {string[] | undefined} The credential's only queue, once a leader has chosen it. */
+  #ownQueues;
   /** @type {Session | null} The latest stream. */
   #dialed = null;
   /** @type {Session | null} That stream, while the leader serves it. */
@@ -146,7 +148,7 @@ class Worker {
       // A pod's host name is not that of its machine.
       machine: process.env.KUBERNETES_SERVICE_HOST ? '' : os.hostname(),
       sdk: `tocsin-javascript/${version}`,
-      queues: this.#config.queues,
+      queues: this.#ownQueues ?? this.#config.queues,
       handlers: Object.keys(this.#config.handlers),
       features: ['params'],
       slots: this.#config.slots,
@@ -175,6 +177,7 @@ class Worker {
       this.#uploader.dropAll('the cluster was restored or recreated');
       this.#incarnation = frame.incarnation;
     }
+    if (frame.queues.length) this.#ownQueues = frame.queues;
     session.heartbeatIntervalMs = toMillis(frame.heartbeat_interval);
     this.#session = session;
     this.#dialer.welcomed();

@@ -8,10 +8,11 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from tocsin import _team
 from tocsin.workers.notify_payload import QUEUE as NOTIFY_QUEUE
 from tocsin_node.admission import Parent, RequestError, printable
 from tocsin_node.core.access import ADMIN_NAMESPACE, team_of
-from tocsin_node.core.model import ALARM_EVENTS, JobSpec, Run, namespace_of
+from tocsin_node.core.model import ALARM_EVENTS, DEFAULT_NAMESPACE, JobSpec, Run, namespace_of
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.auth.all_namespaces import is_for_all
 from tocsin_node.core.store.access import Access, missing_grant
@@ -69,6 +70,11 @@ class Caller:
         return _scopes(self.roles)
 
     @functools.cached_property
+    def namespace(self) -> str:
+        """The namespace of the caller's bare job names, or empty if that is `default`."""
+        return _team.own_namespace(self.roles)
+
+    @functools.cached_property
     def party(self) -> str:
         """The name under which the caller is queued and counted against limits.
 
@@ -94,7 +100,18 @@ class Caller:
             role, scope, purpose = Role.ADMIN, "", f"for namespace {scope}"
         name = f"{role}:{printable(scope[:64])}" if scope not in ("", ALL) else str(role)
         message = f"{self.name} needs the role {name} {purpose}".rstrip()
+        if scope == DEFAULT_NAMESPACE and role is not Role.WORKER:
+            message += self._naming_advice(role)
         return RequestError("PERMISSION_DENIED", message, detail={"role": name})
+
+    def _naming_advice(self, role: Role) -> str:
+        """For a caller without any role in `default`, who has probably left out a namespace."""
+        own = sorted(self.scopes[role])
+        if not own or self.sees(DEFAULT_NAMESPACE):
+            return ""
+        if self.namespace:
+            return f"; for a job of its own namespace, write {self.namespace}/NAME"
+        return f"; it has roles in several namespaces, so write a full name, such as {own[0]}/NAME"
 
     @property
     def sees_totals(self) -> bool:

@@ -26,6 +26,7 @@ from tocsin_node.admission import RequestError, printable
 from tocsin_node.core.access import TOKEN_ID_LENGTH
 from tocsin_node.core.command import RecordAction, RequestKey
 from tocsin_node.replica import Changes, Replica
+from tocsin_node.service.access import bare_names
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
 from tocsin_node.service.access.earlier import hide_earlier
 from tocsin_node.service.access.redaction import redact
@@ -159,6 +160,12 @@ class Guard:
         if calls[address] >= PUBLIC_PER_ADDRESS_MAX or calls.total() >= PUBLIC_PER_TICK_MAX:
             raise RequestError("OVERLOADED", "too many sign-ins at once; retry")
         calls[address] += 1
+
+    def resolve_names(
+        self, method: Method, request: Message, context: CallContext
+    ) -> bare_names.Team | None:
+        """Writes a team's namespace and queue into a request that leaves them out."""
+        return bare_names.resolve(method, request, context, self._replica.state.access)
 
     def authorize(self, method: Method, request: Message | None, context: CallContext) -> None:
         """Raises PERMISSION_DENIED unless the caller has the roles that the method requires.

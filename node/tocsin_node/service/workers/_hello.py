@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from tocsin import _team
 from tocsin.v1 import worker_pb2
+from tocsin.workers import kubernetes_payload, notify_payload
 from tocsin_node.admission import Violations
 from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED
 from tocsin_node.leader.dispatch.features import HOST_QUEUES_MAX, of_worker
@@ -35,7 +37,7 @@ def session_of(
     faults = Violations()
     check_name(faults, "hello.worker_id", hello.worker_id)
     check_name(faults, "hello.instance_id", hello.instance_id)
-    queues = tuple(dict.fromkeys(hello.queues)) or ("default",)
+    queues = _queues(hello, caller)
     handlers = tuple(dict.fromkeys(hello.handlers))
     for field, names, most in (
         ("hello.queues", queues, QUEUES_MAX),
@@ -90,6 +92,19 @@ def session_of(
         reads_ready_in=hello.reads_ready_in,
         last_heartbeat_time_ms=now_ms,
     )
+
+
+def _queues(hello: worker_pb2.Hello, caller: Caller) -> tuple[str, ...]:
+    """A credential's only queue replaces the one that a worker asks for if it is given none."""
+    asked = tuple(dict.fromkeys(hello.queues)) or ("default",)
+    is_default = asked == ("default",)
+    if asked == (notify_payload.QUEUE,):
+        is_default = list(hello.handlers) == [notify_payload.HANDLER]
+    # That worker chooses a pod's namespace by queue, and fails the runs of any other queue.
+    if not is_default or kubernetes_payload.HANDLER in hello.handlers:
+        return asked
+    own = _team.own_queue(caller.roles)
+    return (own,) if own else asked
 
 
 def check_name(faults: Violations, field: str, name: str) -> None:

@@ -1,0 +1,84 @@
+"""Gives the jobs of files and applications the full names that a team's credential implies.
+
+This happens once, before anything is compared or stored. A prune therefore compares full names,
+even if the credential's roles change meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, TypeVar
+
+from tocsin._input.tree import Fault
+from tocsin._specs.job_data import in_namespace
+from tocsin._specs.job_documents import Document
+from tocsin.types import After, Job, Need
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+_Link = TypeVar("_Link", After, Need)
+
+
+def is_bare(document: Document) -> bool:
+    return "/" not in document.job.name
+
+
+def in_own_namespace(client: Client, documents: Sequence[Document]) -> list[Document]:
+    """The documents, with bare names in the caller's own namespace if it has one."""
+    bare = [each for each in documents if is_bare(each)]
+    namespace = client._own_namespace() if bare else ""
+    if not namespace:
+        return list(documents)
+    # In code, `after=[function]` refers to a job with a bare name as `default/NAME`.
+    moved = {each.name: f"{namespace}/{each.job.name}" for each in bare}
+    return [_placed(each, namespace, moved) for each in documents]
+
+
+def duplicates(documents: Sequence[Document]) -> Iterator[Fault]:
+    """A fault for each job that is defined both with and without its namespace."""
+    counts = Counter(each.name for each in documents)
+    for name, document in {each.name: each for each in documents}.items():
+        if counts[name] > 1:
+            yield Fault(document.where, f"job {name} is defined with and without its namespace")
+
+
+def displaced(
+    client: Client, new: Iterable[Document], obsolete: Collection[Job]
+) -> Iterator[Fault]:
+    """A fault for each new job in `default` that a prune would put in the place of a team's job.
+
+    That happens if a team's definitions are deployed with a credential that allows more.
+    """
+    if not client._has_token():
+        return
+    stored = {job.name.partition("/")[2]: job.name for job in obsolete}
+    for document in filter(is_bare, new):
+        if name := stored.get(document.job.name):
+            yield Fault(
+                document.where,
+                f"with this credential, {document.job.name} means {document.name}, so {name} would "
+                f"be removed; use a credential for the namespace {name.partition('/')[0]} alone, "
+                f"or write the full name: {name} to keep the job, or {document.name} to replace it",
+            )
+
+
+def _placed(document: Document, namespace: str, moved: Mapping[str, str]) -> Document:
+    job = in_namespace(document.job, namespace)
+    job = replace(job, after=_links(job.after, moved), needs=_links(job.needs, moved))
+    if job.notify is not None:
+        watched = tuple(moved.get(name, name) for name in job.notify.jobs)
+        job = replace(job, notify=replace(job.notify, jobs=watched))
+    where = document.where.replace(f"({document.name})", f"({job.name})")
+    return replace(document, job=job, where=where)
+
+
+def _links(links: Iterable[_Link | str], moved: Mapping[str, str]) -> tuple[_Link | str, ...]:
+    return tuple(
+        moved.get(each, each)
+        if isinstance(each, str)
+        else replace(each, job=moved.get(each.job, each.job))
+        for each in links
+    )
