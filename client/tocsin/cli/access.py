@@ -147,7 +147,8 @@ def onboard(
         _output.note(f"{advice}, and jobs and workers use the queue {queues[0]}.")
     else:
         _output.note(f"{advice}. Its jobs and workers need a queue, such as --queue {queues[0]}.")
-    _output.note(route_advice(team))
+    for line in route_advice(team).split("\n"):
+        _output.note(line)
 
 
 @access.command(short_help="Grant queues or fences to a namespace, or set its quotas.")
