@@ -257,7 +257,9 @@ def test_the_first_worker_of_a_team(team):
     team.trigger(options="--wait --wait-timeout 50s")
 
 
-def test_the_options_that_a_refused_worker_names(team):
+def test_the_options_that_a_refused_worker_names(team, tmp_path):
+    second = f"token create {team.name}-worker --role worker:unused --file {tmp_path}/cred"
+    team.site.tocsin(second, who="admin")  # With one queue, the worker would not be refused.
     command = "tocsin worker all http notify --allow-commands"
     credential = team.site.credential("worker")
     refused = subprocess.run(
