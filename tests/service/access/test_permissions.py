@@ -99,12 +99,15 @@ async def test_each_role_may_call_exactly_its_methods(teams_on_three):
                     assert code in ("OK", "INVALID_ARGUMENT", "NOT_FOUND"), (node, role, method)
 
 
-@pytest.mark.parametrize("role", ["editor:red", "owner:red"])
-async def test_no_method_accepts_a_name_in_another_namespace(teams, role):
-    red = await teams.user(role)
+@pytest.mark.parametrize(
+    ("roles", "in_default"),
+    [("editor:red", "default/"), ("owner:red", "default/"), ("owner:red viewer:green", "")],
+)
+async def test_no_method_accepts_a_name_in_another_namespace(teams, roles, in_default):
+    red = await teams.user(*roles.split())
     tried = 0
     for method, rpc in RPCS.items():
-        for namespace, prefix in (("blue", "blue/"), ("default", "")):
+        for namespace, prefix in (("blue", "blue/"), ("default", in_default)):
             job, run = f"{prefix}red", f"{prefix}red/manual-1"
             is_queue = "Queue" in method or method == "ListDemand"
             values = {
