@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError, Message
 
 from tocsin import _team
 from tocsin.v1 import job_pb2
+from tocsin_node.admission.fields import RUN_PART
 from tocsin_node.admission.jobs import AFTER_MAX
 from tocsin_node.core.store.access import Access
 from tocsin_node.service.access import permission
@@ -47,7 +48,8 @@ class Team:
         return name if not name or "/" in name else f"{self.namespace}/{name}"
 
     def full_run(self, name: str) -> str:
-        return f"{self.namespace}/{name}" if name.count("/") == 1 else name
+        is_bare = RUN_PART.fullmatch(name.partition("/")[2])
+        return f"{self.namespace}/{name}" if is_bare else name
 
 
 def resolve(method: Method, request: Message, context: CallContext, access: Access) -> Team | None:
