@@ -61,7 +61,7 @@ COMMON_KEYS = (
 )
 
 JOB_FILE_INTRO = """\
-A job in a [job file](../guide/jobs.md#job-files) needs `job`, and
+A job in a [job file](jobs.md#job-files) needs `job`, and
 one of `command`, `url`, `http`, `kubernetes` or `handler`. Without a schedule, it runs only when it
 is triggered or follows another job. Most jobs need only these twelve keys:"""
 

@@ -140,15 +140,17 @@ async def test_testing_guide() -> None:
             ctx.save_checkpoint(f"page {page}".encode())
         return {"pages": 12}
 
-    names = run("guide/testing.md", "import run_handler", {"report": report})
+    names = run("reference/handlers.md", "import run_handler", {"report": report})
     await asyncio.to_thread(names["test_report_resumes_from_checkpoint"])
-    names = run("guide/testing.md", "Cluster.embedded(", {"worker": worker})
+    names = run("reference/handlers.md", "Cluster.embedded(", {"worker": worker})
     await names["test_fires_once_across_failover"]()
 
 
 def test_the_fixture_and_its_settings(tmp_path: Path) -> None:
-    (tmp_path / "pyproject.toml").write_text(block("guide/testing.md", "[tool.pytest"))
-    test = "import pytest\n\n" + block("guide/testing.md", "async def test_fires(tocsin_cluster)")
+    (tmp_path / "pyproject.toml").write_text(block("reference/handlers.md", "[tool.pytest"))
+    test = "import pytest\n\n" + block(
+        "reference/handlers.md", "async def test_fires(tocsin_cluster)"
+    )
     (tmp_path / "test_page.py").write_text(test)
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"],
@@ -223,7 +225,7 @@ def test_tzdata_update_output() -> None:
 
 
 def test_outage_table() -> None:
-    text = (ROOT / "docs/guide/schedules.md").read_text().replace(" (default)", "")
+    text = (ROOT / "docs/reference/schedules.md").read_text().replace(" (default)", "")
     rows = re.findall(r"(?m)^\| `(\w+)` \| `(\w+)` \| (.+) \| (?:`(\w+)` )?\|$", text)
     assert len(rows) == 4
     for misfire, overlap, runs, others in rows:

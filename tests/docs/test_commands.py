@@ -67,10 +67,10 @@ def job_names():
     return run("tocsin job list -o name").split()
 
 
-@follows("docs/guide/schedules.md")
+@follows("docs/reference/schedules.md")
 def test_schedules_page(page):
     page.finish()
-    text = (ROOT / "docs/guide/schedules.md").read_text()
+    text = (ROOT / "docs/reference/schedules.md").read_text()
     rows = re.findall(r"(?m)^\| ([\d-]{10}) \| `(.+)`( \(default\))? \| (.+) \|$", text)
     assert len(rows) == 6
     for day, option, default, expected in rows:

@@ -91,6 +91,7 @@ async def test_pausing(guide):
 
 
 async def test_jobs(guide):
+    guide.page = "reference/jobs.md"
     guide.shows("".join(map(guide.run_line, ["job create cleanup", "job update", "job list"])))
     files = block(guide.page, "# jobs/billing.yaml")
     guide.shows(guide.tocsin("job diff -f -", files, exit_code=9).output)
@@ -123,6 +124,7 @@ async def test_deleting(guide):
 
 
 async def test_schedules(guide):
+    guide.page = "reference/schedules.md"
     guide.run_line("job create nightly")
     guide.check("job preview nightly")
     guide.check("job preview --cron '30 2")
