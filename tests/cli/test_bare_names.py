@@ -47,7 +47,7 @@ def test_a_team_deploys_fails_and_repairs(onboard, tmp_path):
     team.start("tocsin worker shell")
     team.tocsin("job trigger bill --wait", 10)
     assert "shop/bill" in team.tocsin("job list --undone").stdout
-    assert "shop/bill" in team.tocsin("doctor", 8).stdout
+    assert "shop/bill" in team.tocsin("doctor --team", 8).stdout
 
     team.tocsin("job diff -f -", 9, stdin=jobs(tmp_path))
     team.tocsin("job apply -f -", stdin=jobs(tmp_path))
@@ -62,7 +62,7 @@ def test_a_team_deploys_fails_and_repairs(onboard, tmp_path):
     assert "shop/bill  updated" in team.tocsin("job apply -f -", stdin=earlier).stdout
     for line in "job dismiss bill", "job reconcile bill", "job pause bill", "job resume bill":
         assert "default" not in team.tocsin(line).output, line
-    for line in "doctor", "doctor --team", "doctor --team shop":
+    for line in "doctor --team", "doctor --team shop":
         team.tocsin(line)
     assert "--team --search other/" in team.tocsin("doctor --team other", 2).stderr
     team.tocsin("job delete report bill --yes")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shlex
 from collections import Counter
 from collections.abc import Sequence
@@ -9,14 +10,13 @@ from dataclasses import asdict
 
 import click
 
-from tocsin._team import own_namespace
 from tocsin.cli import _output
 from tocsin.cli._health import EXIT_DEGRADED
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.cli.doctor._survey import survey_cluster, survey_host
 from tocsin.cli.doctor._work import survey_work
-from tocsin.errors import ApiError, ConfigError
+from tocsin.errors import TocsinError
 
 # These checks can report each of thousands of queues or workers, so only the first few are printed.
 FLEET_CHECKS = "queues", "workers", "hosts", "redundancy"
@@ -47,8 +47,7 @@ def doctor(
     It also lists all findings about queues, workers and hosts, instead of ten of each.
 
     With --team, the nodes are not checked, and the viewer role of a namespace is enough.
-    A job that is blocked, failing or late, or has undone work, then fails a check. A credential
-    for one namespace, without the monitor role, implies --team.
+    A job that is blocked, failing or late, or has undone work, then fails a check.
 
     Exit code: 0 if there are at most notes and warnings, 8 if a check failed or could not run.
 
@@ -59,7 +58,7 @@ def doctor(
       tocsin doctor --node n1 -c tocsin/cluster.yaml
     """
     names = [name.removesuffix("/") for name in ctx.args]
-    if names and not (team and names == [_own_team(settings)]):
+    if names and not (team and names == [_own_namespace(settings)]):
         namespace = shlex.quote(names[0] + "/")
         raise click.UsageError(
             "doctor takes no name: --team checks every namespace that your credential may view. "
@@ -67,7 +66,10 @@ def doctor(
         )
     if team and node:
         raise click.UsageError("--team and --node cannot be used together")
-    findings = list(survey_host(settings, node)) if node else _survey(settings, for_team=team)
+    if team:
+        findings = list(survey_work(settings, for_team=True))
+    else:
+        findings = list(survey_host(settings, node) if node else survey_cluster(settings))
     failures = _failures(findings)
     healthy = not failures
     findings = [
@@ -99,24 +101,11 @@ def _as_json(findings: Sequence[Finding], *, healthy: bool) -> dict[str, object]
     }
 
 
-def _survey(settings: Settings, *, for_team: bool) -> list[Finding]:
-    if not for_team:
-        findings = list(survey_cluster(settings))
-        is_refused = any((each.check, each.level) == ("api", Level.SKIPPED) for each in findings)
-        if not (is_refused and (namespace := _own_team(settings))):
-            return findings
-        _output.note(f"checking the namespace {namespace}; the nodes need the monitor role")
-    return list(survey_work(settings, for_team=True))
-
-
-def _own_team(settings: Settings) -> str:
-    """The credential's only namespace. Empty if that is unknown, or it may check the nodes."""
-    try:
-        with settings.client() as client:
-            roles = client.whoami().principal.roles if client._has_token() else ()
-    except (ApiError, ConfigError):
-        return ""
-    return "" if "monitor" in roles else own_namespace(roles)
+def _own_namespace(settings: Settings) -> str:
+    """Empty if the credential has none, or the cluster cannot be asked."""
+    with contextlib.suppress(TocsinError), settings.client() as client:
+        return client._own_namespace()
+    return ""
 
 
 def _failures(findings: Sequence[Finding]) -> int:
