@@ -200,9 +200,14 @@ class History:
         is_asked = self.repairs or self.asked(shown.name, "repair_undone", "dismiss")
         if shown.origin.child or not is_asked:
             return None
-        earlier = reversed(self._lives[shown.job].runs)
+        life = self._lives[shown.job]
+        lives = (each for each in reversed(self.lives) if each.name == life.name)
+        earlier = (run for each in lives for run in reversed(each.runs))
         if run := next((each for each in earlier if each.name == shown.name), None):
             self.runs[run.name] = run
+            if run.life is not life:  # undone.md: a job that returns gets its rows back.
+                run.life = life
+                life.runs.append(run)
         return run
 
     def _lease_ended(self, run, token):

@@ -17,8 +17,7 @@ class FixedDelays(Check):
         self._removed = {}  # by life: the unstarted run that this entry has removed
 
     def created(self, run):
-        # A repair can bring back a run of a deleted job of this name, which counts as a retry.
-        if run.cause != "FIXED_DELAY" or run.shown.hand_retry_count:
+        if run.cause != "FIXED_DELAY":
             return
         life, delay = run.life, run.definition.fixed_delay
         old = self._links.get(life)
