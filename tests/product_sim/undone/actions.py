@@ -4,6 +4,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from tests.product_sim.undone import advice, jobs
+from tests.product_sim.undone.listed import NAMES_KEPT
 from tests.product_sim.undone.model import LISTING
 from tests.scheduler_sim import faults
 
@@ -195,7 +196,9 @@ def dismiss_run(sim, job):
 
 def dismiss_part(sim, job):
     parts = {part for row in sim.rows_of(job) for part in row.parts} - {LISTING}
-    if parts:
+    # An idle cluster erases expired names only at its next write, which would be this dismissal.
+    ages = (sim.now() - row.since_time for row in sim.rows_of(job) if row.parts)
+    if parts and all(age < NAMES_KEPT for age in ages):
         part = sim.rng.choice(sorted(parts))
         sim.model.part_dismissed(job.spec.name, part, sim.rows_of(job))
         sim.terminals[job.spec.team].run(f"job dismiss {job.spec.name} --part {part}")
