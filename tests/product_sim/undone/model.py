@@ -182,6 +182,9 @@ class Model:
         if spec.overlap == "cancel_running":
             self._replace_interrupted(call)
         for work in self.covered_by(call):
+            if spec.after_any and work.change_number and not work.unfinished:
+                # The upstream job's next end repeats a success that `settle` has not seen yet.
+                self._conclude(self.jobs[call.job], work)
             if call.part == LISTING and work.run != call.run:  # A new run has its own list.
                 work.parts, work.finished = set(), set()
             if work.entry and not (work.entry.is_certain or work.calls) and spec.needs:
