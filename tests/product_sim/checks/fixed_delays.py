@@ -6,7 +6,7 @@ from tests.product_sim.model import ms
 
 def _was_granted(run):
     """An edit or pause leaves an assigned run alone, even if it later counts as unassigned."""
-    return run.was_assigned or run.releases
+    return run.was_assigned or run.shown.stage.releases or run.releases
 
 
 class FixedDelays(Check):
