@@ -59,6 +59,17 @@ async def test_a_dismissed_part_no_longer_counts_against_the_tolerance(billing):
     assert (await billing.listed(), billing.reports) == ([], [1])
 
 
+@pytest.mark.parametrize(("dismissed", "left"), [("globex", "initech"), ("initech", "globex")])
+async def test_a_run_still_names_its_failed_part_after_another_is_dismissed(
+    billing, dismissed, left
+):
+    billing.failing |= {(1, "globex"), (1, "initech")}
+    await billing.start()
+    await billing.until(1)
+    billing.tocsin(f"job dismiss {BILL} --part {dismissed}")
+    assert left in (await billing.cluster.client.get_run(run_of(1))).reason
+
+
 async def test_a_run_succeeds_although_the_same_dismissal_has_evicted_it(billing, monkeypatch):
     monkeypatch.setattr(state, "RUNS_DROPPED_MAX", 1)  # Its parts then outlast it.
     billing.failing |= {(1, "globex"), (2, "globex")}
