@@ -140,7 +140,8 @@ class History:
                 del run.life.unfinished[name]  # `FixedDelays` requires its replacement.
             self._tell("evicted", self.runs.pop(name))
             return
-        run = self.runs.get(name) or self._recreated(shown)
+        was_removed = name not in self.runs
+        run = self._recreated(shown) if was_removed else self.runs[name]
         if run is None:
             self._create(shown)
             return
@@ -160,15 +161,13 @@ class History:
         if shown.origin.key_state.name == "REPLACED" != before.origin.key_state.name:
             self._tell("superseded", run)
         was_ended = str(before.state) in ENDS
-        if shown.hand_retry_count != before.hand_retry_count or (
-            was_ended and run.state not in ENDS
-        ):
+        is_retried = was_removed or shown.hand_retry_count != before.hand_retry_count
+        if is_retried or (was_ended and run.state not in ENDS):
             self._restart(run, before)
             was_ended = False  # The dismissal of a part can end it again at once.
         elif run.times and shown.covers_to_ms != before.covers_to_ms:
             self._cover(run, before.covers_to_ms)
-        is_same_try = shown.hand_retry_count == before.hand_retry_count
-        is_same_try = is_same_try and str(before.state) not in ENDS
+        is_same_try = not is_retried and str(before.state) not in ENDS
         if is_same_try and shown.version != before.version:
             run.definition = run.life.definition
             self._tell("updated", run, run.definition.description, before)
