@@ -64,7 +64,8 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         if not (dry_run or no_wait):
             jobs = {step.job for step in started.steps if step.action in _TO_DO}
             found = _follow(client, survey, found, jobs, failures)
-    lines = _dry_run_lines(scope, found) if dry_run else _outcome_lines(scope, started, found)
+    full = scope if scope.endswith("/") else found.parent
+    lines = _dry_run_lines(full, found) if dry_run else _outcome_lines(full, started, found)
     _output.show_object(
         settings,
         lambda: as_json(found),
