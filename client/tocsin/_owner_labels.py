@@ -8,6 +8,8 @@ APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
 # Marks a job that no job file stored, unless an application declares it. Its value is one of these.
 OWNER_LABEL = "tocsin.owner"
 APPLICATION, USER = "application", "user"
+# Marks a job whose file or code leaves its namespace to the team's credential.
+BARE_LABEL = "tocsin.bare-name"
 LABELS_MAX = 32  # as in the nodes
 
 

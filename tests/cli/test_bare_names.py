@@ -106,6 +106,16 @@ def test_a_prune_with_a_second_namespace_is_refused(onboard, tmp_path, role, cod
     assert team.tocsin("job list -o name").stdout.split() == [f"{name}/bill", f"{name}/report"]
 
 
+def test_an_admin_can_still_move_a_job_to_default_by_dropping_its_namespace(onboard):
+    team = onboard("moving")
+    prune = "job apply -f - --prune --label set=moving -y"
+    for name in "moving/export", "export":
+        job = {"job": name, "command": "true", "queue": "moving" if "/" in name else "default"}
+        team.tocsin(prune, who="admin", stdin=json.dumps([job | {"labels": {"set": "moving"}}]))
+    listed = team.tocsin("job list --filter label.set=moving -o name", who="admin")
+    assert listed.stdout.split() == ["default/export"]
+
+
 def test_the_namespace_option_explains_bare_names_to_an_admin(onboard, tmp_path):
     team = onboard("named")
     line = "job apply -f - --namespace named"

@@ -192,9 +192,6 @@ class FakeClient:
     def _is_dev(self):
         return False
 
-    def _has_token(self):
-        return False
-
     def _own_namespace(self):
         return ""
 

@@ -164,7 +164,7 @@ def _plan(
     errors += _needed(client, documents, obsolete)
     created = {answer.job.name for answer in answers if answer.created}
     new = (document for document in documents if document.name in created)
-    errors += map(str, displaced(client, new, obsolete))
+    errors += map(str, displaced(new, obsolete))
     if errors:
         raise SyncError(errors)
 

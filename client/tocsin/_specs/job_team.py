@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
 from tocsin._input.tree import Fault
+from tocsin._owner_labels import BARE_LABEL, LABELS_MAX
 from tocsin._specs.job_data import in_namespace
 from tocsin._specs.job_documents import Document
 from tocsin.types import After, Job, Need
@@ -45,16 +46,12 @@ def duplicates(documents: Sequence[Document]) -> Iterator[Fault]:
             yield Fault(document.where, f"job {name} is defined with and without its namespace")
 
 
-def displaced(
-    client: Client, new: Iterable[Document], obsolete: Collection[Job]
-) -> Iterator[Fault]:
+def displaced(new: Iterable[Document], obsolete: Collection[Job]) -> Iterator[Fault]:
     """A fault for each new job in `default` that a prune would put in the place of a team's job.
 
     That happens if a team's definitions are deployed with a credential that allows more.
     """
-    if not client._has_token():
-        return
-    stored = {job.name.partition("/")[2]: job.name for job in obsolete}
+    stored = {job.name.partition("/")[2]: job.name for job in obsolete if BARE_LABEL in job.labels}
     for document in filter(is_bare, new):
         if name := stored.get(document.job.name):
             yield Fault(
@@ -68,6 +65,8 @@ def displaced(
 def _placed(document: Document, namespace: str, moved: Mapping[str, str]) -> Document:
     job = in_namespace(document.job, namespace)
     job = replace(job, after=_links(job.after, moved), needs=_links(job.needs, moved))
+    if is_bare(document) and len(job.labels) < LABELS_MAX - 1:  # A sync adds its own label.
+        job = replace(job, labels={**job.labels, BARE_LABEL: "true"})
     if job.notify is not None:
         watched = tuple(moved.get(name, name) for name in job.notify.jobs)
         job = replace(job, notify=replace(job.notify, jobs=watched))

@@ -47,16 +47,13 @@ class ServiceCalls:
         """Has one shard alone answer the calls that are made in the block."""
         return pinned(shard)
 
-    def _has_token(self) -> bool:
-        return bool(self._pool.caller.token())
-
     async def _own_namespace(self) -> str:
         """The namespace that the credential gives a bare job name, or empty if that is `default`.
 
         The nodes apply this to every name in a request. Ask only where the client itself needs the
         full name. The answer is not cached, because roles can change.
         """
-        if not self._has_token():
+        if not self._pool.caller.token():
             return ""
         request = access_pb2.WhoAmIRequest()
         response = await self._pool.call(lambda s: s.access.WhoAmI, request, within=self.timeout)

@@ -141,9 +141,6 @@ class Client:
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         return self._async._pinned(shard)
 
-    def _has_token(self) -> bool:
-        return self._async._has_token()
-
     def _own_namespace(self) -> str:
         return self._portal.run(self._async._own_namespace())
 

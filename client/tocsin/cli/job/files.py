@@ -203,7 +203,7 @@ def apply(
             _outlook.enforce(plan.outlooks, read.warnings)
         if prune and _all_ok(plan.results):
             plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
-            _refuse_displacing(client, plan)
+            _refuse_displacing(plan)
         if fail_on_warning and _all_ok(plan.results):
             warn(_foreseen(client, plan, move=move_runs))
             _outlook.enforce_none(plan.outlooks)
@@ -240,10 +240,10 @@ def _plan_of(
     return plan
 
 
-def _refuse_displacing(client: Client, plan: _Plan) -> None:
+def _refuse_displacing(plan: _Plan) -> None:
     pairs = zip(plan.documents, plan.results, strict=True)
     new = (document for document, result in pairs if result.created)
-    if faults := list(displaced(client, new, plan.obsolete)):
+    if faults := list(displaced(new, plan.obsolete)):
         raise BadInput(BadDocuments(faults).format_message())
 
 
@@ -424,7 +424,7 @@ def diff(
         lines = [line for change in changes for line in _lines(change, verbs)]
         if prune:
             plan.obsolete = _prune.plan(client, read.good, namespace, labels, all_owners=all_owners)
-            _refuse_displacing(client, plan)
+            _refuse_displacing(plan)
         lost = _prune.count(client, plan.obsolete)
         for job in plan.obsolete:
             verbs[job.name] = "pause" if job.active_run_count else "delete"
