@@ -67,7 +67,7 @@ async def test_a_run_still_names_its_failed_part_after_another_is_dismissed(
     await billing.start()
     await billing.until(1)
     billing.tocsin(f"job dismiss {BILL} --part {dismissed}")
-    assert left in (await billing.cluster.client.get_run(run_of(1))).reason
+    assert left in (await billing.cluster.client.get_run(run_of(1))).state_reason
 
 
 async def test_a_run_succeeds_although_the_same_dismissal_has_evicted_it(billing, monkeypatch):
