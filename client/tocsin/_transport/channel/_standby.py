@@ -154,16 +154,17 @@ class _SessionCall:
         self._on_leave = on_leave
         self._is_writing = False
         self._frames: deque[Any] = deque()  # the last may be EOF or an error, and then stays
-        self._arrived = asyncio.Event()
+        self._arrived: asyncio.Future[None] | None = None  # for which the reader waits
 
     def put(self, frame: Any) -> None:
         self._frames.append(frame)
-        self._arrived.set()
+        if self._arrived is not None and not self._arrived.done():
+            self._arrived.set_result(None)
 
     async def read(self) -> Any:
         while not self._frames:
-            self._arrived.clear()
-            await self._arrived.wait()
+            self._arrived = asyncio.get_running_loop().create_future()
+            await self._arrived
         first = self._frames[0]
         if isinstance(first, grpc.aio.AioRpcError):
             raise first
