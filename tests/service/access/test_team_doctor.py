@@ -20,7 +20,8 @@ from tocsin_node.service.stalls import shebangs
 
 pytestmark = pytest.mark.slow
 
-TIMING_DEPENDENT = {"_fresh", "now_ms", "elapsed_ms"}  # the read barrier and the clock
+# The read barrier, the clock, and the event loop's heap, which also has unrelated timers.
+TIMING_DEPENDENT = {"_fresh", "now_ms", "elapsed_ms", "call_at"}
 CALLS = {
     "stalls": ("ListStalls", {}),
     "notifications": ("ListStalls", {"notifications": True}),
