@@ -36,7 +36,10 @@ until_healthy() {
 # Lets the workers of a large fleet redial a new node. Missing standbys only slow a failover.
 await_standbys() {
   for _ in $(seq 200); do
-    tocsin cluster status -o json 2>/dev/null | grep -q '"awaitsStandbys": *true' || return 0
+    # A node that the workers are redialling can be too busy to answer.
+    if status=$(tocsin cluster status -o json 2>/dev/null); then
+      echo "$status" | grep -q '"awaitsStandbys": *true' || return 0
+    fi
     sleep 1
   done
 }

@@ -304,12 +304,13 @@ def test_compose_up_touches_no_container_until_the_settings_are_right(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("needed", "pauses"), [(0, 0), (3, 3), (1_000, 200)])
-def test_compose_up_waits_a_bounded_time_for_standbys(compose_up, tmp_path, needed, pauses):
+@pytest.mark.parametrize("answer", ["""echo '"awaitsStandbys": true'""", "exit 8"])
+def test_compose_up_waits_a_bounded_time_for_standbys(compose_up, tmp_path, needed, pauses, answer):
     programs = {
         "docker": """echo "$*" >>../calls
             case "$*" in *--services) printf 'n1\\nn2\\n' ;; *"600 n"?) : >../pauses ;; esac""",
         "tocsin": f"""[ "$4" = json ] && [ $(wc -l <../pauses) -lt {needed} ] || exit 0
-            echo '"awaitsStandbys": true'""",
+            {answer}""",
         "sleep": "echo >>../pauses; echo pause >>../calls",
     }
     for name, text in programs.items():
