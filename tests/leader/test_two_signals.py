@@ -139,6 +139,17 @@ def test_a_slow_run_does_not_hide_a_stop(t, slow, does, fails_over):
     assert t.incidents()[-1].blocked_by == f"{A}/20270301T060000Z"
 
 
+def test_a_failover_just_before_its_report_does_not_let_a_slow_run_hide_a_stop(t):
+    special = deliveries(t)
+    special[t.send(A)] = FOREVER
+    t.until(350)
+    stop(t, FOREVER)
+    t.until(390.5)
+    t.fail_over()
+    t.until(9 * HOUR)
+    assert t.events() == [("blocked", 81), ("blocked", 392)]
+
+
 def test_a_key_that_is_held_up_does_not_hide_a_stop(t):
     special = deliveries(t, overlap=Overlap.PER_KEY)
     special[t.send(A, key="k")] = FOREVER

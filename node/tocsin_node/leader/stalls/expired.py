@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import islice
+from itertools import filterfalse, islice
 
 from tocsin_node.core import allowances
 from tocsin_node.core.model import EventKind, Incident, namespace_of
@@ -45,9 +45,9 @@ class ExpiredJobs:
             return
         name = audience.subscription.name
         for incident in opened:
-            self._before.update(
-                {(name, key): None for job in incident.jobs for key in clock_keys(job)}
-            )
+            # The report of one of a job's two signals does not stand for the other.
+            jobs = filterfalse(audience.knows_clock, incident.jobs)
+            self._before.update({(name, key): None for job in jobs for key in clock_keys(job)})
         ended = list(_ended(state, name, self._now_ms - allowances.FLOOR_MS))
         for job, clock, stall, _ in audience.expired:
             for incident, end_ms in ended:
