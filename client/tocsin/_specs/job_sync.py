@@ -24,7 +24,7 @@ from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_lin
 from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_stranded import Review, foresee, review_edits
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace
-from tocsin._specs.job_undo import removal_warnings
+from tocsin._specs.job_undo import removal_warnings, undone_warnings
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_waiting import WaitingRuns
 from tocsin._transport import partial
@@ -83,6 +83,15 @@ class _Outcome:
     paused: dict[str, int]  # the unfinished runs of each obsolete job that cannot be deleted yet
 
 
+class _WarningsError(SyncError):
+    @property
+    def outcome(self) -> str:
+        return (
+            f"{super().outcome}. If these warnings are expected, sync once without failing on "
+            "them; commands that update runs work only after that"
+        )
+
+
 def sync(
     client: Client,
     app: str,
@@ -111,7 +120,7 @@ def sync(
     if fail_on_warning:
         foreseen = _foreseen(client, plan, move=move_runs, handlers=handlers, queues=queues)
         if foreseen or code_warnings:
-            raise SyncError([*foreseen, *code_warnings])
+            raise _WarningsError([*foreseen, *code_warnings])
     if strict and (objections := plan.outlooks.objections()):
         raise SyncError(objections)
     if dry_run:
@@ -285,6 +294,7 @@ def _report(
     created = {name: answer.job for name, answer in plan.changed.items() if answer.created}
     kept = {job.name: job for job in plan.obsolete if is_paused_by_a_person(job)}
     removed = [job.name for job in plan.obsolete if job.name not in kept]
+    deleted = tuple(name for name in removed if name not in outcome.paused)
     at_stake = {*removed, *outcome.paused}
     emptied = set(map(_namespace, removed)) - set(map(_namespace, plan.declared))
     # The advice for a rename would store one environment's code under the other's names.
@@ -296,7 +306,7 @@ def _report(
         updated=tuple(name for name in plan.changed if name not in created),
         unchanged=tuple(sorted(plan.declared - plan.changed.keys() - set(outcome.resumed))),
         resumed=tuple(outcome.resumed),
-        deleted=tuple(name for name in removed if name not in outcome.paused),
+        deleted=deleted,
         kept=tuple(kept),
         paused=outcome.paused,
         losses={name: each for name, each in plan.lost.items() if name in at_stake},
@@ -309,6 +319,7 @@ def _report(
             *plan.ambiguous,
             *plan.outlooks.warnings(),
             *map(kept_line, kept.values()),
+            *undone_warnings(plan.owned[name] for name in deleted),
             *review.warnings,
             *unfit,
             *(_emptied_warning(plan.app, each, dry_run=dry_run) for each in sorted(emptied)),

@@ -44,6 +44,16 @@ def removal_warnings(client: Client, removed: Iterable[Job]) -> Iterator[str]:
             )
 
 
+def undone_warnings(deleted: Iterable[Job]) -> Iterator[str]:
+    """Warns of the undone work that a deploy takes off the list by deleting its job."""
+    for job in deleted:
+        if job.undone_count:
+            yield (
+                f"{job.name} is deleted with undone work, which is then neither listed nor paged; "
+                "it returns if you define the job again within 30 days"
+            )
+
+
 def job_resume_warnings(client: Client, job: Job) -> list[str]:
     """Call it before the resume, which lets the runs start."""
     if not (job.held and job.active_run_count):

@@ -73,6 +73,8 @@ def dismiss(
         data["dismissals"] = [as_json(each) for each in done.dismissals]
         which = f"part {part}" if part else f"run {run}"
         nothing = f"nothing to dismiss: {which} is not listed as undone in {job.name}"
+        if part and job.active_run_count:
+            nothing += "; a failed part is listed once its run has ended or is stuck"
         text = "\n".join(map(_effect, done.dismissals)) or nothing
     else:
         text = _what_is_left(job)

@@ -39,6 +39,7 @@ from tocsin._specs.job_documents import (
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_stranded import foresee, is_edit
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, is_bare
+from tocsin._specs.job_undo import undone_warnings
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_variables import Variables
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
@@ -252,6 +253,7 @@ def _plan_warnings(client: Client, plan: _Plan, *, dry_run: bool) -> list[str]:
     warnings = _conflicts.replaced_by_imports(client, plan.edits)
     warnings += _conflicts.owned_by_code(client, plan.edits)
     warnings += _conflicts.of_cron_jobs(client, plan.documents, plan.obsolete)
+    warnings += undone_warnings(job for job in plan.obsolete if not job.active_run_count)
     if dry_run:  # Otherwise the confirmation shows these.
         warnings += _prune.scope_warnings(plan.documents, plan.obsolete)
     return warnings

@@ -299,6 +299,10 @@ def _error(state: State, run: Run, row: Row) -> str:
     """The last error message of a run, or of its first failed part that is still undone."""
     if run.is_parent:
         failure = children.first_failure(state, run)
-        is_listed = failure is not None and failure[0].part_name in (row.parts or (LISTING,))
-        return failure[1].error_message if failure and is_listed else ""
+        if failure is None or failure[0].part_name not in (row.parts or (LISTING,)):
+            return ""
+        part, attempt = failure
+        # The other parts may have failed for other reasons.
+        whose = f"{part.part_name}: " if row.part_count > 1 else ""
+        return whose + attempt.error_message
     return run.attempts[-1].error_message if run.attempts else ""

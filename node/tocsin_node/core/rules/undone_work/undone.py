@@ -172,6 +172,9 @@ def remove(state: State, job: str, entry: Entry) -> None:
 def set_parts(state: State, job: str, entry: Entry, names: Sequence[str]) -> None:
     """Dismisses all parts of an entry but `names`."""
     new = with_parts(entry, names, entry.done_count + entry.part_count - len(names))
+    blamed = entry.reason.partition(": ")[0]
+    if blamed in entry.part_names and blamed not in names:
+        new = replace(new, reason="")
     put(state, job, [new if each == entry else each for each in all_entries(state, job)])
 
 
