@@ -72,6 +72,7 @@ class Shop:
         self.charges, self.reports, self.reminders = Counter(), [], []
         self.expired, self.hanging = set(), set()
         self.released = threading.Event()
+        self.cluster, self.loop = None, asyncio.get_running_loop()
 
     def customer_ids(self):
         return list(CUSTOMERS)
@@ -81,7 +82,10 @@ class Shop:
 
     def charge(self, customer, key):
         if customer in self.hanging:
+            # The clock may pass this handler, but still waits for the others.
+            resting = asyncio.run_coroutine_threadsafe(self.cluster.sleep(10**7), self.loop)
             self.released.wait()
+            resting.cancel()
             raise ConnectionError("the payment service did not answer")
         self.charges[key] += 1
 
@@ -169,7 +173,7 @@ async def team(monkeypatch):
     monkeypatch.setitem(sys.modules, "shop", shop)
     monkeypatch.setitem(sys.modules, "billing", None)
     async with Cluster.embedded(nodes=3, now="2027-01-01T12:30:00Z") as cluster:
-        admin = cluster.client
+        admin, shop.cluster = cluster.client, cluster
         await admin.apply_access(AccessPolicy(namespaces=[NamespacePolicy("pay", ["pay"])]))
         tokens.editor = (await admin.create_token("pay-editor", ["editor:pay"])).secret
         tokens.worker = (await admin.create_token("pay-worker", ["worker:pay"])).secret
@@ -203,7 +207,7 @@ async def test_a_team_deals_with_a_failed_and_a_hung_customer(team):
     await team.cluster.advance("2027-01-03T23:59:00Z")
     team.shop.expired.clear()
     team.shop.hanging.add("initech")
-    await team.cluster.advance("2027-01-04T00:41:00Z", while_running=True)
+    await team.cluster.advance("2027-01-04T00:41:00Z")
     team.shop.hanging.clear()
     for step in UNDONE, DISMISS, REPAIR:
         await team.follow(step)
@@ -217,17 +221,18 @@ async def test_one_night_has_both_a_failed_and_a_hung_customer(team, waits):
     await team.cluster.advance("2027-01-02T23:59:00Z")
     team.shop.expired.add("globex")
     team.shop.hanging.add("initech")
-    await team.cluster.advance("2027-01-03T00:01:00Z", while_running=True)
+    await team.cluster.advance("2027-01-03T00:01:00Z")
     team.shop.hanging.clear()
     await team.follow((UNDONE[0], "no undone work\n"))
     shown = "...\nfailed           globex\nunfinished       initech\n...\n"
     await team.follow(("tocsin run get bill", shown))
     if waits:
-        await team.cluster.advance("32m", while_running=True)
+        await team.cluster.advance("32m")
     else:
         team.billing.worker.abort()
+        team.shop.released.set()
         await team.deploy(GOOD, (SYNC[0], None))
-        await team.cluster.advance("2m", while_running=True)
+        await team.cluster.advance("2m")
     for command, _ in DISMISS, REPAIR:
         await team.follow((command, None))
     team.shop.released.set()
