@@ -175,3 +175,16 @@ async def test_a_hang_that_a_person_ended_does_not_delay_the_next_report(nights,
     await nights.job("a", "0 1 1,5 * *", listed=True, queue="unserved")
     await nights.to("05T02:30")
     assert await nights.listed() == ["a 05T01: stuck"]
+
+
+async def test_cancelling_a_hung_part_of_a_tolerant_run_does_not_delay_the_next_report(nights):
+    keys = {"handler": "each", "parts": {"listed": True}, "tolerate": 1}
+    await nights.job("a", "0 1 1,5 * *", **keys)
+    nights.hanging.add("a 01T01 globex")
+    await nights.to("03T01:05")
+    nights.tocsin("run cancel pay/a/20270101T010000Z@globex")
+    await nights.to("03T01:10")
+    assert await nights.listed() == ["a 01T01 globex: tolerated (quiet)"]
+    await nights.job("a", "0 1 1,5 * *", queue="unserved", **keys)
+    await nights.to("05T02:30")
+    assert "a 05T01: stuck" in await nights.listed()

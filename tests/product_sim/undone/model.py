@@ -471,7 +471,10 @@ class Model:
     def _succeed(self, job, work):
         was_done, work.is_done, work.entry = work.is_done, True, None
         for call in work.calls.values():
-            job.slowest = max(job.slowest, call.start - work.first_start)
+            # Before the upgrade, a hang that was cancelled and tolerated counts as a slow success.
+            counts_whole = call.result == "cancelled" and not self.is_upgraded
+            last = self._now() if counts_whole else call.start
+            job.slowest = max(job.slowest, last - work.first_start)
         if work.time:
             job.newest_success = max(work.time, job.newest_success or work.time)
         for other in [each for each in job.entered if each.entry.latest_only]:
