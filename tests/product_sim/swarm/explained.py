@@ -21,6 +21,7 @@ class Explained(Check):
         self._trigger_counts = Counter()  # by job
         self._triggered = defaultdict(set)  # runs, by job and part
         self._tries = Counter()  # by job, part and cause
+        self._runs_after = defaultdict(set)  # by job, part and upstream run
         self._newest = {}  # the context of each run's newest call
 
     def sent(self, request):
@@ -43,10 +44,20 @@ class Explained(Check):
         cause, allowed = self._cause_of(context)
         allowed += sum(self._includes(request, context) for request in self._requests)
         work = context.job, context.part, cause
+        if context.upstream_run and self._follows_any_end(context.job):
+            # Each end of the upstream run has a run of its own, and one request can retry them all.
+            self._runs_after[work].add(context.run)
+            assert len(self._runs_after[work]) <= allowed, (
+                f"{context.run} follows no end of {cause}"
+            )
+            work = *work, context.run
         self._tries[work] += 1
         assert self._tries[work] <= allowed, (
             f"{context.run} is try {self._tries[work]} for {cause}, but {allowed} are explained"
         )
+
+    def _follows_any_end(self, name):
+        return any(each.condition == "ANY" for job in self._versions(name) for each in job.after)
 
     def _begins_try(self, context):
         before = self._newest.get(context.idempotency_key)
