@@ -55,7 +55,8 @@ class NothingLost(Check):
         assert run.is_first, f"{run} repeats old times, but took the new {times}"
 
     def called(self, run, context):
-        for restore_ms in () if run.shown.upstream else self.history.restores_ms:
+        # The key of any time up to the latest restore may have been used, so only that one divides.
+        for restore_ms in () if run.shown.upstream else self.history.restores_ms[-1:]:
             sides = {time.ms > restore_ms for time in run.times}
             assert len(sides) < 2, f"{run} covers both sides of a restore: {run.times}"
 
