@@ -93,7 +93,13 @@ def outage(sim, job):
 
 def fail_over(sim, job):
     """The leader changes while the next scheduled time fires."""
-    sim.at_next_time.append(lambda: strike_soon(sim))
+
+    def after_the_jump():
+        # The followers have not heard from the leader since the jump, which makes it an outage.
+        sim.model.clocks_since = sim.model.schedule.next_after(sim.now())
+        strike_soon(sim)
+
+    sim.at_next_time.append(after_the_jump)
 
 
 def strike_soon(sim):
