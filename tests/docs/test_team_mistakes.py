@@ -1,0 +1,53 @@
+"""What the commands report when the team of the five pages makes a mistake, and undoes it."""
+
+import shlex
+import sys
+from types import ModuleType
+
+import pytest
+from click.testing import CliRunner
+
+from tests.docs.test_team_path import GOOD, edited, team  # noqa: F401
+from tocsin.cli import cli
+from tocsin.cli._options import Settings
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+RENAMED = edited(edited(GOOD, "def bill(", "def charge("), "after=[bill]", "after=[charge]")
+SHORTER = edited(GOOD, '"attempt_timeout": "1h"', '"attempt_timeout": "5m"')
+SYNC = "job sync billing:worker"
+
+
+def tocsin(team, line, code=0, token=None):
+    def client(_):
+        team.tokens.current = token or team.tokens.editor
+        return team.cluster.sync_client()
+
+    result = CliRunner().invoke(cli, shlex.split(line), obj=Settings(open_client=client))
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+def sync(team, source):
+    """Stores the jobs of `source`, and leaves the workers as they are."""
+    module = sys.modules["billing"] = ModuleType("billing")
+    exec(compile(source, "billing.py", "exec"), vars(module))  # noqa: S102 - our page
+    return module.worker.sync(team.client())
+
+
+async def deploy(team, source):
+    await team.deploy(source, (f"tocsin {SYNC}", None))
+
+
+async def test_a_job_that_follows_a_new_job_is_not_said_to_need_a_trigger(team):
+    assert sync(team, RENAMED).notes == ()
+    alone = edited(RENAMED, "after=[charge], ", "")
+    assert sync(team, alone).notes == ("pay/report: from now on it runs only when triggered",)
+
+
+async def test_a_paused_schedule_is_not_said_to_stop_the_runs_after_a_new_job(team):
+    tocsin(team, "job pause refresh_prices")
+    both = edited(RENAMED, 'cron="0 * * * *"', 'cron="0 * * * *", after=[charge]')
+    (warning,) = (each for each in sync(team, both).warnings if "it is paused;" in each)
+    assert warning.startswith("pay/refresh_prices: it will not run on its schedule: ")
