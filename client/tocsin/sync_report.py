@@ -28,7 +28,8 @@ class SyncReport:
             and waiting runs or other jobs that the new code cannot take.
         notes: Jobs that will not run because their definitions say so.
         next_runs: When the created and updated jobs are next due, for up to 50 of them.
-        renames: For each likely rename, a line with the options that keep the old job.
+        renames: For each likely rename, a line with its effects and the options that keep the old
+            job. The line for a job that returns to an earlier name has no options.
         moved: The number of waiting runs that `move_runs` moved, by job.
         losses: What goes with each job in `deleted`, and is at stake for each in `paused`.
     """

@@ -51,3 +51,22 @@ async def test_a_paused_schedule_is_not_said_to_stop_the_runs_after_a_new_job(te
     both = edited(RENAMED, 'cron="0 * * * *"', 'cron="0 * * * *", after=[charge]')
     (warning,) = (each for each in sync(team, both).warnings if "it is paused;" in each)
     assert warning.startswith("pay/refresh_prices: it will not run on its schedule: ")
+
+
+@pytest.mark.parametrize(
+    ("source", "good", "bad"),
+    [
+        (RENAMED, "bill", "charge"),
+        (edited(GOOD, "def remind(", "def nudge("), "remind", "nudge"),
+    ],
+    ids=["scheduled", "triggered"],
+)
+async def test_only_a_rename_and_not_its_undo_advises_keeping_the_old_job(team, source, good, bad):
+    (rename,) = sync(team, source).renames
+    assert rename.endswith(f'name="pay/{good}", handler="billing.{good}"')
+    await team.cluster.advance("1m")
+    (undo,) = sync(team, GOOD).renames
+    assert undo.startswith(f"pay/{good} returns, and looks like the earlier name of pay/{bad}. ")
+    assert "name=" not in undo
+    assert "other idempotency keys" in rename
+    assert "other idempotency keys" in undo

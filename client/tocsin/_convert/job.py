@@ -374,6 +374,7 @@ def from_update(message: job_pb2.UpdateJobResponse) -> Applied:
         created=message.created,
         changed=message.changed,
         outlook=read_optional(Outlook, message, "outlook"),
+        returned=message.returned,
     )
 
 

@@ -6,26 +6,38 @@ from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 
 from tocsin._specs.job_owners import is_paused_by_a_person
-from tocsin.types import Job
+from tocsin.types import Applied, Job
 
 PAIRS_MAX = 10_000  # more than this is no rename by hand
 
 
-def rename_hints(removed: Sequence[Job], created: Sequence[Job]) -> Iterator[str]:
+def rename_hints(removed: Sequence[Job], created: Sequence[Applied]) -> Iterator[str]:
     """Pairs jobs with the same handler, or else the same work. The most similar names go first."""
     if len(removed) * len(created) > PAIRS_MAX:
         return
-    pairs = [(old, new) for old in removed for new in created if _is_alike(old, new)]
+    returned = {each.job.name for each in created if each.returned}
+    pairs = [(old, new.job) for old in removed for new in created if _is_alike(old, new.job)]
     pairs.sort(key=lambda pair: _likeness(*pair), reverse=True)
     paired: set[str] = set()
     for old, new in pairs:
         if paired.isdisjoint((old.name, new.name)):
             paired.update((old.name, new.name))
-            pause = ", and does not inherit its pause" if is_paused_by_a_person(old) else ""
-            yield (
-                f"{new.name} looks like a rename of {old.name}. It is a new job{pause}; to keep "
-                f'the old one, declare it with name="{old.name}", handler="{old.handler}"'
-            )
+            yield _hint(old, new, has_returned=new.name in returned)
+
+
+def _hint(old: Job, new: Job, *, has_returned: bool) -> str:
+    """A return probably undoes a rename, so it gets no advice to keep the job that it replaces."""
+    pause = ", and does not inherit its pause" if is_paused_by_a_person(old) else ""
+    effect = (
+        f"It does not take over that job's timers or its missed and failed times{pause}. Work that "
+        "it repeats gets other idempotency keys"
+    )
+    if has_returned:
+        return f"{new.name} returns, and looks like the earlier name of {old.name}. {effect}"
+    return (
+        f"{new.name} looks like a rename of {old.name}, but is a new job. {effect}. To keep the "
+        f'old job, declare it with name="{old.name}", handler="{old.handler}"'
+    )
 
 
 def _is_alike(old: Job, new: Job) -> bool:

@@ -531,6 +531,7 @@ class Applied:
         changed: False if the stored definition was identical.
         differences: The old and new value of each field that changed. Only `update_job` sets it.
         outlook: Whether and when the job runs next. None if the cluster cannot say.
+        returned: The job is created, and the cluster remembers a deleted job of this name.
     """
 
     job: Job
@@ -538,6 +539,7 @@ class Applied:
     changed: bool
     differences: Mapping[str, tuple[Any, Any]] = field(default_factory=dict)
     outlook: Outlook | None = field(default=None, compare=False)
+    returned: bool = field(default=False, compare=False)
 
 
 def with_overlap_for_needs(job: Job) -> Job:

@@ -2402,10 +2402,15 @@ class UpdateJobResponse(_message.Message):
     CREATED_FIELD_NUMBER: _builtins.int
     CHANGED_FIELD_NUMBER: _builtins.int
     OUTLOOK_FIELD_NUMBER: _builtins.int
+    RETURNED_FIELD_NUMBER: _builtins.int
     created: _builtins.bool
     """The job did not exist before."""
     changed: _builtins.bool
     """The definition changed. If false, nothing was written."""
+    returned: _builtins.bool
+    """The job is created, and the cluster remembers a deleted job of this name. Always false if the
+    leader is older than release 0.9.0.
+    """
     @_builtins.property
     def job(self) -> Global___Job:
         """The current state of the job."""
@@ -2423,10 +2428,11 @@ class UpdateJobResponse(_message.Message):
         created: _builtins.bool = ...,
         changed: _builtins.bool = ...,
         outlook: Global___Outlook | None = ...,
+        returned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "outlook", b"outlook"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "created", b"created", "job", b"job", "outlook", b"outlook"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "created", b"created", "job", b"job", "outlook", b"outlook", "returned", b"returned"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
