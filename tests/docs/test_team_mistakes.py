@@ -70,3 +70,13 @@ async def test_only_a_rename_and_not_its_undo_advises_keeping_the_old_job(team, 
     assert "name=" not in undo
     assert "other idempotency keys" in rename
     assert "other idempotency keys" in undo
+
+
+async def test_a_gap_names_no_job_that_was_deployed_with_the_deleted_one(team):
+    await team.cluster.advance("3m")
+    await deploy(team, RENAMED)
+    await team.cluster.advance("1d")
+    (warning,) = sync(team, GOOD).warnings
+    assert " created pay/charge, which may have done that work" in warning
+    (gap,) = team.client().list_undone("pay")
+    assert gap.created_jobs == ("pay/charge",)

@@ -18,6 +18,7 @@ from tocsin_node.core.undone import Entry, Kind, split_of
 from tocsin_node.planning import deletions, gaps
 
 DEPLOY_MS = 10 * 60_000  # changes this close to a job's removal count as the same deploy
+TOGETHER_MS = 10_000  # jobs that are created this close together can be from one earlier deploy
 CREATED_MAX = 5
 REASON = "the job was deleted at the time"
 
@@ -59,6 +60,8 @@ class _Survey:
         for near in unit - 1, unit, unit + 1:
             for creation, names in self.created.get(near, {}).items():
                 if creation.uid <= deletion.uid or abs(creation.time_ms - removal_ms) > DEPLOY_MS:
+                    continue
+                if _came_with(creation, deletion):
                     continue
                 if creation.earlier_deletion_ms < removal_ms - DEPLOY_MS:
                     yield from names
@@ -161,6 +164,13 @@ class Returns:
                 times.update((each.create_time_ms, _removal_ms(each)))
             yield
         self._surveys[namespace] = survey
+
+
+def _came_with(creation: _Creation, deletion: Removed) -> bool:
+    """Whether jobs belong to the deploy that created a job, and not to the one that removed it."""
+    since_creation_ms = creation.time_ms - deletion.create_time_ms
+    until_removal_ms = _removal_ms(deletion) - creation.time_ms
+    return since_creation_ms <= TOGETHER_MS < until_removal_ms
 
 
 def _removal_ms(deletion: Removed) -> int:
