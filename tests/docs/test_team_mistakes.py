@@ -80,3 +80,32 @@ async def test_a_gap_names_no_job_that_was_deployed_with_the_deleted_one(team):
     assert " created pay/charge, which may have done that work" in warning
     (gap,) = team.client().list_undone("pay")
     assert gap.created_jobs == ("pay/charge",)
+
+
+async def test_a_night_that_failed_before_a_rename_is_finished_without_a_new_list(team):
+    team.shop.expired.add("globex")
+    await team.cluster.advance("1d")
+    team.shop.expired.clear()
+    await deploy(team, RENAMED)
+    await deploy(team, GOOD)
+    refusal = tocsin(team, "job repair bill --relist --yes", code=10)
+    assert "repair it without --relist" in refusal
+    await team.follow(("tocsin job repair bill", None))
+    await team.cluster.advance("1m")
+    team.assert_billed_once([2])
+
+
+async def test_the_list_advises_no_repair_that_the_undo_of_a_rename_refuses(team):
+    await deploy(team, RENAMED)
+    team.shop.expired.add("globex")
+    await team.cluster.advance("1d")
+    tocsin(team, "namespace pause pay")
+    await team.cluster.advance("1d")
+    await deploy(team, GOOD)
+    tocsin(team, "job reconcile pay/")
+    tocsin(team, "namespace resume pay")
+    (fix,) = {work.fix for work in team.client().list_undone("pay/charge")}
+    assert "if another job has replaced it" in fix
+    assert fix in tocsin(team, "job repair charge --relist --yes", code=10)
+    tocsin(team, "job dismiss charge")
+    assert list(team.client().list_undone("pay/charge")) == []

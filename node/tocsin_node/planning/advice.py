@@ -15,6 +15,7 @@ from tocsin_node.core.model import Cause, Disposal, Job, Run, utc_name
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import cancel_retry, finishing, relisting
 from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
@@ -58,11 +59,20 @@ NAMES_GONE = (
     "the names of its finished parts are no longer known, so a new list could repeat them; if its "
     f"list was right, repair it without --relist, and otherwise {_THEN_DISMISS}"
 )
+REMOVED = (
+    "a deploy has removed the job; define it again and then repair it, or, if another job has "
+    f"replaced it, check what that job has done, {_THEN_DISMISS}"
+)
 STILL_LISTED = "it has not ended, so it cannot list again; cancel it, and then repeat this repair"
 
 
 def has_list(state: State) -> bool:
     return state.schema >= schemas.UNDONE_WORK
+
+
+def is_withdrawn(state: State, job: Job) -> bool:
+    """Whether a deploy has removed a job and it is held, so that a repair starts nothing."""
+    return holds.is_removed(state, job.name) and holds.is_holding(state, job.name)
 
 
 def as_suffix(fix: str) -> str:
@@ -231,7 +241,7 @@ def for_entry(state: State, job: Job, entry: Entry) -> str:
     if entry.kind is Kind.GAP:
         return for_gap(job.name, entry.created, rivals(state, job.name))
     if not entry.run:
-        return _advice.repair(job.name)
+        return REMOVED if is_withdrawn(state, job) else _advice.repair(job.name)
     fix = for_listed_run(state, job, state.runs.get(entry.run), entry)
     if entry.policy is None:
         return fix
@@ -241,6 +251,8 @@ def for_entry(state: State, job: Job, entry: Entry) -> str:
 
 
 def for_listed_run(state: State, job: Job, run: Run | None, entry: Entry | None) -> str:
+    if is_withdrawn(state, job):
+        return REMOVED
     if (reason := finishing.refusal(state, job, run, entry)) in _LASTING:
         return why_refused(reason)
     if why := why_outdated(state, job, run, entry):

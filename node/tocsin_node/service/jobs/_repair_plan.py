@@ -32,7 +32,6 @@ from tocsin_node.planning.undone import Row
 from tocsin_node.planning.undone_times import UndoneTimes
 from tocsin_node.service.access.caller import Caller
 
-_REMOVED = "a deploy has removed the job; define it again first"
 _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
 
 
@@ -155,7 +154,9 @@ class JobPlanner:
             return None
         if not checks.ended(run):
             return Step(row, Action.REFUSE, advice.STILL_LISTED)
-        return Step(row, Action.REFUSE, _REMOVED) if self._is_withdrawn() else self._of_run(row)
+        if advice.is_withdrawn(self._state, self._job):
+            return Step(row, Action.REFUSE, advice.REMOVED)
+        return self._of_run(row)
 
     def _of_counted_retry(self, name: str) -> Step | None:
         """The step for a named run that has no row of its own, because the list only counts it."""
@@ -197,8 +198,8 @@ class JobPlanner:
             return self._waiting(row, self._first_counted_retry())
         if row.kind in (Kind.OLDER, Kind.DROPPED):
             return Step(row, Action.REFUSE, advice.OLDER if row.entry else advice.DROPPED)
-        if self._is_withdrawn():
-            return Step(row, Action.REFUSE, _REMOVED)
+        if advice.is_withdrawn(self._state, self._job):
+            return Step(row, Action.REFUSE, advice.REMOVED)
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
         step = self._of_run(row)
@@ -210,10 +211,6 @@ class JobPlanner:
     def _first_counted_retry(self) -> Run | None:
         retries = self._state.failed_runs.retries.get(self._job.name)
         return self._state.runs[next(iter(retries.by_run))] if retries else None
-
-    def _is_withdrawn(self) -> bool:
-        name = self._job.name
-        return holds.is_removed(self._state, name) and holds.is_holding(self._state, name)
 
     def _of_run(self, row: Row) -> Step:
         run, entry = self._state.runs.get(row.run), row.entry
