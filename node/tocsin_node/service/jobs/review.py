@@ -10,7 +10,7 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from tocsin import _scripts
+from tocsin import _advice, _scripts
 from tocsin._specs import job_merging as merging
 from tocsin._specs.payload import check_built_in
 from tocsin._specs.times import shown_duration
@@ -31,14 +31,15 @@ from tocsin_node.core.model import (
     Need,
     Notify,
     Overlap,
+    RunState,
     ScheduleKind,
     namespace_of,
 )
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.by_request import updating
+from tocsin_node.core.rules.by_request import reconciling, updating
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import gaps
+from tocsin_node.planning import advice, gaps
 from tocsin_node.planning.longest_wait import Waits
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
@@ -117,6 +118,7 @@ class Review:
             found += self._of_lifted_limit(name, spec, stored.template.max_concurrent_runs)
             if not stopped:
                 found += self._of_waiting_runs(name, spec)
+                found += self._of_started_parents(name, spec)
         found += key_review.warnings(self.state, name, spec, before)
         found += key_review.of_shared_prefix(self.state, name, spec, self.related)
         if spec.overlap is Overlap.PER_KEY:
@@ -276,6 +278,34 @@ class Review:
                 f"tocsin run retry --filter state=FAILED --job {name} --current"
             )
 
+    def _of_started_parents(self, name: str, spec: JobSpec) -> Iterator[str]:
+        """A run with parts or hosts counts as leased, even while all of those wait for a worker."""
+        state = self.state
+        if not advice.has_list(state):
+            return  # Neither fix exists yet.
+        active = map(state.runs.__getitem__, islice(state.active.get(name, ()), _RUNS_MAX))
+        old = [
+            run
+            for run in active
+            if run.is_parent
+            and run.state is RunState.LEASED
+            and not run.cancel_requested
+            and (run.template.queue, run.template.handler) == (spec.queue, spec.handler)
+            and not same_execution(state.spec_of(run), spec)
+            and not offboarding.is_earlier(state, run)
+        ]
+        unlisted = sum(run.lacks_list and not reconciling.is_running(state, run) for run in old)
+        if unlisted:
+            yield (
+                f"{_runs_keep(unlisted, 'waiting')} an earlier definition; to use this one, run: "
+                f"tocsin job reconcile {name}"
+            )
+        if started := len(old) - unlisted:
+            yield (
+                f"{_runs_keep(started, 'started')} an earlier definition for the remaining parts "
+                f"or hosts; if those fail or hang, run: {_advice.repair(name)}"
+            )
+
     def _of_merging(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
         if not _repeats(spec) or _COVERED_TIMES.search(spec.payload):
             return []
@@ -389,6 +419,10 @@ class Review:
                     f"it has no schedule, so {param.name} defaults to the day in UTC; for its "
                     f"upstream job's day, use the default: today in {min(zones)}"
                 )
+
+
+def _runs_keep(count: int, kind: str) -> str:
+    return f"1 {kind} run keeps" if count == 1 else f"{count} {kind} runs keep"
 
 
 def _policies(spec: JobSpec) -> merging.Policies:
