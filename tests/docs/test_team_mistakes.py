@@ -128,3 +128,10 @@ async def test_a_night_with_unfinished_parts_is_named(team):
     (warning,) = sync(team, SHORTER).warnings
     assert warning.startswith("pay/bill: 1 started run keeps an earlier definition")
     assert sync(team, SHORTER).warnings == ()
+
+
+async def test_a_sync_with_a_workers_credential_names_the_role_that_it_needs(team):
+    output = tocsin(team, SYNC, code=6, token=team.tokens.worker)
+    assert "a sync needs the role editor" in output
+    assert "editor credential" in output
+    assert "viewer" not in output

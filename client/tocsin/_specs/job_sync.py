@@ -46,6 +46,10 @@ if TYPE_CHECKING:
 
 _DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
 _REFUSED = (AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotAllowed, NotFound)
+_NO_EDITOR = (
+    "a sync needs the role editor in the namespace of its jobs, and this credential has no role in "
+    "any namespace; use your team's editor credential instead of a worker's"
+)
 
 
 @dataclass(frozen=True)
@@ -159,8 +163,7 @@ def _plan(
     errors = list(_argument_errors(declarations))
     if faults := [*duplicates(documents), *cycles(documents)]:
         raise SyncError([*errors, *map(str, faults)])
-    with partial.collecting(None):  # pruning needs every shard
-        owned = {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
+    owned = _stored_jobs(client, app)
     declared = {document.name for document in documents}
     obsolete = [job for name, job in owned.items() if prune and name not in declared]
     if obsolete and not declared and not allow_empty:
@@ -198,6 +201,17 @@ def _plan(
         ambiguous=ambiguous,
         outlooks=outlooks,
     )
+
+
+def _stored_jobs(client: Client, app: str) -> dict[str, Job]:
+    """A credential without a role in any namespace, such as a worker's, is first refused here."""
+    try:
+        with partial.collecting(None):  # pruning needs every shard
+            return {job.name: job for job in client.list_jobs(filter=f"label.{APP_LABEL}={app}")}
+    except NotAllowed as error:
+        if error.metadata.get("role") != "viewer":
+            raise
+        raise NotAllowed(_NO_EDITOR, reason=error.reason, metadata=error.metadata) from error
 
 
 def _validate(
