@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from tests.docs.test_team_path import GOOD, edited, team  # noqa: F401
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
+from tocsin.errors import NotAllowed
 
 # ruff: noqa: F811
 
@@ -135,3 +136,19 @@ async def test_a_sync_with_a_workers_credential_names_the_role_that_it_needs(tea
     assert "a sync needs the role editor" in output
     assert "editor credential" in output
     assert "viewer" not in output
+
+
+@pytest.mark.parametrize(
+    "line", ["job get pya/bill", "job list pya", "job repair pai/", "namespace pause pays"]
+)
+async def test_a_mistyped_namespace_gets_the_callers_own(team, line):
+    assert "did you mean the namespace pay?" in tocsin(team, line, code=6)
+
+
+async def test_no_namespace_is_suggested_that_would_be_refused_too(team):
+    admin = team.cluster.client
+    token = (await admin.create_token("ann", ["editor:shop", "viewer:shops"])).secret
+    for line in "job get pya/bill", "job pause shops/bill":
+        assert "did you mean" not in tocsin(team, line, code=6, token=token)
+    with pytest.raises(NotAllowed, match="did you mean the namespace shop\\?"):
+        team.cluster.sync_client().pause_job("shopss/bill")

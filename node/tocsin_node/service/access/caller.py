@@ -19,7 +19,7 @@ from tocsin_node.core.store.access import Access, missing_grant
 from tocsin_node.core.store.state import State
 
 ALL = "*"  # the scope that covers every namespace or queue
-_COMPARED_MAX = 20  # granted queues that a refused one is compared with
+_COMPARED_MAX = 20  # granted queues or namespaces that a refused one is compared with
 
 
 class Role(StrEnum):
@@ -102,7 +102,19 @@ class Caller:
         message = f"{self.name} needs the role {name} {purpose}".rstrip()
         if scope == DEFAULT_NAMESPACE and role is not Role.WORKER:
             message += self._naming_advice(role)
+        elif role is not Role.WORKER and (meant := self._similar_namespace(role, scope)):
+            message += f"; did you mean the namespace {meant}?"
         return RequestError("PERMISSION_DENIED", message, detail={"role": name})
+
+    def _similar_namespace(self, role: Role, scope: str) -> str:
+        """A namespace where the caller has the role, if `scope` may be a misspelling of it.
+
+        Only the caller's own roles are compared, so the answer reveals no other namespace.
+        """
+        if scope in ("", ALL) or self.sees(scope):
+            return ""
+        own = sorted(self.scopes[role] - {self.closed})[:_COMPARED_MAX]
+        return next(iter(difflib.get_close_matches(scope[:64], own, n=1)), "")
 
     def _naming_advice(self, role: Role) -> str:
         """For a caller without any role in `default`, who has probably left out a namespace."""
