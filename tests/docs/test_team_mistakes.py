@@ -152,3 +152,23 @@ async def test_no_namespace_is_suggested_that_would_be_refused_too(team):
         assert "did you mean" not in tocsin(team, line, code=6, token=token)
     with pytest.raises(NotAllowed, match="did you mean the namespace shop\\?"):
         team.cluster.sync_client().pause_job("shopss/bill")
+
+
+async def test_a_dismissal_of_a_whole_job_names_what_it_wrote_off(team):
+    team.shop.expired.add("globex")
+    await team.cluster.advance("3d")
+    output = tocsin(team, "job dismiss bill --from 2027-01-03")
+    assert [line for line in output.splitlines() if line.startswith("dismissed ")] == [
+        "dismissed 2027-01-03 00:00:00Z (globex)",
+        "dismissed 2027-01-04 00:00:00Z (globex)",
+    ]
+
+
+async def test_a_dismissal_of_some_times_of_a_gap_does_not_name_them_all(team):
+    sync(team, RENAMED)
+    await team.cluster.advance("3d")
+    sync(team, GOOD)
+    output = tocsin(team, "job dismiss bill --from 2027-01-04")
+    assert "dismissed some of 2027-01-02 00:00:00Z to 2027-01-04 00:00:00Z\n" in output
+    output = tocsin(team, "job dismiss bill")
+    assert "dismissed 2027-01-02 00:00:00Z to 2027-01-03 00:00:00Z\n" in output

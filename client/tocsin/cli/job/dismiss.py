@@ -16,12 +16,16 @@ from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json, instant_json
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
 from tocsin.errors import ApiError, NotFound
-from tocsin.types import Dismissal, Job
+from tocsin.types import Dismissal, Job, UndoneWork
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
 JOBS_SHOWN = 5
+ROWS_SHOWN = 20
+PARTS_SHOWN = 3
+
+_COUNTED = {"older": "older item", "dropped": "failed triggered run", "retried": "triggered run"}
 
 
 @click.command()
@@ -61,11 +65,15 @@ def dismiss(
     if from_time and to_time and to_time < from_time:
         raise click.UsageError("--from is after the end of the range")
     with settings.client() as client:
+        before = None if run or part else _listed(client, name)
         done = client.dismiss(
             name, run=run, part=part, from_time=from_time, to_time=to_time, note=note
         )
         if not (run or part):
-            _note_stuck(client, done.job.name)
+            after = _listed(client, done.job.name)
+            if after is not None:
+                _note_dismissed(before or (), after)
+                _note_stuck(after)
         elif part and not done.dismissals:
             _refuse_if_mistyped(client, done.job.name, part)
     job, data = done.job, as_json(done.job)
@@ -111,14 +119,57 @@ def _what_is_left(job: Job) -> str:
     return text
 
 
-def _note_stuck(client: Client, job: str) -> None:
-    with contextlib.suppress(ApiError):  # An older cluster has no list.
-        stuck = [work for work in client.list_undone(job, skip_quiet=True) if work.kind == "stuck"]
-        for work in stuck[:JOBS_SHOWN]:
-            _output.note(
-                f"a stuck run is still listed; to stop it and write it off: "
-                f"{_advice.dismiss(job, work.run)}"
-            )
+def _listed(client: Client, job: str) -> list[UndoneWork] | None:
+    """None if the list cannot be read, as on an older cluster."""
+    with contextlib.suppress(ApiError):
+        return list(client.list_undone(client._parent_of(job)))
+    return None
+
+
+def _note_dismissed(before: Sequence[UndoneWork], after: Sequence[UndoneWork]) -> None:
+    """Names the rows that have left the list, since a job or a range can select more than meant."""
+    left = {(row.run, shown_work(row)) for row in after}
+    gone = [row for row in before if (row.run, shown_work(row)) not in left]
+    for row in gone[:ROWS_SHOWN]:
+        some = "some of " if any(_is_rest_of(each, row) for each in after) else ""
+        parts = f" ({shown_parts(row)})" if row.part_count else ""
+        _output.note(f"dismissed {some}{shown_work(row)}{parts}")
+    if len(gone) > ROWS_SHOWN:
+        _output.note(f"dismissed {_advice.counted(len(gone) - ROWS_SHOWN, 'more row')}")
+
+
+def _is_rest_of(rest: UndoneWork, row: UndoneWork) -> bool:
+    """Whether `rest` is what a range has left of a row for several times."""
+    if not (rest.from_time and row.from_time and row.to_time):
+        return False
+    is_same_work = (rest.run, rest.kind) == (row.run, row.kind)
+    return is_same_work and row.from_time <= rest.from_time <= row.to_time
+
+
+def _note_stuck(rows: Sequence[UndoneWork]) -> None:
+    stuck = [work for work in rows if work.kind == "stuck" and not work.quiet]
+    for work in stuck[:JOBS_SHOWN]:
+        _output.note(
+            f"a stuck run is still listed; to stop it and write it off: "
+            f"{_advice.dismiss(work.job, work.run)}"
+        )
+
+
+def shown_work(row: UndoneWork) -> str:
+    if row.kind in _COUNTED:
+        return _advice.counted(row.count, _COUNTED[row.kind])
+    if row.from_time is None:
+        return row.run.rpartition("/")[2]
+    first = shown_instant(row.from_time)
+    return first if row.to_time == row.from_time else f"{first} to {shown_instant(row.to_time)}"
+
+
+def shown_parts(row: UndoneWork) -> str:
+    if not row.parts:
+        return _advice.counted(row.part_count, "part") if row.part_count else ""
+    shown = row.parts[:PARTS_SHOWN]
+    more = row.part_count - len(shown)
+    return ", ".join(shown) + (f" and {more} more" if more else "")
 
 
 def undone_fields(job: Job) -> Iterator[tuple[str, str]]:

@@ -12,16 +12,14 @@ from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings
 from tocsin.cli._output import Column
 from tocsin.cli.job import dismiss
+from tocsin.cli.job.dismiss import shown_parts, shown_work
 from tocsin.types import Job, UndoneWork
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-PARTS_SHOWN = 3
 ROWS_SHOWN = 5  # by `job get`
 NOTES_SHOWN = 5
-
-_COUNTED = {"older": "older item", "dropped": "failed triggered run", "retried": "triggered run"}
 
 
 def show(settings: Settings, rows: Sequence[UndoneWork]) -> None:
@@ -30,8 +28,8 @@ def show(settings: Settings, rows: Sequence[UndoneWork]) -> None:
         rows,
         [
             Column("JOB", lambda row: row.job),
-            Column("WORK", _work),
-            Column("PARTS", lambda row: _parts(row) or "-"),
+            Column("WORK", shown_work),
+            Column("PARTS", lambda row: shown_parts(row) or "-"),
             Column("WHY", _why),
             Column("RUN", lambda row: row.run or "-", wide=True),
             Column("SINCE", lambda row: shown_instant(row.since_time), wide=True),
@@ -73,7 +71,10 @@ def fields(client: Client, job: Job, *, stale: bool) -> Iterator[tuple[str, str]
         job.name, skip_quiet=job.undone_count > 0, rows_per_job=ROWS_SHOWN, stale_ok=stale
     )
     for row in rows:
-        yield "undone", f"{' '.join(filter(None, (_work(row), _parts(row))))}: {_why(row)}"
+        yield (
+            "undone",
+            f"{' '.join(filter(None, (shown_work(row), shown_parts(row))))}: {_why(row)}",
+        )
     if any(row.has_more for row in rows) or (job.undone_count and job.quiet_undone_count):
         yield "undone", f"there is more: {_advice.listing(job.name)}"
     for text in _notes(rows):
@@ -106,23 +107,6 @@ def _count(job: Job) -> int:
 def _has_quiet_times(job: Job) -> bool:
     """Whether a pipeline's failed times may be listed as quiet, as they are after an upgrade."""
     return bool(job.unrepaired_count and job.quiet_undone_count)
-
-
-def _work(row: UndoneWork) -> str:
-    if row.kind in _COUNTED:
-        return _advice.counted(row.count, _COUNTED[row.kind])
-    if row.from_time is None:
-        return row.run.rpartition("/")[2]
-    first = shown_instant(row.from_time)
-    return first if row.to_time == row.from_time else f"{first} to {shown_instant(row.to_time)}"
-
-
-def _parts(row: UndoneWork) -> str:
-    if not row.parts:
-        return _advice.counted(row.part_count, "part") if row.part_count else ""
-    shown = row.parts[:PARTS_SHOWN]
-    more = row.part_count - len(shown)
-    return ", ".join(shown) + (f" and {more} more" if more else "")
 
 
 def _why(row: UndoneWork) -> str:
