@@ -70,4 +70,4 @@ async def test_a_run_whose_worker_cannot_list_its_parts_yet(shop):
     await shop.cluster.advance(1)
     code, result, _ = read(shop, f"run get {run.name}")
     assert (code, result["children"]["listing"]) == (0, True)
-    assert "restart the worker with the new code" in shop.tocsin(f"run get {run.name}@_list")
+    assert "they may have older code" in shop.tocsin(f"run get {run.name}@_list")
