@@ -341,3 +341,19 @@ def test_a_silent_pause_keeps_back_the_event_but_the_run_is_stuck(t):
     t.resume(A)
     t.until(5 * HOUR)
     assert t.events() == [("blocked", 3 * HOUR + 1)]
+
+
+def test_a_cause_that_changes_and_returns_does_not_split_its_two_signals(t):
+    special = deliveries(t)
+    for _ in range(2):
+        special[run := t.send(A)] = FAIL
+        t.until(t.minute + 50)
+        del special[run]
+        t.until(t.minute + 13 * HOUR)
+    stop(t, FAIL)
+    t.until(t.minute + HOUR)
+    for handlers in ((), ("h",)):
+        t.fleet.worker.handlers = handlers
+        t.until(t.minute + 30)
+    t.until(t.minute + 3 * HOUR)
+    assert [each.kind for each in t.incidents()] == ["blocked", "no_worker"]

@@ -132,6 +132,7 @@ class Incidents(LeaderLoop):
                 if audience is not None and audience.subscription.uid == part.uid:
                     audience.told.update(part.keys)
                     audience.told_jobs.update(part.incident.jobs)
+                    audience.told_runs.update(filter(None, [part.incident.blocked_by]))
                     opened[part.subscription].setdefault(part.incident.id, []).append(part)
                 elif not state.moves.halts(namespace):
                     yield _report(IncidentStep.FORGET, part, ((namespace, ()),))

@@ -73,6 +73,13 @@ class ExpiredJobs:
             is_early: Whether workers may still be on their way to this leader.
         """
         counts = open_counts.copy()
+        # An incident drops the key of a cause that is gone for a while. If the reported run is the
+        # cause again, the job's second signal still belongs to that incident.
+        told_clocks = {
+            (each.job, each.stall.cause): each.clock
+            for each in audience.expired
+            if each.clock in audience.told and each.stall.blocked_by in audience.told_runs
+        }
         for expired in audience.expired:
             job, clock, stall, _ = expired
             if clock in audience.told:
@@ -81,7 +88,10 @@ class ExpiredJobs:
             elif not (self._is_covered(audience, expired, timers) or (is_early and expired.keys)):
                 # A cause with a kind of its own gets the first chance to be reported.
                 is_due = timers.has_lasted(clock, lasts_ms * (2 if expired.keys else 1))
-                _add(audience, counts, expired, is_due=is_due)
+                if is_due and (other := told_clocks.get((job, stall.cause))):
+                    _finding(audience, other, job, stall).clocks.append(expired)
+                else:
+                    _add(audience, counts, expired, is_due=is_due)
             yield
 
     def _is_covered(self, audience: Audience, expired: Expired, timers: Timers) -> bool:

@@ -121,6 +121,7 @@ class Audience:
     notify: Notify
     told: set[str] = field(default_factory=set)  # keys of the problems already reported to it
     told_jobs: set[str] = field(default_factory=set)  # the jobs that those reports named
+    told_runs: set[str] = field(default_factory=set)  # the runs that they blamed
     findings: dict[str, Finding] = field(default_factory=dict)
     beginning: set[str] = field(default_factory=set)  # keys of those that this pass reports
     expired: list[Expired] = field(default_factory=list)
