@@ -63,7 +63,8 @@ class _Comparison:
             for work in entered:
                 shown.setdefault(work, []).append(row)
         for work in self._job.work.values():
-            work.is_retried = any(row.running for row in shown.get(work, ()))
+            is_still_retried = work.is_retried and work.is_stuck  # Its row is then the stuck one.
+            work.is_retried = is_still_retried or any(row.running for row in shown.get(work, ()))
         for work in self._job.entered:
             if work in shown:
                 yield from self._compare(work, shown[work])
@@ -105,7 +106,8 @@ class _Comparison:
         starts = [call.start for call in calls]
         if calls:
             starts.append(work.due_since or work.time)  # It has waited behind earlier attempts too.
-        return not work.is_done and any(self._now - each >= SHORTEST_ALLOWANCE for each in starts)
+        is_open = not work.is_done or work.is_retried  # The repair of tolerated parts can wait too.
+        return is_open and any(self._now - each >= SHORTEST_ALLOWANCE for each in starts)
 
     def _age(self, call):
         return self._now - max(call.start, self._model.clocks_since)
