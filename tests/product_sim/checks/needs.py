@@ -56,7 +56,8 @@ class Needs(Check):
         self._released.add(run)
         if self._is_overridden(run):
             self._waived[run] = set(run.times)
-        else:
+        elif not (run.shown.end_index and self.history.asked(run.name, "dismiss")):
+            # A dismissal recreates an evicted run only to end it, so that needs no input.
             unmet = self._unmet(run, set.intersection)
             assert not unmet, f"{run} was released, but {unmet}"
 
