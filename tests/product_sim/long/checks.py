@@ -115,7 +115,12 @@ class Needs(Check):
             assert is_own or self._is_being_handled(time), f"{run} was released without {time}"
 
     def _is_being_handled(self, time):
-        """`Recovery` records a missed time as handled only once the request is answered."""
+        """`Recovery` records a missed time as handled only once the request is answered.
+
+        A handled parent ends only after its parts.
+        """
+        if any(run.shown.stage.is_handled for run in time.unfinished):
+            return True
         request = self.history.asked("skip_handled")
         is_missed = time.state == "skipped" and time.skip_index > self.history.restore_index
         return request and is_missed and time.ms <= ms(request.until)
