@@ -184,3 +184,20 @@ async def test_dismissing_times_one_by_one_leaves_exactly_the_others(nights, key
         rows = await nights.client.list_undone("pay/a")
         assert {time for row in rows for time in (row.from_time, row.to_time)} == set(map(at, left))
         assert sum(row.count for row in rows) == len(left)
+
+
+@pytest.mark.parametrize("name", ["a", "report"])
+async def test_a_deletion_that_cancels_a_repeat_leaves_the_success_done(nights, name):
+    definitions = {"a": EACH_TIME, "report": {"after": "pay/a"}}
+    for job, keys in definitions.items():
+        await nights.job(job, HOURLY, **keys)
+    await nights.to("01T01:10")
+    await nights.job(name, HOURLY, queue="unserved", **definitions[name])
+    await nights.client.backfill("pay/a", at(1), at(1), again=True, downstream=name == "report")
+    await nights.to("01T01:15")
+    waiting = nights.client.list_runs(f"pay/{name}", filter="state=PENDING")
+    assert len([run async for run in waiting]) == 1
+    await nights.client.delete_job(f"pay/{name}", cancel_active_runs=True)
+    await nights.to("01T01:20")
+    await nights.job(name, HOURLY, **definitions[name])
+    assert await nights.listed() == []

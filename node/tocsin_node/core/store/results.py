@@ -62,6 +62,11 @@ class ResultReader:
         job = self._state.jobs.get(self._job.name)
         if job is None or job.deleted or job.uid != self._job.uid:
             return None
+        return self.even_if_deleted(time_ms)
+
+    def even_if_deleted(self, time_ms: int) -> RunState | None:
+        """Like `at`, but also for a deleted job, which keeps its results until its runs end."""
+        job = self._state.jobs[self._job.name]
         run = self._state.runs.get(f"{job.name}/{utc_name(time_ms)}")
         if run is not None and run.state not in FINAL_STATES:
             return run.state

@@ -216,7 +216,7 @@ def _repeats_success(state: State, run: Run) -> bool:
         return False
     time_ms = period.nominal_time_ms
     if run.origin.inherited is None:
-        result = ResultReader(state, state.jobs[run.job]).at(time_ms)
+        result = ResultReader(state, state.jobs[run.job]).even_if_deleted(time_ms)
     else:
         kept = after_results.of(state, run.job, after_results.upstream_job(run))
         series = kept.at(time_ms)
