@@ -393,6 +393,28 @@ async def test_a_run_that_began_before_a_cancelled_repair_does_not_stand_in_for_
     assert (p.ran, after.complete) == (["b"], True)
 
 
+async def test_a_rerun_behind_a_running_one_also_waits_for_a_second_repair(p):
+    async def slow(ctx):
+        p.ran.append("b")
+        await p.cluster.sleep(60)
+
+    await p.job("a", "0,30 1 * * *")
+    await p.client.pause_job("a")
+    await p.to("01 01:45")
+    await p.client.resume_job("a", skip=True)
+    await define_b(p, slow, overlap_policy="QUEUE_ALL")
+    await p.to("01 02:00")
+    await p.cluster.advance(1)
+    await p.client.repair("a", day(1, 1), day(1, 1))
+    await p.cluster.advance(5)
+    await p.client.pause_job("a", hold=True)
+    await p.client.repair("a", day(1, 1) + timedelta(minutes=30))
+    await p.to("01 02:10")
+    await p.client.resume_job("a")
+    await p.to("01 02:20")
+    assert p.ran == ["b", "a 01 01:00", "a 01 01:30", "b"]
+
+
 async def test_deleting_a_job_ends_its_repair_and_the_log_replays():
     """One entry cancels too few of the 336 runs, so the end of the repair removes the job."""
     own_runs = {"misfire_policy": "ALL", "overlap_policy": "QUEUE_ALL"}

@@ -280,7 +280,9 @@ class JobStates:
         ):
             return TimeState(time_ms, word(run), run, covers=covers.get(run.name, 0))
         if result is not None:
-            return TimeState(time_ms, result.name.lower(), covers=covers.get(name, 0))
+            # If a time has two unfinished runs, a repair must still find one of them.
+            unfinished = run if run is not None and run.state not in FINAL_STATES else None
+            return TimeState(time_ms, result.name.lower(), unfinished, covers=covers.get(name, 0))
         if kept is not None and kept.outcome in (Outcome.SKIPPED, Outcome.MISSED):
             is_known = time_ms > state.retention.of(self._job.name).unknown_ms
             if is_known or kept.reason == EXCLUDED:
