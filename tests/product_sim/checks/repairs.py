@@ -30,8 +30,11 @@ class Repairs(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._owed = {}  # by request and life: the unsuccessful times that it has yet to run
+        self._pruned = set()  # the jobs that a prune has paused
 
     def sent(self, request):
+        if request.method == "pause_job" and request.paused_by == "PRUNE":
+            self._pruned.add(request.name)
         if request.method == "repair_undone":
             request.name = request.parent
             request.again = request.downstream = False
@@ -43,7 +46,7 @@ class Repairs(Check):
         request.again = request.downstream = False  # its runs follow the ledger, like plain ones
         self.history.repairs.append(request)
         life = self.history.jobs.get(request.name)
-        if life is not None and life.definition.schedules:
+        if life is not None and life.definition.schedules and not self._leaves_out(request, life):
             times = (
                 time for time in life.times.keys() - life.excluded if time >= ms(request.from_time)
             )
@@ -78,8 +81,16 @@ class Repairs(Check):
         self._forget(lambda request, owner: owner is life)
 
     def answered(self, request):
-        if request.method == "repair" and request.error:
-            self._forget(lambda other, owner: other is request)
+        if request.method == "repair":
+            self._forget(
+                lambda other, life: (
+                    other is request and (request.error or self._leaves_out(request, life))
+                )
+            )
+
+    def _leaves_out(self, request, life):
+        """A repair of several jobs leaves out those that a deploy has removed."""
+        return bool(request.other_jobs) and life.paused and life.name in self._pruned
 
     def _forget(self, is_gone):
         self._owed = {key: times for key, times in self._owed.items() if not is_gone(*key)}
