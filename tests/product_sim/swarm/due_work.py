@@ -267,6 +267,8 @@ class DueWork:
 
     def _slow(self, run):
         shown, whole_ms = run.shown, self._allowance_ms()
+        if shown.origin.child and not (shown.attempt_count or shown.stage.snoozes):
+            return  # A part that was only handed back has not run. Its parent's clock covers it.
         if not shown.is_parent:
             work_ms = self._allowance_ms(lambda each: each.work_ms)
             yield self._end_ms(shown, run.working_ms, work_ms), "slow"
