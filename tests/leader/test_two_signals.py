@@ -357,3 +357,11 @@ def test_a_cause_that_changes_and_returns_does_not_split_its_two_signals(t):
         t.until(t.minute + 30)
     t.until(t.minute + 3 * HOUR)
     assert [each.kind for each in t.incidents()] == ["blocked", "no_worker"]
+
+
+def test_a_missing_worker_is_reported_once_although_each_run_misses_its_deadline(t):
+    t.job(A, "0 * * * *", start_deadline_ms=ms(10))
+    t.until(150)
+    t.worker.queues = ()
+    t.until(6 * HOUR)
+    assert [each.kind for each in t.incidents()] == ["no_worker"]

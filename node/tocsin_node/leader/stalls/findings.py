@@ -32,6 +32,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from tocsin_node.core import schemas
+from tocsin_node.core.allowances import Loss
 from tocsin_node.core.model import ALL_WATCHERS, EventKind, Job, Notify, ScopeKind, namespace_of
 from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.rules.pauses import silence
@@ -39,6 +40,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.stalls.clocks import Expiry
 from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.leader.stalls.kinds import Stall
 from tocsin_node.leader.stalls.suspects import NAMES_PER_STEP, Seen, suspects
@@ -297,7 +299,11 @@ class FindingScan:
         is_silent = self._withholds_clocks(job) if verdict.expiries else False
         for expiry in verdict.expiries:
             explaining = verdict.explaining(expiry)
-            keys = tuple(each.key for each in conditions if each.stall in explaining)
+            keys = tuple(
+                each.key
+                for each in conditions
+                if each.stall in explaining or _explains_missed_deadline(each, expiry)
+            )
             stopped, slow = clock_keys(job.name)
             is_slow = not expiry.is_stop and self._state.schema >= schemas.TWO_SIGNALS
             clock = slow if is_slow else stopped
@@ -378,3 +384,9 @@ class _Condition(NamedTuple):
     stall: Stall
     is_blocking: bool
     is_hidden: bool  # not announced, because a broader problem is reported instead
+
+
+def _explains_missed_deadline(condition: _Condition, expiry: Expiry) -> bool:
+    """A queue without workers also accounts for the runs that no longer wait for one."""
+    has_missed = expiry.run is None and expiry.owed and expiry.owed.loss is Loss.DEADLINE
+    return bool(has_missed) and condition.is_blocking and condition.stall.kind is kinds.NO_WORKER
