@@ -32,6 +32,7 @@ class Time:
     ran_again: bool = False  # `result` is that of a new run for this time alone
     end_index: int = 0
     input_index: int = 0  # when the run that gave the result was released
+    newest_input_index: int = 0  # the same for any success, which an older run may have outlasted
     outdated_index: int = 0  # the last repair that has replaced one of its inputs
     input_restarted: bool = False  # a repair began while an input waited with an old definition
     awaited_index: int = 0  # the last repair that found a run waiting for its failed backfill
@@ -56,7 +57,7 @@ class Time:
 
     @property
     def is_out_of_date(self):
-        return self.state == "succeeded" and self.input_index < self.outdated_index
+        return self.state == "succeeded" and self.newest_input_index < self.outdated_index
 
 
 @dataclass(eq=False)
@@ -325,6 +326,8 @@ class History:
             if never_started and (time.end_index if shown.upstream else "~" in shown.name):
                 continue
             time.result, time.input_index = result, run.input_index
+            if result == "succeeded":
+                time.newest_input_index = max(time.newest_input_index, run.input_index)
             time.end_index, time.ran_again = self.index, "~" in shown.name
         if result == "succeeded" and shown.origin.rerun in self.repairs:
             self._outdate(run, repaired, shown.origin.rerun)
