@@ -1,5 +1,6 @@
 """schedules.md, "A fixed delay": a job has one such run, due a delay after the previous end."""
 
+from tests.product_sim import site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.model import ms
 
@@ -14,6 +15,7 @@ class FixedDelays(Check):
         super().__init__(sim)
         self._links = {}  # by life: the run whose end starts the next delay
         self._ends = {}  # by life: when the previous one ended
+        self._provisional = set()  # the lives whose end moves forward once the time is agreed
         self._removed = {}  # by life: the unstarted run that this entry has removed
 
     def created(self, run):
@@ -26,6 +28,8 @@ class FixedDelays(Check):
         due_ms = self._ends[life] + ms(delay) if life in self._ends else 0
         if (old := self._removed.pop(life, None)) and old.definition.fixed_delay == delay:
             due_ms = old.shown.due_time_ms
+        elif due_ms and life in self._provisional:
+            due_ms = min(max(due_ms, run.shown.due_time_ms), self.history.time_ms + ms(delay))
         expected = max(due_ms, self.history.time_ms)
         assert run.shown.due_time_ms == expected, f"{run} is not due at {expected}"
 
@@ -33,6 +37,9 @@ class FixedDelays(Check):
         if self._links.get(run.life) is run:
             del self._links[run.life]
             self._ends[run.life] = self.history.time_ms
+            self._provisional.discard(run.life)
+            if self.sim.replicas.state_of(site.team_of(run.name)).is_time_provisional:
+                self._provisional.add(run.life)
             run.life.run_count += bool(run.was_assigned and run.life.definition.fixed_delay)
 
     def evicted(self, run):
