@@ -137,7 +137,8 @@ def _selects(request, context):
     if request.method in ("retry_matching", "move_runs"):
         return True
     if request.method == "retry_runs":
-        return context.run.startswith(tuple(request.names))  # A child's name extends its parent's.
+        # A child's name extends its parent's, and all runs for one time share their tries.
+        return context.run.startswith(tuple(name.partition("~")[0] for name in request.names))
     if context.nominal_time is None:
         return bool(context.upstream_run)
     to_time = request.to_time
