@@ -113,6 +113,8 @@ class OnCall:
                 else:
                     self.work[job].run_changed(run, now_ms)
         for name, work in self.work.items():
+            if name in self._expired_ms and now_ms < work.expiry()[0]:
+                del self._expired_ms[name]  # Another clock may expire before `judge` is called.
             if self.open and set(self._reported_causes(work)) - {f"clock {name}", f"slow {name}"}:
                 self._catch_up_ms[name] = math.inf
             elif self._catch_up_ms.get(name) == math.inf:
