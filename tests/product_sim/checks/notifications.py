@@ -7,6 +7,7 @@ from tests.product_sim.checks.check import Check
 from tests.product_sim.definitions import upstream_of
 from tests.product_sim.model import ms
 
+UNDELIVERED_KEPT = 100  # limits.md: for each subscription, even at the limit on pending runs
 _OF_JOBS, _OF_QUEUES = ("pause_job", "resume_job"), ("pause_queue", "resume_queue")
 
 
@@ -135,6 +136,8 @@ class Notifications(Check):
             heard = Counter(self._heard[name])
             extra = heard - (causes - self._unselected[name])
             assert not extra, f"{name} got, twice or without a cause, {extra}"
+            if heard.total() >= UNDELIVERED_KEPT and self.sim.limits["pending_runs"] < 1_000:
+                continue  # No worker takes these deliveries. swarm/floods.py judges a full backlog.
             yield from (f"{name} did not get {cause}" for cause in self._owed[name] - heard)
             for life in self.history.jobs.values():
                 if site.watches(name, life.name):
