@@ -59,7 +59,7 @@ class Sharing(Check):
                 if other.life is run.life
                 and other.parent
                 and not self.sim.is_earlier(other)
-                and other.create_index < self.history.index
+                and other.shown.revision < self.history.index  # neither created nor retried now
             ]
             is_stuck = waiting and not any(
                 other.is_running for other in run.life.unfinished.values()
