@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.support.nights import HOURLY, nights  # noqa: F401
+from tocsin import Worker
 from tocsin.errors import InvalidArgument
 from tocsin.v1 import job_pb2
 
@@ -388,3 +389,23 @@ async def test_a_cancellation_says_that_work_stays_undone_only_if_it_does(nights
     await nights.to("01T01:05")
     output = nights.tocsin("run cancel pay/a/20270101T010000Z")
     assert ("stays undone" in output) == bool(await nights.listed()) == (not latest_only)
+
+
+async def test_each_end_of_a_rebuilt_run_starts_its_follower_with_a_new_key(nights):
+    keys = []
+    worker = Worker(queues=["own"])
+    worker.add_handler("note", lambda ctx: keys.append(ctx.idempotency_key))
+    await nights.cluster.serve(worker)
+    await nights.job("a", HOURLY, latest_only=False, keep_runs=1)
+    await nights.job("tidy", after="pay/a:any", handler="note", queue="own", keep_runs=1)
+    nights.broken.update(f"a 01T0{hour}" for hour in range(1, 6))
+    run = "pay/a/20270101T010000Z"
+    for hour, is_cancelled in ((3, True), (5, False)):
+        await nights.to(f"01T0{hour}:10")
+        await nights.client.pause_job("pay/a", hold=True)
+        nights.tocsin(f"job repair pay/a --run {run} --yes --no-wait", code=10)
+        if is_cancelled:
+            nights.tocsin(f"run cancel {run}")
+        await nights.client.resume_job("pay/a")
+    await nights.to("01T05:20")
+    assert len(set(keys)) == len(keys) == 7

@@ -175,7 +175,11 @@ def set_parts(state: State, job: str, entry: Entry, names: Sequence[str]) -> Non
     blamed = entry.reason.partition(": ")[0]
     if blamed in entry.part_names and blamed not in names:
         new = replace(new, reason="")
-    put(state, job, [new if each == entry else each for each in all_entries(state, job)])
+    change(state, job, entry, new)
+
+
+def change(state: State, job: str, old: Entry, new: Entry) -> None:
+    put(state, job, [new if each == old else each for each in all_entries(state, job)])
 
 
 # -- jobs

@@ -170,6 +170,9 @@ def _time_ended(state: State, run: Run, *, by_policy: bool) -> None:
         # A run that never started changes nothing, and a skip must not quieten a failure.
         if is_failed or not run.is_unassigned:
             _parts_ended(state, run, old, old.kind if old.kind is Kind.TOLERATED else kind)
+        elif old.run == run.name:
+            # The count is part of the keys of the runs that follow each end, so it must not repeat.
+            undone.change(state, run.job, old, replace(old, hand_retry_count=run.hand_retry_count))
     elif _repeats_success(state, run):
         return
     elif undone.is_latest_only(state, job):
