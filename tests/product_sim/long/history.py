@@ -37,6 +37,7 @@ class Time:
     input_restarted: bool = False  # a repair began while an input waited with an old definition
     awaited_index: int = 0  # the last repair that found a run waiting for its failed backfill
     expected_index: int = 0  # the last repair that began while it had a pending run
+    handled_index: int = 0  # when `--skip-until` took it from a run
     skip_index: int = 0  # when a policy dropped it
     by_backfill: dict = field(default_factory=dict)  # its result in each backfill or repair
 
@@ -50,6 +51,11 @@ class Time:
         if runs and self.ran_again:
             runs = [run for run in runs if run.shown.nominal_time_ms in (None, self.ms)]
         return "unfinished" if runs else self.result
+
+    @property
+    def has_handled_retry(self):
+        """It is shown as handled while that run is stored, and afterwards with its old result."""
+        return self.handled_index > self.end_index > 0
 
     @property
     def is_awaited(self):
@@ -339,6 +345,7 @@ class History:
             run.times.remove(time)
             time.unfinished.remove(run)
             time.is_plain = False
+            time.handled_index = self.index
             if not time.end_index:
                 time.result = "handled"
 

@@ -32,6 +32,8 @@ class View(Check):
     def may_show(self, time, state):
         if state == "unknown":
             return memory.may_be_unknown(self.history, time)
+        if state == "handled" and time.has_handled_retry:
+            return True
         if state == "out_of_date":
             return time.state in ("succeeded", "handled") and memory.may_be_stale(
                 self.history, time
@@ -148,7 +150,7 @@ class Plans(View):
         for name in filter(request.user.may_use, self._with_below(request.name)):
             for time in self.times(name, *period):
                 is_done = time.state in ("succeeded", "handled") and not time.is_out_of_date
-                if is_done or memory.may_vanish(history, time):
+                if is_done or time.has_handled_retry or memory.may_vanish(history, time):
                     continue
                 assert not plan.complete, f"the repair is complete without {time}"
                 assert name in lacking, f"the repair finds nothing wrong with {time}"
