@@ -159,3 +159,17 @@ async def test_a_time_without_any_host_is_repaired_on_those_that_joined(fleet):
     await fleet.repair()
     fleet.assert_ran_once([1])
     assert await fleet.listed() == []
+
+
+async def test_dismissing_a_host_that_a_later_run_covers_leaves_the_others_undone(fleet):
+    run = f"{JOB}/20270101T020000Z"
+    fleet.hanging = {(1, "web1"), (2, "web2"), (2, "web3")}
+    await fleet.start()
+    await fleet.until(2)
+    await fleet.client.cancel_runs([f"{run}@web2"])
+    await fleet.until(7)
+    for host in ("web1", "web3"):
+        fleet.tocsin(f"job dismiss {JOB} --run {run} --part {host}")
+    await fleet.cluster.advance(5)
+    assert 2 not in fleet.reports
+    assert (2, "cancelled", "web2") in await fleet.hosts_listed()

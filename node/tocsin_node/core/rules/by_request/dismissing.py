@@ -158,7 +158,8 @@ def _with_dismissed(state: State, parent: Run, part: str) -> Family | None:
         return None
     names = children.names_of(parent)
     index = names.index(part) if names else int(part)
-    counted = _counted_as(state, parent, family, part) if index < family.created else None
+    is_counted = index < family.created and not children.is_covered(family, index)
+    counted = _counted_as(state, parent, family, part) if is_counted else None
     return children.with_dismissed(family, index, part, counted)
 
 
