@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from tests.docs.test_team_path import GOOD, edited, team  # noqa: F401
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
-from tocsin.errors import NotAllowed
+from tocsin.errors import NotAllowed, SyncError
 
 # ruff: noqa: F811
 
@@ -30,11 +30,11 @@ def tocsin(team, line, code=0, token=None):
     return result.output
 
 
-def sync(team, source):
+def sync(team, source, **options):
     """Stores the jobs of `source`, and leaves the workers as they are."""
     module = sys.modules["billing"] = ModuleType("billing")
     exec(compile(source, "billing.py", "exec"), vars(module))  # noqa: S102 - our page
-    return module.worker.sync(team.client())
+    return module.worker.sync(team.client(), **options)
 
 
 async def deploy(team, source):
@@ -172,3 +172,10 @@ async def test_a_dismissal_of_some_times_of_a_gap_does_not_name_them_all(team):
     assert "dismissed some of 2027-01-02 00:00:00Z to 2027-01-04 00:00:00Z\n" in output
     output = tocsin(team, "job dismiss bill")
     assert "dismissed 2027-01-02 00:00:00Z to 2027-01-03 00:00:00Z\n" in output
+
+
+async def test_a_refused_sync_says_how_to_keep_a_renamed_job(team):
+    team.shop.expired.add("globex")
+    await team.cluster.advance("1d")
+    with pytest.raises(SyncError, match=r'looks like a rename of pay/bill.*name="pay/bill"'):
+        sync(team, RENAMED, fail_on_warning=True)

@@ -242,6 +242,7 @@ async def test_the_command_follows_the_repair_to_its_end(billing, monkeypatch, h
         await billing.cluster.advance(1)
     output = await command
     assert ("finished 1 run" if heals else "(globex): still undone") in output
+    assert ("if it can never succeed, write it off with tocsin job dismiss" in output) != heals
     assert "warning" not in output
 
 

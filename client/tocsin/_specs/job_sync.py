@@ -124,7 +124,7 @@ def sync(
     if fail_on_warning:
         foreseen = _foreseen(client, plan, move=move_runs, handlers=handlers, queues=queues)
         if foreseen or code_warnings:
-            raise _WarningsError([*foreseen, *code_warnings])
+            raise _WarningsError([*foreseen, *code_warnings, *_renames(plan)])
     if strict and (objections := plan.outlooks.objections()):
         raise SyncError(objections)
     if dry_run:
@@ -302,6 +302,19 @@ def _unfit_warnings(
     return warnings
 
 
+def _emptied(plan: _Plan) -> set[str]:
+    """The namespaces from which a sync removes jobs, and in which it declares none."""
+    removed = (job.name for job in plan.obsolete if not is_paused_by_a_person(job))
+    return set(map(_namespace, removed)) - set(map(_namespace, plan.declared))
+
+
+def _renames(plan: _Plan) -> Iterator[str]:
+    # The advice for a rename would store one environment's code under the other's names.
+    emptied = _emptied(plan)
+    renamed = [job for job in plan.obsolete if _namespace(job.name) not in emptied]
+    return rename_hints(renamed, [answer for answer in plan.changed.values() if answer.created])
+
+
 def _report(
     plan: _Plan, outcome: _Outcome, review: Review, unfit: Sequence[str], *, dry_run: bool
 ) -> SyncReport:
@@ -310,9 +323,6 @@ def _report(
     removed = [job.name for job in plan.obsolete if job.name not in kept]
     deleted = tuple(name for name in removed if name not in outcome.paused)
     at_stake = {*removed, *outcome.paused}
-    emptied = set(map(_namespace, removed)) - set(map(_namespace, plan.declared))
-    # The advice for a rename would store one environment's code under the other's names.
-    renamed = [job for job in plan.obsolete if _namespace(job.name) not in emptied]
     return SyncReport(
         app=plan.app,
         dry_run=dry_run,
@@ -326,7 +336,7 @@ def _report(
         losses={name: each for name, each in plan.lost.items() if name in at_stake},
         diff=tuple(line for change in plan.changes for line in change.lines()),
         moved=review.moved,
-        renames=tuple(rename_hints(renamed, list(created.values()))),
+        renames=tuple(_renames(plan)),
         notes=tuple(plan.outlooks.notes()),
         warnings=(
             *(text for each in plan.declarations for text in each.warnings),
@@ -336,7 +346,7 @@ def _report(
             *undone_warnings(plan.owned[name] for name in deleted),
             *review.warnings,
             *unfit,
-            *(_emptied_warning(plan.app, each, dry_run=dry_run) for each in sorted(emptied)),
+            *(_emptied_warning(plan.app, each, dry_run=dry_run) for each in sorted(_emptied(plan))),
         ),
     )
 

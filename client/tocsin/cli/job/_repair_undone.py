@@ -72,6 +72,12 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         name=found.parent,
         text=lambda: click.echo("\n".join(map(_output.safe, lines))),
     )
+    if not dry_run and started.run_count and any(step.action in _TO_DO for step in found.steps):
+        # No command is printed, because only a person can know whether the work is still wanted.
+        _output.note(
+            "fix the cause, and repair again; if it can never succeed, write it off with "
+            "tocsin job dismiss and --part or --run"
+        )
     is_under_way = found.in_progress and all(step.action != "refuse" for step in found.steps)
     if not (dry_run or found.complete or is_under_way):
         click.get_current_context().exit(EXIT_INCOMPLETE)
