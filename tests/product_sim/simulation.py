@@ -71,6 +71,7 @@ class Simulation(simulation.Simulation):
         self.subscriptions = {}  # the `Notify` of each
         self._disturbed_time = 0.0
         self._uncalled_until = 0.0
+        self._killed_ids = set()  # of former leaders
         self._silent_ids = set()  # of leaders that died without closing their connections
 
     # For actions and checks
@@ -129,6 +130,7 @@ class Simulation(simulation.Simulation):
         if leader and leader.dead:
             dials = DEAD_DIAL_WITHIN * len(self._silent_ids - {leader.id})
             self._uncalled_until = self.world.now + UNCALLED_RETURN_WITHIN + dials
+            self._killed_ids.add(leader.id)
             if leader.silent:
                 self._silent_ids.add(leader.id)
 
@@ -199,8 +201,8 @@ class Simulation(simulation.Simulation):
                     self.act(_pause, life.name)
 
     def _awaits_uncalled_workers(self, leader):
-        """network.md: a worker may take minutes to replace its standby on a silent node."""
-        may_wait = leader.id in self._silent_ids and self.world.now < self._uncalled_until
+        """network.md: a worker may not yet have replaced its standby on a node that was killed."""
+        may_wait = leader.id in self._killed_ids and self.world.now < self._uncalled_until
         return may_wait and len(leader.group.dispatcher.workers()) < len(self.workers)
 
     def _tick(self):

@@ -43,7 +43,7 @@ class Successes(Check):
 
     def assigned(self, run):
         job = run.definition
-        if run.is_parent:
+        if run.is_parent and not job.is_listed:
             self._targets.setdefault(run, run.only or part_names(job) or site.hosts_of(job.queue))
         assert (run.root, run.shown.part_name) not in self._succeeded, f"{run} runs again"
 
