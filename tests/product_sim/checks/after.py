@@ -32,6 +32,9 @@ class After(Check):
     def created(self, run):
         if run.cause != "AFTER":
             return
+        if f".repair-{self.history.index}-" in run.name:
+            self._replaces_evicted(run)
+            return
         owed = [
             each
             for each in self._owed
@@ -41,6 +44,22 @@ class After(Check):
         self._owed.remove(owed[0])
         upstream = owed[0][1]
         self._periods[run] = self._period_of(upstream)
+
+    def _replaces_evicted(self, run):
+        """pipelines.md: a repair gives an unsuccessful time a new run if its old one is gone."""
+        period = run.shown.origin.inherited
+        earlier = [
+            each
+            for each in run.life.runs
+            if each is not run and not each.parent and each.cause == "AFTER"
+            if self._periods[each][0] == period.nominal_time_ms
+            if each.shown.upstream.rpartition("/")[0] == run.shown.upstream.rpartition("/")[0]
+        ]
+        assert self.history.repairs, f"nobody asked for {run}"
+        assert earlier, f"{run} replaces no run"
+        last = max(earlier, key=lambda each: each.shown.end_index)
+        assert last.state in ("FAILED", "CANCELLED"), f"{run} repeats {last}"
+        self._periods[run] = self._periods[last]
 
     def _period_of(self, upstream):
         if times := upstream.times:
