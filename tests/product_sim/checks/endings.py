@@ -62,6 +62,8 @@ class Successes(Check):
         targets = self._targets[run]
         if run.definition.each_host:
             done = hosts_done(run)
+            # A repair gives a run its job's current queue, whose roster may lack a host.
+            targets = [host for host in targets if host in site.hosts_of(run.definition.queue)]
         else:
             done = {
                 call.context.part for each in run.children for call in each.calls if call.result

@@ -83,6 +83,7 @@ class Life:
     times: dict = field(default_factory=dict)
     versions: dict = field(default_factory=dict)  # when each was stored
     triggers_ms: list = field(default_factory=list)  # due times of runs with no scheduled time
+    done_parts: dict = field(default_factory=dict)  # by run, which a repair can rebuild
     last_runs: list = field(default_factory=list)  # that ended in the same entry
 
 
@@ -235,6 +236,7 @@ class History:
                 undone = (ms for ms, time in earlier.times.items() if time.state != "succeeded")
                 life.owed_ms = earlier.owed_ms.union(undone)
                 life.deleted_ms = earlier.mark_ms
+                life.done_parts = earlier.done_parts
             self.jobs[name] = self._lives[name] = life
             if request := self.asked("restore_job"):
                 life.first_ms = schedules.ms(request.anchor_time)
@@ -261,6 +263,9 @@ class History:
             has_upstream = any(each.shown.name == shown.upstream for each in self.ended)
             run.is_first = has_upstream or str(shown.cause) not in ("BACKFILL", "AFTER")
             run.is_first &= not shown.hand_retry_count  # A repair rebuilds an evicted run.
+            if shown.hand_retry_count:
+                run.done_parts = run.life.done_parts.get(name, set())
+            run.life.done_parts[name] = run.done_parts
             self._queue(run, self._new_times(run))
             return
         before, run.shown = run.shown, shown
