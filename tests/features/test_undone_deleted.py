@@ -201,3 +201,35 @@ async def test_a_deletion_that_cancels_a_repeat_leaves_the_success_done(nights, 
     await nights.to("01T01:20")
     await nights.job(name, HOURLY, **definitions[name])
     assert await nights.listed() == []
+
+
+@pytest.mark.parametrize(("hour", "is_met"), [(3, True), (4, False)])
+async def test_a_need_waits_only_for_the_rest_of_a_gap_that_was_partly_filled(nights, hour, is_met):
+    await lose_three_hours(nights, **EACH_TIME)
+    await nights.client.backfill("pay/a", at(3), at(3), again=True)
+    await nights.to("01T05:35")
+    await nights.client.delete_job("pay/a")
+    await nights.to("01T05:40")
+    await nights.job("a", HOURLY, **EACH_TIME)
+    await nights.job("report", "5 * * * *", needs="pay/a")
+    time = at(hour).replace(minute=5)
+    await nights.client.backfill("pay/report", time, time, again=True)
+    await nights.to("01T05:50")
+    assert (f"report 01T0{hour}" in nights.done) == is_met
+
+
+async def test_a_need_does_not_wait_for_a_skipped_time_that_ran_before_the_deletion(nights):
+    await nights.job("a", HOURLY, **EACH_TIME)
+    await nights.client.pause_job("pay/a")
+    await nights.to("01T03:30")
+    await nights.job("a", HOURLY, description="an edit skips the paused times", **EACH_TIME)
+    await nights.client.resume_job("pay/a")
+    await nights.client.backfill("pay/a", at(2), at(2))
+    await nights.to("01T03:35")
+    await nights.client.delete_job("pay/a")
+    await nights.to("01T03:40")
+    await nights.job("a", HOURLY, **EACH_TIME)
+    await nights.job("report", "5 * * * *", needs="pay/a")
+    await nights.client.backfill("pay/report", at(2), at(3).replace(minute=5), again=True)
+    await nights.to("01T03:50")
+    assert nights.done == ["a 01T02", "report 01T02"]

@@ -60,7 +60,12 @@ class Why(enum.IntEnum):
 
 
 _OF_STATE = {RunState.FAILED: Why.FAILED, RunState.CANCELLED: Why.CANCELLED}
-_OF_KIND = {Kind.FAILED: Why.FAILED, Kind.CANCELLED: Why.CANCELLED, Kind.SKIPPED: Why.SKIPPED}
+_OF_KIND = {
+    Kind.FAILED: Why.FAILED,
+    Kind.CANCELLED: Why.CANCELLED,
+    Kind.SKIPPED: Why.SKIPPED,
+    Kind.GAP: Why.SKIPPED,
+}
 _SKIPPED_FOR = {
     "overlap": "was skipped for overlap",
     "pause": "was skipped during a pause",
@@ -208,13 +213,18 @@ def _deleted_times(state: State, job: Job) -> tuple[Range, ...]:
     return (Range(from_ms, to_ms, 1, Outcome.SKIPPED, "", deletions.DELETED, job.version, job.uid),)
 
 
-def _undone_before_deletion(state: State, job: Job) -> list[Entry]:
-    """What a job that has returned had left undone. Its ledger no longer has those times."""
+def _undone_before_deletion(state: State, job: Job, deleted: tuple[Range, ...]) -> list[Entry]:
+    """What a job that has returned had left undone. Its ledger no longer has those times.
+
+    That includes the gaps of earlier deletions. `deleted` already stands for the latest one.
+    """
+    gap_from_ms = min((each.from_ms for each in deleted), default=job.anchor_time_ms + 1)
     return [
         entry
         for entry in undone.entries(state, job.name)
         if entry.kind in _OF_KIND and undone.is_of_series(entry, "")
         if entry.period is not None and entry.period.to_ms <= job.anchor_time_ms
+        if entry.kind is not Kind.GAP or entry.period.to_ms < gap_from_ms
     ]
 
 
@@ -238,7 +248,7 @@ class _Upstream:
         self._special = sorted(own.union(stored.times() if stored else ()))
         self._queued = reruns.queued(state, job)
         self._deleted = _deleted_times(state, job)
-        self._left_undone = _undone_before_deletion(state, job)
+        self._left_undone = _undone_before_deletion(state, job, self._deleted)
 
     def answer(self, question: Question) -> Answer:
         job, after_ms, until_ms = self._job, question.after_ms, question.until_ms
@@ -319,8 +329,23 @@ class _Upstream:
                 continue
             first_ms = max(entry.period.from_ms, question.after_ms + 1)
             last_ms = min(entry.period.to_ms, question.until_ms)
-            if first_ms <= last_ms:
-                yield Gap(why, self._job.name, first_ms, last_ms=last_ms)
+            if first_ms <= last_ms and (time_ms := self._first_left(entry, first_ms, last_ms)):
+                reason = deletions.DELETED if entry.kind is Kind.GAP else ""
+                yield Gap(why, self._job.name, time_ms, reason, last_ms)
+
+    def _first_left(self, entry: Entry, first_ms: int, last_ms: int) -> int | None:
+        """The first time of a span that an entry leaves undone; None if all were made up for."""
+        table = windows.timetable(self._job)
+        from_ms = entry.period.from_ms if entry.period else first_ms
+        time_ms = table.next_after(first_ms - 1)
+        if table.next_after(from_ms - 1) != from_ms or time_ms is None or time_ms > last_ms:
+            return first_ms  # The deleted job had another schedule, so its times are not known.
+        for done in entry.settled:
+            if done.from_ms <= time_ms <= done.to_ms:
+                time_ms = table.next_after(done.to_ms)
+                if time_ms is None or time_ms > last_ms:
+                    return None
+        return time_ms
 
     def _own_results(
         self, question: Question, after_ms: int, part: RerunJob | None

@@ -234,7 +234,8 @@ class History:
                 earlier = self._lives[name]
                 life.returned_ms = life.create_ms
                 undone = (ms for ms, time in earlier.times.items() if time.state != "succeeded")
-                life.owed_ms = earlier.owed_ms.union(undone)
+                gap = self.scheduled(life, earlier.deleted_ms, earlier.returned_ms)
+                life.owed_ms = earlier.owed_ms.union(undone, gap)
                 life.deleted_ms = earlier.mark_ms
                 life.done_parts = earlier.done_parts
             self.jobs[name] = self._lives[name] = life
