@@ -190,16 +190,20 @@ class Simulation:
             to_second = max(0, 1 - self.world.now % 1 - rng.random() * 0.02)
             self.run_for(rng.choice((rng.random() * 0.05, rng.random(), to_second)))
 
+    @property
+    def recovers_within(self):
+        return RECOVER_WITHIN
+
     def recover(self):
         self.faulty = False
         if not self.run_until(lambda: self.world.now >= self._calm_time and self._actions_done()):
             self.fail("a request was never answered")
         self.note("healed")
         self.check("healed")
-        deadline = self.world.now + RECOVER_WITHIN
+        deadline = self.world.now + self.recovers_within
         while awaited := self._awaited():
             if self.world.now > deadline:
-                self.fail(f"{RECOVER_WITHIN:g} s after the last fault, {'; '.join(awaited)}")
+                self.fail(f"{self.recovers_within:g} s after the last fault, {'; '.join(awaited)}")
             self._end_holds()
             self.run_for(0.1)
         self.run_for(0)

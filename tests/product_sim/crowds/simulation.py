@@ -107,6 +107,11 @@ class Play(simulation.Simulation):
 
         return work
 
+    @property
+    def recovers_within(self):
+        """A run that was granted to a dead worker waits for its lease, and then runs in full."""
+        return super().recovers_within + max(job.handler_s for job in self._jobs.values())
+
     def play(self, script=None):
         rng = random.Random(f"bounds {self.seed}")
         with (
