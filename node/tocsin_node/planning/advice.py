@@ -70,9 +70,9 @@ def has_list(state: State) -> bool:
     return state.schema >= schemas.UNDONE_WORK
 
 
-def is_withdrawn(state: State, job: Job) -> bool:
+def is_withdrawn(state: State, job: str) -> bool:
     """Whether a deploy has removed a job and it is held, so that a repair starts nothing."""
-    return holds.is_removed(state, job.name) and holds.is_holding(state, job.name)
+    return holds.is_removed(state, job) and holds.is_holding(state, job)
 
 
 def as_suffix(fix: str) -> str:
@@ -241,7 +241,7 @@ def for_entry(state: State, job: Job, entry: Entry) -> str:
     if entry.kind is Kind.GAP:
         return for_gap(job.name, entry.created, rivals(state, job.name))
     if not entry.run:
-        return REMOVED if is_withdrawn(state, job) else _advice.repair(job.name)
+        return REMOVED if is_withdrawn(state, job.name) else _advice.repair(job.name)
     fix = for_listed_run(state, job, state.runs.get(entry.run), entry)
     if entry.policy is None:
         return fix
@@ -251,7 +251,7 @@ def for_entry(state: State, job: Job, entry: Entry) -> str:
 
 
 def for_listed_run(state: State, job: Job, run: Run | None, entry: Entry | None) -> str:
-    if is_withdrawn(state, job):
+    if is_withdrawn(state, job.name):
         return REMOVED
     if (reason := finishing.refusal(state, job, run, entry)) in _LASTING:
         return why_refused(reason)

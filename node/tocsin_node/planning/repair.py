@@ -110,7 +110,7 @@ class Survey:
 
     def make(self, names: Sequence[str]) -> Iterator[None]:
         """Surveys the pipelines of these jobs. Raises TooLarge."""
-        names = [name for name in names if not self._is_withdrawn(name)] or names
+        names = [name for name in names if not advice.is_withdrawn(self.state, name)] or names
         self._spans = dict.fromkeys(names, self.period)
         yield from self._widen_upstream(fixed=())
         yield from self._widen_downstream(names)
@@ -143,16 +143,16 @@ class Survey:
         queue = list(found)
         for job in filter(None, map(self.state.job, queue)):
             for name in sorted(step(job)):
-                if name not in found and self.sees(name) and not self._is_withdrawn(name):
+                if (
+                    name not in found
+                    and self.sees(name)
+                    and not advice.is_withdrawn(self.state, name)
+                ):
                     found[name] = None
                     queue.append(name)
             if len(found) > 100 * JOBS_MAX:
                 raise TooLarge(f"more than {JOBS_MAX} jobs; backfill or retry them separately")
             yield
-
-    def _is_withdrawn(self, name: str) -> bool:
-        """Whether a deploy has removed a job, and its runs were cancelled for that reason."""
-        return holds.is_removed(self.state, name) and holds.is_holding(self.state, name)
 
     def _in_order(self, names: dict[str, None]) -> list[Job]:
         jobs = {job.name: job for job in filter(None, map(self.state.job, names))}

@@ -154,7 +154,7 @@ class JobPlanner:
             return None
         if not checks.ended(run):
             return Step(row, Action.REFUSE, advice.STILL_LISTED)
-        if advice.is_withdrawn(self._state, self._job):
+        if advice.is_withdrawn(self._state, self._job.name):
             return Step(row, Action.REFUSE, advice.REMOVED)
         return self._of_run(row)
 
@@ -198,7 +198,7 @@ class JobPlanner:
             return self._waiting(row, self._first_counted_retry())
         if row.kind in (Kind.OLDER, Kind.DROPPED):
             return Step(row, Action.REFUSE, advice.OLDER if row.entry else advice.DROPPED)
-        if advice.is_withdrawn(self._state, self._job):
+        if advice.is_withdrawn(self._state, self._job.name):
             return Step(row, Action.REFUSE, advice.REMOVED)
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
