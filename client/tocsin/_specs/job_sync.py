@@ -318,7 +318,7 @@ def _renames(plan: _Plan) -> Iterator[str]:
 def _report(
     plan: _Plan, outcome: _Outcome, review: Review, unfit: Sequence[str], *, dry_run: bool
 ) -> SyncReport:
-    created = {name: answer for name, answer in plan.changed.items() if answer.created}
+    created = dict.fromkeys(name for name, answer in plan.changed.items() if answer.created)
     kept = {job.name: job for job in plan.obsolete if is_paused_by_a_person(job)}
     removed = [job.name for job in plan.obsolete if job.name not in kept]
     deleted = tuple(name for name in removed if name not in outcome.paused)
