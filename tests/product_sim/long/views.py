@@ -174,7 +174,7 @@ class LastResults(View):
             if not life.last_runs or not all(run.shown.end_index for run in life.last_runs):
                 continue  # it has never ended a run, or that run is being retried
             states = {run.state for run in life.last_runs}
-            if _has_newer_failure(life):
+            if any(_has_newer_failure(life, run) for run in life.last_runs):
                 states.add("FAILED")  # undone.md: repairing an older time does not hide it.
             if job := listed.get(life.name):
                 shown = job.last_run_state
@@ -183,8 +183,8 @@ class LastResults(View):
                 assert states != {"FAILED"}, f"{life.name} is not listed as failed"
 
 
-def _has_newer_failure(life):
-    times_ms = [time.ms for run in life.last_runs for time in run.times]
+def _has_newer_failure(life, run):
+    times_ms = [time.ms for time in run.times]
     if times_ms and max(life.owed_ms, default=0) > max(times_ms):
         return True
     later = (time for time in life.times.values() if times_ms and time.ms > max(times_ms))
