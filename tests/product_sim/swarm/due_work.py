@@ -127,6 +127,7 @@ class DueWork:
         self._successes = []
         self._outcome_ms = 0  # of a run or a part
         self._run_outcome_ms = 0
+        self._passed_ms = 0  # the latest start of an overtaken run's clock
         self._success_ms = 0  # of a run or a part
         self._failing_version = None  # the job's, if a run has failed since the last success
         self._running = set()  # with children
@@ -202,9 +203,6 @@ class DueWork:
             return
         last_outcome_ms = self._run_outcome_ms
         self._outcome_ms = self._run_outcome_ms = now_ms
-        for other in self.runs.values():
-            if other.due_ms < run.first_due_ms:
-                other.overtaken_ms = min(other.overtaken_ms, now_ms)
         if shown.state == "SUCCEEDED" and not shown.origin.only:
             replaced = self._dropped.values() if shown.origin.key else ()
             due_ms = min([run.first_due_ms, *replaced])
@@ -215,6 +213,14 @@ class DueWork:
             self._success_ms, self._failing_version = now_ms, None
         elif shown.state == "FAILED":
             self._failing_version = self.job.version
+        self._overtake(run, now_ms)
+
+    def _overtake(self, run, now_ms):
+        """The clocks start up to a tenth of the allowance later, even if that then shrinks."""
+        self._passed_ms = max(self._passed_ms, now_ms + self._allowance_ms() // 10)
+        for other in self.runs.values():
+            if other.due_ms < run.first_due_ms:
+                other.overtaken_ms = min(other.overtaken_ms, self._passed_ms)
 
     def _cancel(self, run, shown, now_ms):
         if shown.reason == "dismissed" or any(words in shown.reason for words in BY_A_PERSON):
@@ -274,8 +280,7 @@ class DueWork:
             yield self._end_ms(shown, run.working_ms, work_ms), "slow"
         since_ms = max(run.progress_ms, self._excused_to_ms(run))
         yield self._end_ms(shown, max(run.assigned_ms, since_ms), whole_ms), "unfinished"
-        passed_ms = run.overtaken_ms + whole_ms // 10
-        yield self._end_ms(shown, max(passed_ms, since_ms), whole_ms), "overtaken"
+        yield self._end_ms(shown, max(run.overtaken_ms, since_ms), whole_ms), "overtaken"
 
     def _excused_to_ms(self, run):
         """Until when the successes of other runs excuse a run's backoff, or those of its parts."""
