@@ -33,9 +33,11 @@ class Stops(Check):
             assert not self._is_stopped(run.parent), f"{run} started after its parent had stopped"
 
     def _is_stopped(self, parent):
-        """repair.md: a dismissed part does not count against `tolerate`."""
-        counted = set(self._failed[parent]) - dismissed_parts(self.history, parent)
-        return parent.is_stopped and len(counted) > parent.definition.tolerate
+        return parent.is_stopped and len(self._counted(parent)) > parent.definition.tolerate
+
+    def _counted(self, parent):
+        """repair.md: a dismissed part no longer counts as failed."""
+        return set(self._failed[parent]) - dismissed_parts(self.history, parent)
 
     def retried(self, run, before, previous_definition):
         run.is_stopped = False
@@ -49,5 +51,5 @@ class Stops(Check):
             if run.state == "SUCCEEDED":
                 assert not self._is_stopped(run), f"{run} stopped and succeeded"
             if run.shown.reason.startswith("children-failed"):
-                unnamed = [name for name in self._failed[run] if name not in run.shown.reason]
+                unnamed = [name for name in self._counted(run) if name not in run.shown.reason]
                 assert not unnamed, f"{run} does not name {unnamed}"
