@@ -213,3 +213,45 @@ async def test_a_merged_success_settles_the_cancelled_run_of_its_time(p, monkeyp
     await p.client.resume_job("load")
     await repaired(p, "load", day(4))
     assert await repairs_of(p, "load") == ([1], ["01 01:00"])
+
+
+async def skip_a_merge_around_three_successes(p, monkeypatch):
+    """One run of `load` for the days 1, 2 and 6 is skipped. The days between them succeeded."""
+    monkeypatch.setattr(holds, "HELD_MAX", 1)
+    await p.job("extract", DAILY)
+    await follower(p, "load", "extract")
+    p.broken |= {f"extract 0{number} 01:00" for number in (1, 2, 6)}
+    await p.to("06 12:00")
+    p.broken.clear()
+    await p.client.pause_job("load", hold=True)
+    for number in 1, 2, 6:
+        await run_again(p, number, number)
+    await p.client.resume_job("load", skip=True)
+
+
+@pytest.mark.parametrize("numbers", [(6,), (1, 6), (6, 1)])
+async def test_successes_in_the_gap_of_a_merged_run_do_not_settle_it(p, monkeypatch, numbers):
+    await skip_a_merge_around_three_successes(p, monkeypatch)
+    for number in numbers:
+        await run_again(p, number, number)
+    plan = await p.client.repair("load", day(2), day(2, 23), validate_only=True)
+    assert (plan.complete, plan.run_count) == (False, 1)
+    assert await shown(p, "load", 6) == ["succeeded"]
+
+
+@pytest.mark.parametrize("numbers", [(1, 2, 6), (6, 2, 1), (6, 1, 2)])
+async def test_a_success_for_each_time_settles_a_merged_run(p, monkeypatch, numbers):
+    await skip_a_merge_around_three_successes(p, monkeypatch)
+    for number in numbers:
+        await run_again(p, number, number)
+    assert await repairs_of(p, "load") == ([], [])
+
+
+async def test_a_later_merged_success_counts_for_the_times_of_a_merged_run(p, monkeypatch):
+    await skip_a_merge_around_three_successes(p, monkeypatch)
+    await p.client.pause_job("load", hold=True)
+    await run_again(p, 1, 2)
+    await p.client.resume_job("load")
+    await p.cluster.advance("1m")
+    await run_again(p, 6, 6)
+    assert await repairs_of(p, "load") == ([], [])

@@ -192,13 +192,22 @@ def _with_displaced_success(kept: AfterResults, old: Series, period: Period) -> 
 def _with_covered_failure(kept: AfterResults, period: Period, result: RunState) -> AfterResults:
     """Keeps the result of an unsuccessful covering run whose nominal time has another one.
 
-    It is needed until every covered time has a result of its own. The ends of the period are the
-    only other times known here, so it moves to a free end, or else keeps the nominal time.
+    It is needed until every covered time has a result of its own. The only other times known here
+    are the ends of the periods that it was merged from, or else its own ends. It moves to a free
+    one, or keeps the nominal time.
     """
-    if sum(len(times) * row.shape[2] for row, times in _within(kept, period)) >= period.count:
+    lacking = [piece for piece in periods.divided(period) if not _has_all_results(kept, piece)]
+    if period.members:  # Another merged run may have done some of them.
+        lacking = [piece for piece in lacking if not has_succeeded(kept, piece)]
+    if not lacking:
         return kept
-    free = (end_ms for end_ms in (period.to_ms, period.from_ms) if kept.at(end_ms) is None)
+    ends = (end_ms for piece in reversed(lacking) for end_ms in (piece.to_ms, piece.from_ms))
+    free = (end_ms for end_ms in ends if kept.at(end_ms) is None)
     return with_result(kept, _single(next(free, period.nominal_time_ms), period, result))
+
+
+def _has_all_results(kept: AfterResults, period: Period) -> bool:
+    return sum(len(times) * row.shape[2] for row, times in _within(kept, period)) >= period.count
 
 
 def with_result(kept: AfterResults, new: Series) -> AfterResults:
