@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 DUE = 30  # for most jobs; by then, workers have their pace and their standbys
 SETTLED = DUE - 8  # nothing goes wrong before this
 SILENCE_MAX = 2.0  # after which a worker is granted no run (guarantees.md)
+RETURN_S_MAX = 8  # from an unanswered heartbeat to a new session, with one dial that times out
 CHANGES = ("earlier", "later", "payload", "pause", "delete")
 
 
@@ -87,6 +88,15 @@ class Scenario:
     @property
     def has_node_fault(self):
         return bool(self.leader_fault) or self.follower_freezes
+
+    def may_miss_a_lease(self, team):
+        """guarantees.md: whether a worker can reach the new leader only after a whole lease.
+
+        Without a standby, it notices a silent leader only when its next heartbeat times out.
+        """
+        is_silent = self.leader_fault in ("vanish", "freeze")
+        is_short = self.lease_s < self.interval_s + RETURN_S_MAX
+        return is_silent and is_short and any(each.is_balanced for each in team.workers)
 
     def _team(self, name, *, jobs, workers):
         return Team(

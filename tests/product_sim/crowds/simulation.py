@@ -188,7 +188,8 @@ class Play(simulation.Simulation):
     async def _onboard_team(self, team):
         token = await self.client.create_token(f"{team.name}-worker", [f"worker:{team.name}"])
         self.tokens[team.name] = token.secret
-        retries = RetryPolicy(max_attempts=5 if team.may_lose_attempts else 1)
+        attempt_count = 5 if team.may_lose_attempts else 1 + self.scenario.may_miss_a_lease(team)
+        retries = RetryPolicy(max_attempts=attempt_count)
         jobs = [
             Job(
                 name=job.name,
