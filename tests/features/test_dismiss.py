@@ -59,6 +59,52 @@ async def test_a_dismissed_part_no_longer_counts_against_the_tolerance(billing):
     assert (await billing.listed(), billing.reports) == ([], [1])
 
 
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["kept", "evicted"])
+@pytest.mark.parametrize("parts", ["listed", "fixed"])
+async def test_a_run_without_a_success_tolerates_no_part(billing, parts, is_evicted):
+    billing.failing |= {(hour, each) for hour in (1, 2) for each in CUSTOMERS}
+    await billing.start(parts=parts, tolerate=1, **{"keep_runs": 1} if is_evicted else {})
+    await billing.until(3)
+    assert await billing.is_kept(1) != is_evicted
+    for part in "globex", "acme":
+        billing.tocsin(f"job dismiss {BILL} --run {run_of(1)}@{part}")
+    for _ in range(2):
+        assert ("failed", run_of(1), ("initech",)) in await billing.listed()
+        await billing.repair(f"{BILL} --run {run_of(1)}")
+    assert billing.reports == [3]
+    tally = (await billing.client.get_run(run_of(1))).children
+    assert (tally.count, tally.succeeded_count, tally.dismissed_count) == (3, 0, 2)
+
+
+@pytest.mark.parametrize("is_evicted", [False, True], ids=["kept", "evicted"])
+async def test_a_cancelled_run_tolerates_a_part_once_the_other_is_dismissed(billing, is_evicted):
+    billing.hanging |= {(1, "globex"), (1, "initech")}
+    await billing.start(tolerate=1, **{"keep_runs": 1} if is_evicted else {})
+    await billing.until(1)
+    await billing.client.cancel_runs([run_of(1)])
+    await billing.until(3)
+    assert await billing.is_kept(1) != is_evicted
+    billing.tocsin(f"job dismiss {BILL} --part globex")
+    await billing.cluster.advance("1m")
+    assert await billing.listed() == [("tolerated", run_of(1), ("initech",))]
+    assert sorted(billing.reports) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("parts", ["listed", "fixed"])
+async def test_a_repair_that_never_started_still_lacks_its_other_parts(billing, parts):
+    billing.failing |= {(1, "globex"), (1, "initech")}
+    await billing.start(parts=parts)
+    billing.hanging.add((2, "acme"))
+    await billing.until(2)
+    await billing.repair()
+    assert (await billing.client.get_run(run_of(1))).state == "PENDING"
+    await billing.client.cancel_runs([run_of(1)])
+    billing.tocsin(f"job dismiss {BILL} --part globex")
+    await billing.cluster.advance("1m")
+    assert await billing.listed() == [("cancelled", run_of(1), ("initech",))]
+    assert billing.reports == []
+
+
 @pytest.mark.parametrize(("dismissed", "left"), [("globex", "initech"), ("initech", "globex")])
 async def test_a_run_still_names_its_failed_part_after_another_is_dismissed(
     billing, dismissed, left

@@ -79,6 +79,7 @@ class Entry(Record, frozen=True):
     parts: str = ""  # the unfinished parts or hosts, separated by spaces
     part_count: int = 0  # how many there are, even after their names are erased
     done_count: int = 0  # the run's other parts. If 0, running all of it repeats no success.
+    success_count: int = 0  # how many of those succeeded. The rest were dismissed.
     split: str = ""  # see `split_of`
     quiet: bool = False  # it is shown, but needs no attention
     latest_only: bool = False  # a success for a later time settles it

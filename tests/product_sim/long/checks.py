@@ -98,6 +98,7 @@ class NoRepeats(Check):
         assert any(
             time.state not in ("succeeded", "handled")
             or time.is_awaited
+            or 0 < run.shown.origin.rerun < time.handled_index  # recovery.md: repairs still run
             or memory.may_be_stale(history, time)
             for time in times
         ), f"{run} repeats {times}"
@@ -230,7 +231,7 @@ class Recovery(Check):
             for time in (t for t in history.jobs[found.job].times.values() if t.ms <= last_ms):
                 is_missed = time.result == "skipped" and time.skip_index > history.restore_index
                 if is_missed and not self._precedes_stopped_job(found.job):
-                    time.result = "handled"
+                    time.result, time.handled_index = "handled", history.index
                 for run in (run for run in time.unfinished if run.is_first):
                     shown = run.shown
                     if shown.stage.hand_retry_count:  # recovery.md: repairs still run

@@ -102,7 +102,7 @@ class _Comparison:
             return True
         if self._model.lacks_input(self._job, work):
             return False  # A follower that only waits adds nothing.
-        calls = [call for each in self._job.work.values() for call in each.running]
+        calls = [call for each in self._job.work.values() for call in each.active]
         starts = [call.start for call in calls]
         if calls:
             starts.append(work.due_since or work.time)  # It has waited behind earlier attempts too.

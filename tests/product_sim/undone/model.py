@@ -91,8 +91,13 @@ class Work:
         return [call for call in self.calls.values() if call.result == "running"]
 
     @property
+    def active(self):
+        """The calls that are running, or that another attempt will follow."""
+        return [call for call in self.calls.values() if call.result in ("running", "interrupted")]
+
+    @property
     def is_active(self):
-        return any(call.result in ("running", "interrupted") for call in self.calls.values())
+        return bool(self.active)
 
 
 class JobModel:

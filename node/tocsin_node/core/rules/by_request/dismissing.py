@@ -90,9 +90,13 @@ def _dismiss_part(state: State, job: Job, name: str, part: str) -> Effect | None
         return None
     if (family := _with_dismissed(state, run, part)) is None:
         return None
-    end, reason = children.outcome(state, run, family)
-    if end is RunState.SUCCEEDED:
-        return _succeed(state, requeueing.anew(state, run), family)
+    # Only the parts decide, as after the run's eviction. A retry may have ended before it started.
+    retried = requeueing.anew(state, run)
+    left_count = children.size(family) - family.succeeded - children.dismissed_count(family)
+    ended = replace(family, cancelled=left_count - family.failed)
+    if children.outcome(state, retried, ended)[0] is RunState.SUCCEEDED:
+        return _succeed(state, retried, ended)
+    _, reason = children.outcome(state, run, family)
     put_run(state, changed(run, family=family, reason=reason, revision=state.index))
     if entry is not None:
         _take_from(state, job, entry, part)

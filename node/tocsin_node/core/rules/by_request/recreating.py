@@ -133,12 +133,16 @@ def _family(job: Job, entry: Entry) -> Family | None:
     if fan_out.count and not fan_out.is_listed:
         labels, left = fan_out.names or map(str, range(fan_out.count)), set(names)
         done = (index for index, label in enumerate(labels) if label not in left)
-        return children.with_successes(_blank(fan_out.count), done)
+        family = children.with_successes(_blank(fan_out.count), done)
+        if family.succeeded and not entry.success_count:
+            return replace(family, succeeded=0, dismissed=family.done)
+        return family  # The entry does not say which of the other parts were dismissed.
     return replace(
         _blank(len(names)),
         hosts=() if fan_out.is_listed else names,
         has_list=fan_out.is_listed,
         unnamed=entry.done_count,
+        unnamed_dismissed=entry.done_count - entry.success_count,
         had_succeeded=entry.kind is Kind.TOLERATED,
         listed_by=entry.listed_by,
     )

@@ -51,7 +51,9 @@ def without_list(run: Run) -> Run:
     finished = [name for index, name in names if children.is_done(family, index)]
     finished += listings.earlier_names(run)
     origin = replace(run.origin, parts=listings.packed(finished))
-    return changed(replace(run, origin=origin), family=Family(1, bytes(1), unnamed=len(finished)))
+    dismissed_count = len(finished) - children.success_count(family)
+    blank = Family(1, bytes(1), unnamed=len(finished), unnamed_dismissed=dismissed_count)
+    return changed(replace(run, origin=origin), family=blank)
 
 
 def without_parts(entry: Entry) -> Entry:

@@ -120,6 +120,7 @@ def accepted(
         has_list=True,
         has_warning=has_warning and state.schema >= schemas.LISTING_WARNINGS,
         unnamed=family.unnamed,
+        unnamed_dismissed=family.unnamed_dismissed,
         listed_by=listing_of(state.spec_of(parent)) if is_recorded else "",
     )
     return replace(parent, origin=replace(parent.origin, parts=parts)), resized

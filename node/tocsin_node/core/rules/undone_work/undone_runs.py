@@ -204,7 +204,9 @@ def _parts_ended(state: State, run: Run, old: Entry, kind: Kind) -> None:
             return
         done = set(run.origin.only).difference(new.part_names)
         names = [name for name in old.part_names if name not in done]
-        new = with_parts(new, names, old.done_count + old.part_count - len(names))
+        gained_count = old.part_count - len(names)
+        new = with_parts(new, names, old.done_count + gained_count)
+        new = replace(new, success_count=old.success_count + gained_count)
     _settle(state, run)
     if run.state is not RunState.SUCCEEDED or new.part_count:
         undone.add(
@@ -267,6 +269,7 @@ def _of_run(state: State, run: Run, kind: Kind) -> Entry:
         upstream=run.upstream,
         upstream_end=run.origin.upstream_end,
         key=run.origin.key,
+        success_count=children.success_count(family) if family else 0,
         split=split_of(run.template),
         listed_by=family.listed_by if family else "",
         is_exact=period is None or period.count < TIMES_MAX,
