@@ -156,7 +156,7 @@ def test_only_fixed_parts_can_all_run_again_without_their_names(m, fan_out, refu
     m.create(latest_only=False, fan_out=fan_out)
     job = m.state.jobs[NAME]
     entry = Entry(Kind.FAILED, single(m.now_ms), m.now_ms, part_count=2, split=split_of(job.spec))
-    assert recreating.refusal(m.state, job, entry) is refusal
+    assert recreating.refusal(job, entry) is refusal
 
 
 def test_part_names_beyond_their_bytes_go_oldest_first(m):

@@ -10,6 +10,7 @@ from tests.support.recovery_site import at, running
 from tocsin import InvalidArgument, Need, NotFound
 from tocsin.cli.job import _repair_undone
 from tocsin_node.core.rules.undone_work import undone_runs
+from tocsin_node.core.store import state
 
 # ruff: noqa: F811
 
@@ -339,3 +340,20 @@ def test_the_plan_warns_after_a_restore():
         assert not site.client.repair_undone("a", validate_only=True).notes
         site.restore(at(3), suffix="")
         assert "restored from a backup" in site("job repair a", code=2).stderr
+
+
+@pytest.mark.parametrize("parts", ["listed", "fixed"])
+async def test_a_repair_does_not_wait_for_other_writes_to_evict_old_parts(
+    billing, monkeypatch, parts
+):
+    billing.failing |= {(1, "globex"), (2, "globex")}
+    await billing.start(parts=parts)
+    await billing.until(2)
+    billing.heal()
+    monkeypatch.setattr(state, "RUNS_DROPPED_MAX", 1)  # The parts then outlast their run.
+    await billing.client.update_job(BILL, keep_runs=1)
+    await billing.until(3)
+    assert not await billing.is_kept(1)
+    await billing.repair()
+    billing.assert_charged_once([1, 2, 3])
+    assert (await billing.listed(), sorted(billing.reports)) == ([], [1, 2, 3])

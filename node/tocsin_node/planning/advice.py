@@ -49,9 +49,8 @@ _REFUSALS = {
     Reason.RUN_SUPERSEDED: "its key has a newer run, so it cannot run again; dismiss it",
     Reason.RUN_SUCCEEDED: "its run has succeeded; dismiss it",
     Reason.QUOTA_EXCEEDED: "too many runs are pending; repeat the repair when there is room",
-    Reason.BLOCKED: "its old parts are being evicted; repeat the repair",
 }
-_LASTING = frozenset(_REFUSALS) - {Reason.QUOTA_EXCEEDED, Reason.BLOCKED, Reason.KEY_CHANGED}
+_LASTING = frozenset(_REFUSALS) - {Reason.QUOTA_EXCEEDED, Reason.KEY_CHANGED}
 OLDER = f"the list has kept only a count of this work; check the job's history, {_THEN_DISMISS}"
 SUPERSEDED = "check why its key is set again faster than its runs can finish"
 DROPPED = f"these failed runs were evicted with their input; check the logs, {_THEN_DISMISS}"

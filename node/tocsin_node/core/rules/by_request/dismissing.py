@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.command import DismissRuns
 from tocsin_node.core.model import CHILD_MARK, Disposal, Family, Job, Run, RunState, changed
-from tocsin_node.core.result import Applied, Reason, Result
+from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.by_request import recreating, requeueing
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks, runs
@@ -129,9 +129,7 @@ def _of_unfinished(state: State, parent: Run, part: str) -> Effect | None:
 
 def _of_gone(state: State, job: Job, entry: Entry, part: str) -> Effect:
     """Rebuilds the run only if it now succeeds, so that its result and its followers change."""
-    # This run creates no children, so it need not wait for the eviction of the old ones.
-    can_rebuild = recreating.refusal(state, job, entry) in (None, Reason.BLOCKED)
-    if can_rebuild and entry.kind is not Kind.TOLERATED:
+    if recreating.refusal(job, entry) is None and entry.kind is not Kind.TOLERATED:
         run = recreating.pending(state, job, entry)
         assert run.stage.family is not None, f"{entry.run} has parts"
         counter = "failed" if entry.kind is Kind.FAILED else "cancelled"

@@ -134,7 +134,7 @@ def refusal(state: State, job: Job, run: Run | None, entry: Entry | None) -> Rea
             return Reason.RUN_SUCCEEDED
         no_room = None if recreating.has_room(state, entry) else Reason.QUOTA_EXCEEDED
         no_host = _missing_host(state, job, entry.part_names)
-        return recreating.refusal(state, job, entry) or no_host or no_room
+        return recreating.refusal(job, entry) or no_host or no_room
     if run is None:
         return Reason.RUN_NOT_FOUND
     if split_of(run.template) != split_of(job.template) and not run.is_unassigned:

@@ -33,7 +33,7 @@ def is_needed(run: Run | None) -> bool:
     return run is None or run.state is RunState.SUCCEEDED or run.stage.extra is Extra.AGED_INPUT
 
 
-def refusal(state: State, job: Job, entry: Entry) -> Reason | None:
+def refusal(job: Job, entry: Entry) -> Reason | None:
     """Why an entry's run cannot be rebuilt; None if it can."""
     if entry.period is None and entry.cause is not Cause.FIXED_DELAY:
         return Reason.RUN_NOT_FOUND  # Only the run had the input of its trigger.
@@ -43,8 +43,6 @@ def refusal(state: State, job: Job, entry: Entry) -> Reason | None:
         return Reason.RUN_ERASED
     if params.required(job.template):
         return Reason.PARAMS_CHANGED
-    if entry.run in state.families.orphans:
-        return Reason.BLOCKED  # The next entries evict the old children.
     return None
 
 
@@ -62,7 +60,7 @@ def can_finish(state: State, job: Job, entry: Entry) -> bool:
         return False
     if entry.settled and not entry.parts:
         return False  # Its run would repeat a time that another run has done.
-    return is_needed(state.runs.get(entry.run)) and refusal(state, job, entry) is None
+    return is_needed(state.runs.get(entry.run)) and refusal(job, entry) is None
 
 
 def has_room(state: State, entry: Entry) -> bool:
