@@ -1,14 +1,12 @@
 """Oracle 2: the printed commands finish the work, repeat no success, and change no key."""
 
 from collections import defaultdict
-from datetime import timedelta
 
 from tests.product_sim.undone.jobs import RENAMED
 from tests.product_sim.undone.listed import may_lack_names
-from tests.product_sim.undone.model import LISTING
+from tests.product_sim.undone.model import LISTING, RESULTS_KEPT
 
 HOUR_MS = 3_600_000
-RESULTS_KEPT = timedelta(days=30)
 ROUNDS_MAX = 5  # A repair can release work that hangs behind it, or that is reported later.
 # A refusal is no harm. A usage error means that the command cannot be pasted.
 EXIT_CODES = [code for code in range(131) if code != 2]

@@ -16,6 +16,7 @@ from tests.product_sim.undone.jobs import FIXED_PARTS
 LISTING = "_list"
 SHORTEST_ALLOWANCE = timedelta(minutes=30)
 KEPT_AFTER_PRUNE = timedelta(days=30)
+RESULTS_KEPT = timedelta(days=30)  # of a job that no other job needs
 
 
 class Times:
@@ -110,6 +111,7 @@ class JobModel:
         self.is_paused = False
         self.is_silent = False
         self.deleted_at = None
+        self.returned_at = None
         self.results_since = now  # A deletion erases the results of earlier times.
         self.newest_success = None  # a scheduled time
         # By kind, the rows that only count the entries beyond a bound. They stay until dismissed.
@@ -174,8 +176,11 @@ class Model:
         return not (needed and needed.is_done)
 
     def may_lack_result(self, job, work):
-        """Whether the upstream job has had later results, which can displace the needed one."""
+        """Whether the needed result can have expired, or later ones can have displaced it."""
         upstream = self.jobs.get(job.spec.upstream)
+        was_deleted = job.spec.needs and work.time and job.returned_at
+        if was_deleted and work.time < job.returned_at - RESULTS_KEPT:
+            return True
         if not (self.forgets_results and upstream and work.time):
             return False
         return any(each.time and each.time > work.time for each in upstream.work.values())
@@ -542,7 +547,7 @@ class Model:
         job.lost_triggers |= had_dropped or any(work.time is None for work in job.entered)
 
     def _return(self, job, deleted_at):
-        now = job.decided_until = self._now()
+        now = job.decided_until = job.returned_at = self._now()
         is_remembered = now - deleted_at < KEPT_AFTER_PRUNE
         for entry in filter(None, (work.entry or work.hidden for work in job.work.values())):
             entry.is_certain &= is_remembered
