@@ -25,7 +25,7 @@ class Explained(Check):
         self._newest = {}  # the context of each run's newest call
 
     def sent(self, request):
-        if request.method in REPEATING:
+        if request.method in (*REPEATING, "dismiss"):
             self._requests.append(request)
         elif request.method == "trigger":
             self._trigger_counts[request.name] += 1
@@ -88,6 +88,9 @@ class Explained(Check):
         """How many tries of this work a request explains (history.md and pipelines.md)."""
         if request.method == "repair_undone":
             return self._repairs(request, context)
+        if request.method == "dismiss":  # repair.md: it can end the upstream run once more.
+            is_upstream = _job_of(context.upstream_run or "") == request.name
+            return int(is_upstream and self._follows_any_end(context.job))
         if request.method == "retry_matching":
             named = {job for job, _ in self.sim.definitions if job.startswith(request.parent)}
         elif request.method == "retry_runs":
