@@ -122,9 +122,10 @@ class _Comparison:
         if entry.quiet not in (None, is_quiet):
             should = "quiet" if entry.quiet else "not quiet"
             yield f"{work} ({entry.why}) must be {should}, but has {described(exact[0])}"
+        work.is_due = False
         if entry.before_upgrade:
             return
-        entry.is_certain, entry.quiet, work.is_due = True, is_quiet, False
+        entry.is_certain, entry.quiet = True, is_quiet
         if not work.is_active and not work.is_stuck:
             yield from self._compare_parts(work, exact[-1])
 
