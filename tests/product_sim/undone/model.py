@@ -461,7 +461,8 @@ class Model:
         if not left or (is_tolerated and not is_replaced and request not in ("cancel", "dismiss")):
             self._succeed(job, work)
             return
-        self._release_followers(job, work)
+        if request != "dismiss part":  # That run had ended, and has not ended again.
+            self._release_followers(job, work)
         if request == "dismiss":
             return
         if work.entry and work.entry.why == "tolerated":
