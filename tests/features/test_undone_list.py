@@ -358,6 +358,24 @@ async def test_no_repair_of_a_period_is_advised_for_a_dismissed_cancellation(nig
     assert "--from" not in report
 
 
+async def test_the_advice_for_a_period_does_not_run_the_dismissed_work_of_another_job(nights):
+    await nights.job("a", HOURLY)
+    await nights.job("report", HOURLY, listed=True, needs="pay/a", overlap="allow", keep_runs=1)
+    nights.broken |= {"report 01T02 globex", "report 01T04 globex"}
+    for hour in 0, 2:
+        await nights.to(f"01T0{hour}:40")
+        await nights.client.pause_job("pay/a")
+        await nights.to(f"01T0{hour + 1}:10")
+        await nights.client.resume_job("pay/a", skip=True)
+    await nights.client.dismiss("pay/report")
+    await nights.to("01T04:30")
+    (fix,) = (line for line in nights.tocsin("job get pay/report").split("\n") if "fix  " in line)
+    plan = nights.tocsin(f"{fix.partition('tocsin ')[2]} --yes --no-wait")
+    await nights.to("01T04:40")
+    assert nights.done.count("report 01T02 acme") == 1
+    assert "pay/report has 1 dismissed time that this repair runs again" in plan
+
+
 async def test_a_row_of_skips_leaves_out_a_time_at_which_the_job_was_latest_only(nights):
     nights.hanging.add("a 01T01")
     await nights.job("a", HOURLY, overlap="skip")

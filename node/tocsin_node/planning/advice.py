@@ -8,12 +8,13 @@ tocsin/_advice.py has the commands' words.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
 
 from tocsin import _advice
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, Disposal, Job, Run, utc_name
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules.by_request import cancel_retry, finishing, relisting
+from tocsin_node.core.rules.by_request import cancel_retry, finishing, recreating, relisting
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import undone
@@ -26,6 +27,7 @@ from tocsin_node.planning.outdated import Verdict
 from tocsin_node.planning.undone import Row
 
 RIVALS_NAMED = 5
+LINKED_MAX = 200  # jobs of a pipeline that are examined before a period is advised
 
 _THEN_DISMISS = "do what is still needed by hand, and then dismiss it"
 _REFUSALS = {
@@ -188,7 +190,7 @@ def for_times(state: State, job: str, first_ms: int, last_ms: int, *, alike_ms: 
             return for_unlisted_run(state, f"{job}/{utc_name(first_ms)}")
         # The period must not reach the listed times, some of which may have been dismissed.
         last_ms = min(last_ms, max(alike_ms, state.unlisted_until.get(job, last_ms)))
-        return _advice.repair_period(job, time_text(first_ms), time_text(last_ms))
+        return _for_period(state, job, first_ms, last_ms)
     own = for_entry(state, state.jobs[job], entry)
     is_one_run = entry.has(last_ms) or not own.startswith("tocsin ")
     return own if is_one_run else _advice.repair(job)
@@ -198,7 +200,53 @@ def for_skipped_times(state: State, job: str, first_ms: int, last_ms: int) -> st
     """Runs times that never had a run."""
     if undone.entry_at(state, job, first_ms) is not None:
         return _advice.repair(job)
-    return _advice.repair_period(job, time_text(first_ms), time_text(last_ms))
+    return _for_period(state, job, first_ms, last_ms)
+
+
+def _for_period(state: State, job: str, first_ms: int, last_ms: int) -> str:
+    """Repairs unlisted times. That also runs the unsuccessful times of the job's pipeline."""
+    command = _advice.repair_period(job, time_text(first_ms), time_text(last_ms))
+    if not _may_change_keys_of_others(state, job):
+        return command
+    return (
+        "a repair of these times can also run evicted work of other jobs, with new keys; check its "
+        f"plan first: {command} --dry-run"
+    )
+
+
+def _may_change_keys_of_others(state: State, name: str) -> bool:
+    """Whether a job that is linked to this one has work that could run only under new keys."""
+    queue, seen = [name], {name}
+    for job in filter(None, map(state.job, queue)):
+        if job.name != name and _has_lost_keys(state, job):
+            return True
+        above = (link.job for link in (*job.template.needs, *job.template.after))
+        below = state.needed_by.get(job.name, ()), state.dependants.get(job.name, ())
+        for other in chain(above, *below):
+            if other not in seen:
+                seen.add(other)
+                queue.append(other)
+            if len(seen) > LINKED_MAX:
+                return has_list(state)
+    return False
+
+
+def _has_lost_keys(state: State, job: Job) -> bool:
+    """Whether a time was listed, and was then dismissed or can no longer be rebuilt."""
+    edges = state.dismissed.get(job.name)
+    if edges and edges[-1] > state.unlisted_until.get(job.name, edges[-1]):
+        return True
+    return any(
+        entry.kind is Kind.OLDER
+        or (
+            entry.run
+            and entry.kind is not Kind.TOLERATED
+            and recreating.is_needed(state.runs.get(entry.run))
+            and not recreating.can_finish(state, job, entry)
+        )
+        for entry in undone.entries(state, job.name)
+        if entry.period is not None
+    )
 
 
 def for_unknown_input(upstream: str, run: str) -> str:
@@ -230,8 +278,7 @@ def for_row(state: State, row: Row) -> str:
         return for_listed_run(state, job, state.runs.get(row.run), None)
     if row.period is None:
         return for_unlisted_run(state, row.run)
-    first, last = time_text(row.period.from_ms), time_text(row.period.to_ms)
-    return _advice.repair_period(job.name, first, last)
+    return _for_period(state, job.name, row.period.from_ms, row.period.to_ms)
 
 
 def for_entry(state: State, job: Job, entry: Entry) -> str:

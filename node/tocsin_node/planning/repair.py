@@ -15,13 +15,14 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 
+from tocsin import _advice
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Condition, Extra, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import params, recreating
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.pipelines import repairs, reruns
+from tocsin_node.core.rules.pipelines import repairs, reruns, unrepaired
 from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store import after_results
@@ -66,6 +67,7 @@ class Findings:
     lacking: set[int] = field(default_factory=set)  # times that have not succeeded
     unfinished: set[int] = field(default_factory=set)
     rekeyed_count: int = 0  # times whose successful parts would run again in a new run
+    dismissed_count: int = 0  # unsuccessful times that a person has written off
 
 
 @dataclass(slots=True)
@@ -389,10 +391,18 @@ class Survey:
             found.rekeyed_count += self._repeats_parts(job, each, run, is_stale=is_stale)
             if kind in _UNSUCCESSFUL and not is_stale:
                 self._warn_if_outdated(job, each, run)
+                found.dismissed_count += self._was_dismissed(job, each)
             if is_stale:
                 found.stale.append(each.time_ms)
             elif not is_scheduled:
                 self._run_after_again(found, each, run)
+
+    def _was_dismissed(self, job: Job, each: TimeState) -> bool:
+        return (
+            each.state in ("failed", "cancelled")
+            and unrepaired.is_dismissed(self.state, job.name, each.time_ms)
+            and undone.entry_at(self.state, job.name, each.time_ms, each.upstream) is None
+        )
 
     def _warn_if_outdated(self, job: Job, each: TimeState, run: Run | None) -> None:
         if len(self.notes) >= NOTES_MAX or not advice.has_list(self.state):
@@ -465,6 +475,12 @@ class Survey:
                 "succeeded there again, with new idempotency keys"
             )
             self.notes[warning] = None  # Work may be repeated, so `NOTES_MAX` must not hide this.
+        if count := found.dismissed_count:
+            warning = (
+                f"{name} has {_advice.counted(count, 'dismissed time')} that this repair runs "
+                "again; a time whose run was evicted gets new idempotency keys"
+            )
+            self.notes[warning] = None
         if found.left_out and any(counts[kind] for kind in TO_RUN):
             self._note(f"{name} is left out, because you are not its operator")
         if holds.is_holding(self.state, name) and found.lacking:

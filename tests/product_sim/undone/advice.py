@@ -68,6 +68,7 @@ def finish_the_work(sim):
 def _follow_all(sim, team):
     """The first round also follows old advice, from anywhere in the history."""
     terminal = sim.terminals[team]
+    terminal.forget_periods()
     for _ in range(ROUNDS_MAX):
         if not (terminal.advice or any(_left(sim, team))):
             return

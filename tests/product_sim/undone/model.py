@@ -354,10 +354,13 @@ class Model:
         nameless_runs = {row.run for row in rows if row.part_count and not row.parts}
         retried_runs = {row.run for row in rows if row.running}
         blaming_runs = {row.run for row in rows if row.kind == "stuck" and part in row.parts}
+        naming_runs = {row.run for row in rows if part in row.parts}
         for work in job.work.values():
             has_ended = part in work.calls and work.calls[part].result in ("failed", "cancelled")
             is_stopped = work.is_stuck and (has_ended or work.run in blaming_runs)
             is_named = work.entry and not (work.entry.before_upgrade or work.run in nameless_runs)
+            if work.is_active and work.run not in naming_runs:
+                is_named = False  # The entry is from before this part existed.
             if part in work.unfinished and (is_named or is_stopped):
                 work.finished.add(part)
                 if work.unfinished and work.run in retried_runs and not work.is_active:
@@ -470,7 +473,8 @@ class Model:
         elif results == {"failed"}:
             self._enter(job, work, "failed")
         elif work.entry:
-            return
+            if work.entry.quiet:
+                work.entry.quiet = None  # Somebody has asked for it, and that run was stopped.
         elif work.time and not self.is_latest_only(job):
             quiet = not request and self._is_skip_quiet(job)
             self._enter(

@@ -54,6 +54,10 @@ class Terminal:
         """Advice about a gap holds only "if no other job has done that work". A deploy ends it."""
         self.advice = {key: source for key, source in self.advice.items() if "--gap" not in key}
 
+    def forget_periods(self):
+        """Such advice holds only until work in the pipeline is dismissed, or loses its names."""
+        self.advice = {key: source for key, source in self.advice.items() if "--from" not in key}
+
     def run(self, line, stdin=None, *, codes=(0,)):
         """Returns the exit code, which must be one of `codes`."""
         sim = self._sim

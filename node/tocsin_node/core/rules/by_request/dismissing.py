@@ -60,6 +60,8 @@ def _dismiss_run(state: State, job: Job, name: str, *, is_stuck: bool) -> Effect
     if entry is not None:
         undone.remove(state, job.name, entry)
     if run is not None and is_stuck and not checks.ended(run):
+        if (period := run.origin.period) is not None:
+            unrepaired.mark(state, job.name, period.from_ms, period.to_ms, is_dismissed=True)
         runs.cancel(state, undone_runs.marked(state, run, Disposal.DISMISS), REASON)
         return _stopping_or_dismissed(state, name)
     if run is None or run.state is not RunState.FAILED:
