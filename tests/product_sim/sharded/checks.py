@@ -43,11 +43,12 @@ class Deadlines(Check):
 
 
 class Refusals(checks.Refusals):
-    """A write that would tie two shards fails. A fault can leave a queue change unconfirmed."""
+    """A write that would tie two shards fails. A fault can leave a shared change unconfirmed."""
 
     def answered(self, request):
         reasons = ["SHARDS_TIED"]
-        if self.sim.has_had_faults and "queue" in request.method:
+        is_shared = "queue" in request.method or request.method == "apply_access"
+        if self.sim.has_had_faults and is_shared:
             reasons.append("SHARDS_BEHIND")
         if request.error is None or request.error.reason not in reasons:
             super().answered(request)
