@@ -8,6 +8,7 @@ from tests.product_sim.checks.requests import names_job
 from tests.product_sim.checks.timers import cancels
 from tests.product_sim.definitions import is_left_out
 from tests.product_sim.model import ms
+from tocsin.errors import TimedOut
 
 
 def hosts_done(run):
@@ -94,9 +95,10 @@ class Failures(Check):
             assert not (is_served and self.sim.is_calm), f"the host of {run} is not absent"
         elif self.sim.is_calm and run.shown.attempts[-1].outcome != "LEASE_EXPIRED":
             last = run.calls[-1]
-            assert (last.ended, last.result) == (True, None), (
-                f"{run} failed, but its handler did not"
-            )
+            # A handler can return at the instant of its timeout. `NoEarlyEnd` judges that instant.
+            has_failed = last.result is None or isinstance(last.context.stopped, TimedOut)
+            assert last.ended, f"{run} failed while its handler ran"
+            assert has_failed, f"{run} failed, but its handler did not"
 
 
 class Cancellations(Check):
