@@ -59,8 +59,8 @@ class _Channel(network._Channel):
             return sim.cluster.at("behind a firewall")
         if self._backend is None or (self._backend.dead and not self._backend.silent):
             # The whole fleet shares one round robin, so to each worker it looks random.
-            live = [node for node in sim.cluster.home.nodes.values() if not node.dead]
-            self._backend = sim.rng.choice(live)
+            nodes = sim.cluster.home.nodes.values()
+            self._backend = sim.rng.choice([node for node in nodes if sim.passes_probe(node)])
         return self._backend
 
     def _connect(self):

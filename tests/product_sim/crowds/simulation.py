@@ -27,6 +27,7 @@ from tocsin_node.config._sections import WorkersConfig
 from tocsin_node.leader.dispatch import dispatcher, paces, standbys
 
 NODE_DOWN_S = 12
+PROBE_S = 5  # in which the load balancer notices a frozen node
 SHORTCUT_S = 6  # in which a covered worker moves its session to the leader
 
 
@@ -87,6 +88,7 @@ class Play(simulation.Simulation):
         self.is_varied = is_varied
         setting = WorkersConfig(proxy_standbys="true" if is_varied else "false")
         self.config = replace(site.config({}), workers=setting)
+        self._frozen_id = None  # a node
         self.tokens = {}  # of each team's workers
         self.done = set()  # the job, due time and payload of each handler call that has returned
         self._jobs = {job.name: job for team in self.scenario.teams for job in team.jobs}
@@ -160,6 +162,8 @@ class Play(simulation.Simulation):
         if self.scenario.follower_freezes:
             node_id = self.rng.choice([each for each in chosen.nodes if each != node_id])
         self.note(f"fault: {fault} {node_id}, while {chosen.leader.id} leads shard {chosen.shard}")
+        if fault == "freeze":
+            self._frozen_id = node_id
         for worker in self.workers:
             worker.had_all_standbys = worker.was_covered and worker.is_covered()
         for group in self.cluster.live:
@@ -170,6 +174,12 @@ class Play(simulation.Simulation):
                 group.change_leader(election=self.scenario.election_s)
             if fault in ("crash", "vanish"):
                 group.kill(node, silent=fault == "vanish", restart_after=NODE_DOWN_S)
+
+    def passes_probe(self, node):
+        """network.md: the load balancer checks each node's probe, which a frozen one fails."""
+        frozen_s = self.world.now - self.scenario.fault_time
+        is_noticed = node.id == self._frozen_id and PROBE_S < frozen_s < NODE_DOWN_S
+        return not (node.dead or is_noticed)
 
     def _note_coverage(self):
         for worker in self.workers:
