@@ -57,6 +57,7 @@ class ClusterClock:
         self.max_skew_ms = max_skew_ms
         self._time = ClusterTime(node_id=node_id, members=members, max_skew_ms=max_skew_ms)
         self._provisional_offset_ms: int | None = None  # provisional minus monotonic time
+        self._provisional_stamp_ms = 0  # the newest in the log
 
     # Queries.
 
@@ -140,8 +141,12 @@ class ClusterClock:
             return
         # The entry was written before now, so this offset never makes time run fast.
         offset_ms = stamp_ms - self.host.elapsed_ms()
-        if self._provisional_offset_ms is None or offset_ms > self._provisional_offset_ms:
+        # Another leader's time may lag behind this node's. The waits that it set count from there.
+        is_from_other = not self._time.leads and stamp_ms != self._provisional_stamp_ms
+        known_ms = self._provisional_offset_ms
+        if known_ms is None or is_from_other or offset_ms > known_ms:
             self._provisional_offset_ms = offset_ms
+        self._provisional_stamp_ms = stamp_ms
 
     def heartbeat_ms(self) -> int | None:
         """The cluster time that this leader sends in heartbeats; None without a time base."""
