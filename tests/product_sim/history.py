@@ -115,6 +115,7 @@ class History:
         definition = self._sim.definitions[job.name, job.template.description]
         if life is None:
             life = Life(definition, job.mark_time_ms, self.index)
+            life.has_returned = job.name in self._lives
             self.jobs[job.name] = self._lives[job.name] = life
             life.paused = job.paused
             self.lives.append(life)
