@@ -570,6 +570,24 @@ def test_a_worker_does_not_look_for_the_next_leader_on_the_silent_one_that_it_le
         play(1, script=script, checks=[])
 
 
+def test_a_worker_soon_gives_up_its_old_standby_when_a_vanished_leader_leads_again():
+    def script(sim):
+        connection = fleet(sim, 1)[0].session.home._connection
+        assert sim.run_until(connection.standbys.are_complete)
+        first = sim.cluster.leader
+        sim.cluster.unelectable = {first.id}
+        sim.cluster.change_leader(election=0.5)
+        sim.cluster.kill(first, silent=True, restart_after=1)
+        assert sim.run_until(lambda: connection._welcomed and connection._term == 2)
+        sim.run_for(2)
+        sim.cluster.unelectable = sim.cluster.nodes.keys() - {first.id}
+        sim.cluster.change_leader(election=0.5)
+        assert sim.run_until(lambda: connection._welcomed and connection._term == 3, 7)
+
+    with paced(interval_s=1, return_s=1):
+        play(1, script=script, checks=[])
+
+
 def test_sessions_with_an_unused_shard_return_last_and_slowly_but_are_awaited():
     class Idle:
         reads_ready_in = False

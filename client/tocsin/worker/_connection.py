@@ -185,6 +185,7 @@ class Connection:
         is_outdated = term > self._term if self._welcomed else link is not self._link
         self._call, self._term = link, term
         self._old_links.answered(link)
+        self._left_silent.discard(link)
         if is_outdated and self._interrupt is not None:
             self._interrupt()
         self._on_call()
@@ -288,7 +289,8 @@ class Connection:
         A silent session, or a second dial that times out, suggests that the connection is dead.
         """
         if failure.code == "DEADLINE_EXCEEDED" and not self._welcomed:
-            may_work = failure.node not in self._timed_out and self._can_wait()
+            is_new = failure.node not in self._timed_out and self._link not in self._left_silent
+            may_work = is_new and self._can_wait()
             self._timed_out.add(failure.node)
         else:
             may_work = failure.reason == "NOT_LEADER"
@@ -313,7 +315,8 @@ class Connection:
         self._link = stream.link
         is_alone = self._slow_dials is None and not self._is_in_crowd()
         stream.suspects_silence = needs_search and is_alone
-        within = CROWDED_FIRST_FRAME_WITHIN if self._is_in_crowd() else FIRST_FRAME_WITHIN
+        is_patient = self._is_in_crowd() and stream.link not in self._left_silent
+        within = CROWDED_FIRST_FRAME_WITHIN if is_patient else FIRST_FRAME_WITHIN
         within = self._old_links.dial_timeout(stream.link, within, self._lease_left())
         if self.pace is not None:
             hello.fleet_return.FromSeconds(round(self.pace.fleet_return))
