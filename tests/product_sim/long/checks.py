@@ -206,7 +206,8 @@ class Recovery(Check):
         pause = state.pauses.get(life.name)
         if (pause and pause.hold_index) or max(life.versions) > self.history.restore_index:
             return True
-        return any(state.runs[name].stage.snoozes for name in state.active.get(life.name, ()))
+        unfinished = (run for run in state.runs.values() if not run.end_index)  # with parts
+        return any(run.stage.snoozes for run in unfinished if run.job == life.name)
 
     def _precedes_stopped_job(self, name):
         """retention.md: its times without a run then stay missed."""
