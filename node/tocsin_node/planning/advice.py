@@ -220,9 +220,10 @@ def _may_change_keys_of_others(state: State, name: str) -> bool:
     for job in filter(None, map(state.job, queue)):
         if job.name != name and _has_lost_keys(state, job):
             return True
-        above = (link.job for link in (*job.template.needs, *job.template.after))
+        needed = (each.job for each in job.template.needs)
+        followed = (each.job for each in job.template.after)
         below = state.needed_by.get(job.name, ()), state.dependants.get(job.name, ())
-        for other in chain(above, *below):
+        for other in chain(needed, followed, *below):
             if other not in seen:
                 seen.add(other)
                 queue.append(other)
@@ -246,6 +247,13 @@ def _has_lost_keys(state: State, job: Job) -> bool:
         )
         for entry in undone.entries(state, job.name)
         if entry.period is not None
+    )
+
+
+def for_dismissed_times(job: str, count: int) -> str:
+    return (
+        f"{job} has {_advice.counted(count, 'dismissed time')} that this repair runs again; a time "
+        "whose run was evicted gets new idempotency keys"
     )
 
 

@@ -15,7 +15,6 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 
-from tocsin import _advice
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Condition, Extra, Job, Need, Run, RunState
 from tocsin_node.core.rerun import RerunJob
@@ -476,11 +475,7 @@ class Survey:
             )
             self.notes[warning] = None  # Work may be repeated, so `NOTES_MAX` must not hide this.
         if count := found.dismissed_count:
-            warning = (
-                f"{name} has {_advice.counted(count, 'dismissed time')} that this repair runs "
-                "again; a time whose run was evicted gets new idempotency keys"
-            )
-            self.notes[warning] = None
+            self.notes[advice.for_dismissed_times(name, count)] = None
         if found.left_out and any(counts[kind] for kind in TO_RUN):
             self._note(f"{name} is left out, because you are not its operator")
         if holds.is_holding(self.state, name) and found.lacking:
