@@ -14,7 +14,7 @@ from tocsin_node.leader.stalls.clocks import Clocks
 pytestmark = pytest.mark.slow
 
 KINDS = {
-    "plain": range(0, 400, 4),
+    "plain": range(0, 1_600, 16),
     "twins": range(1, 400, 8),
     "restarts": range(2, 800, 16),
     "shards": range(7, 400, 8),
