@@ -233,3 +233,14 @@ async def test_a_need_does_not_wait_for_a_skipped_time_that_ran_before_the_delet
     await nights.client.backfill("pay/report", at(2), at(3).replace(minute=5), again=True)
     await nights.to("01T03:50")
     assert nights.done == ["a 01T02", "report 01T02"]
+
+
+async def test_a_need_ignores_a_failed_backfill_from_before_a_job_that_was_never_deleted(nights):
+    await nights.to("01T02:30")
+    await nights.job("a", HOURLY)
+    await nights.job("report", "5 4 * * *", needs="pay/a")
+    nights.broken.add("a 01T01")
+    await nights.client.backfill("pay/a", at(1), at(1), again=True)
+    await nights.to("01T04:30")
+    assert await nights.listed() == ["a 01T01: failed"]
+    assert "report 01T04" in nights.done

@@ -218,12 +218,15 @@ def _undone_before_deletion(state: State, job: Job, deleted: tuple[Range, ...]) 
 
     That includes the gaps of earlier deletions. `deleted` already stands for the latest one.
     """
+    # A job that was never deleted has such entries too, from backfills. No need requires those.
+    has_returned = deletions.latest(state, job.name) is not None
     gap_from_ms = min((each.from_ms for each in deleted), default=job.anchor_time_ms + 1)
     return [
         entry
         for entry in undone.entries(state, job.name)
         if entry.kind in _OF_KIND and undone.is_of_series(entry, "")
         if entry.period is not None and entry.period.to_ms <= job.anchor_time_ms
+        if has_returned or not entry.run or entry.uid != job.uid
         if entry.kind is not Kind.GAP or entry.period.to_ms < gap_from_ms
     ]
 
