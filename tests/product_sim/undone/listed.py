@@ -105,9 +105,17 @@ class _Comparison:
         calls = [call for each in self._job.work.values() for call in each.active]
         starts = [call.start for call in calls]
         if calls:
-            starts.append(work.due_since or work.time)  # It has waited behind earlier attempts too.
+            starts.append(self._due_since(work))  # It has waited behind earlier attempts too.
         is_open = not work.is_done or work.is_retried  # The repair of tolerated parts can wait too.
         return is_open and any(self._now - each >= SHORTEST_ALLOWANCE for each in starts)
+
+    def _due_since(self, work):
+        """The follower of a triggered run has no time, and is due no earlier than that run."""
+        if since := work.due_since or work.time:
+            return since
+        upstream = self._model.jobs[self._job.spec.after]
+        cause = work.run.partition("/after-")[2].partition(".")[0]
+        return upstream.of_run(f"{upstream.spec.name}/{cause}").due_since or self._now
 
     def _age(self, call):
         return self._now - max(call.start, self._model.clocks_since)
