@@ -192,6 +192,11 @@ class Shard(mixed_history.Shard):
             self.store_zone(zones.zone_of(schedule))
         if (versions := state.current_calendars(spec)) is None:
             return None
+        is_whole = all(
+            key in state.calendar_versions for key in zip(spec.exclusions, versions, strict=True)
+        )
+        if state.transfers.is_installing and not is_whole:
+            return None  # Its calendar is still arriving, so this shard does not serve it yet.
         schedules = tuple(zones.with_rules(state, each.as_written()) for each in spec.schedules)
         spec = replace(spec, schedules=schedules, calendars=versions)
         calendars = state.calendars_of(spec)
