@@ -173,3 +173,17 @@ async def test_dismissing_a_host_that_a_later_run_covers_leaves_the_others_undon
     await fleet.cluster.advance(5)
     assert 2 not in fleet.reports
     assert (2, "cancelled", "web2") in await fleet.hosts_listed()
+
+
+async def test_dismissing_a_covering_host_ends_the_runs_that_it_covers(fleet):
+    fleet.hanging = {(1, "web1"), (3, "web1")}
+    await fleet.start(finish_within="30m")
+    await fleet.until(3)
+    fleet.tocsin(f"job dismiss {JOB} --run {JOB}/20270101T010000Z --part web1")
+    await fleet.until(3, 50)
+    output = fleet.tocsin(f"job dismiss {JOB} --run {JOB}/20270101T030000Z --part web1")
+    assert "nothing to dismiss" not in output
+    await fleet.cluster.advance("1m")
+    assert await fleet.hosts_listed() == [(2, "cancelled", "web1")]
+    await fleet.repair()
+    fleet.assert_ran_once([1, 2, 3], but=[(1, "web1"), (3, "web1")])
