@@ -61,6 +61,8 @@ def _unlisted_repair(
     """For a failure or missing time that is from before the upgrade, or was dismissed."""
     periods = [period for group in blocking if (period := _period(group.stall))]
     if periods and job.schedules:
+        if any(undone_buttons.needs_plan(group.stall.fix) for group in blocking):
+            return None
         first = min(each for each, _, _ in periods)
         last = max(each for _, each, _ in periods)
         kind = "failed" if any(has_failed for _, _, has_failed in periods) else "missing"

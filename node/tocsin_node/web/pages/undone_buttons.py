@@ -65,11 +65,16 @@ def repair_period(label: str, job: str, first: str, last: str) -> Button:
     return Button(label, "JobService/RepairJob", body, question)
 
 
+def needs_plan(fix: str) -> bool:
+    """Whether advice is to read a repair's plan first. `repair_period` would show none."""
+    return fix.endswith(" --dry-run")
+
+
 def _repair(row: UndoneWork) -> Button | None:
     if row.running and row.kind != Kind.STUCK:
         return None
     if row.before_upgrade and row.HasField("from_time"):
-        return repair_period("Repair", row.job, *_period(row))
+        return None if needs_plan(row.fix) else repair_period("Repair", row.job, *_period(row))
     if row.before_upgrade:
         return retry("Retry", row.run) if row.run else None
     if row.kind == Kind.GAP:

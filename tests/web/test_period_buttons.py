@@ -1,0 +1,28 @@
+"""A button repairs a period without a plan, so there is none where the advice is a dry run."""
+
+import pytest
+
+from tocsin.v1 import job_pb2
+from tocsin_node.web.pages import failed, undone_buttons
+
+COMMAND = "tocsin job repair pay/a --from 2027-01-01T01:00:00Z --to 2027-01-01T01:00:00Z"
+TIME = {"seconds": 1_798_765_200}
+ADVICE = pytest.mark.parametrize(
+    ("fix", "has_button"), [(COMMAND, True), (f"check its plan first: {COMMAND} --dry-run", False)]
+)
+
+
+@ADVICE
+def test_a_row_from_before_the_upgrade(fix, has_button):
+    row = job_pb2.UndoneWork(
+        job="pay/a", kind="failed", before_upgrade=True, from_time=TIME, to_time=TIME, fix=fix
+    )
+    assert (undone_buttons.of_row(row).repair is not None) == has_button
+
+
+@ADVICE
+def test_a_job_whose_unlisted_time_blocks_another(fix, has_button):
+    stall = job_pb2.Stall(repair_from_time=TIME, repair_to_time=TIME, fix=fix)
+    job = job_pb2.Job(name="pay/a", schedules=[{}])
+    blocking = [job_pb2.ListStallsResponse.Group(stall=stall)]
+    assert (failed._unlisted_repair(job, None, blocking) is not None) == has_button
