@@ -8,6 +8,7 @@ from tests.support.nights import HOURLY, nights  # noqa: F401
 from tocsin import Worker
 from tocsin.errors import InvalidArgument
 from tocsin.v1 import job_pb2
+from tocsin_node.planning import advice
 
 # ruff: noqa: F811
 
@@ -374,6 +375,19 @@ async def test_the_advice_for_a_period_does_not_run_the_dismissed_work_of_anothe
     await nights.to("01T04:40")
     assert nights.done.count("report 01T02 acme") == 1
     assert "pay/report has 1 dismissed time that this repair runs again" in plan
+
+
+async def test_the_advice_for_a_period_is_a_dry_run_if_too_much_would_be_read(nights, monkeypatch):
+    await nights.job("a", HOURLY)
+    await nights.job("report", HOURLY, needs="pay/a", overlap="allow")
+    nights.broken |= {"report 01T02", "report 01T03"}
+    await nights.client.pause_job("pay/a")
+    await nights.to("01T01:10")
+    await nights.client.resume_job("pay/a", skip=True)
+    await nights.to("01T03:30")
+    assert "--dry-run" not in nights.tocsin("job get pay/report")
+    monkeypatch.setattr(advice, "LINKED_MAX", 3)
+    assert "--dry-run" in nights.tocsin("job get pay/report")
 
 
 async def test_a_row_of_skips_leaves_out_a_time_at_which_the_job_was_latest_only(nights):

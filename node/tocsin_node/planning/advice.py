@@ -27,7 +27,7 @@ from tocsin_node.planning.outdated import Verdict
 from tocsin_node.planning.undone import Row
 
 RIVALS_NAMED = 5
-LINKED_MAX = 200  # jobs of a pipeline that are examined before a period is advised
+LINKED_MAX = 200  # linked jobs and their entries; beyond that, a period's advice is a dry run
 
 _THEN_DISMISS = "do what is still needed by hand, and then dismiss it"
 _REFUSALS = {
@@ -217,9 +217,12 @@ def _for_period(state: State, job: str, first_ms: int, last_ms: int) -> str:
 def _may_change_keys_of_others(state: State, name: str) -> bool:
     """Whether a job that is linked to this one has work that could run only under new keys."""
     queue, seen = [name], {name}
+    entry_count = 0
     for job in filter(None, map(state.job, queue)):
-        if job.name != name and _has_lost_keys(state, job):
-            return True
+        if job.name != name:
+            entry_count += len(undone.all_entries(state, job.name))
+            if len(seen) + entry_count > LINKED_MAX or _has_lost_keys(state, job):
+                return has_list(state)
         needed = (each.job for each in job.template.needs)
         followed = (each.job for each in job.template.after)
         below = state.needed_by.get(job.name, ()), state.dependants.get(job.name, ())
