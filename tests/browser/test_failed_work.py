@@ -5,8 +5,11 @@ from datetime import timedelta
 from playwright.async_api import expect
 
 from tests.support.billing_site import CUSTOMERS, billing  # noqa: F401
+from tests.support.dashboard import dashboard
+from tests.support.nights import HOURLY, Nights
 from tests.web.test_failures import ONCE, site  # noqa: F401
 from tocsin import Cron, Job, Snooze, Worker
+from tocsin_node.service.overview import _scans
 
 # ruff: noqa: F811
 
@@ -123,3 +126,31 @@ async def test_the_run_that_holds_up_a_job_is_named_with_its_fix(site, page, ins
         await expect(page.locator("main")).to_contain_text("tocsin job repair default/sync --run")
         await inspect(f"held-up-{name}")
     await page.goto("about:blank")
+
+
+async def test_a_period_has_no_button_once_its_repair_would_run_dismissed_work(
+    monkeypatch, page, inspect
+):
+    monkeypatch.setattr(_scans, "QUICK_MS", 10**9)  # never answer from an earlier scan
+    async with dashboard(monkeypatch, "2027-01-01T00:30:00Z") as (cluster, url):
+        nights = Nights(cluster)
+        await nights.serve()
+        await nights.job("a", HOURLY)
+        await nights.job("report", HOURLY, needs="pay/a", overlap="allow")
+        nights.broken.add("report 01T02")
+        await nights.client.pause_job("pay/a")
+        await nights.to("01T01:10")
+        await nights.client.resume_job("pay/a", skip=True)
+        await nights.to("01T02:30")
+        button = page.locator('[data-rpc="JobService/RepairJob"]')
+        for job in "a", "report":
+            await page.goto(f"{url}/jobs/pay/{job}")
+            await expect(button).to_have_count(1)
+
+        await nights.client.dismiss("pay/report")
+        for job in "a", "report":
+            await page.goto(f"{url}/jobs/pay/{job}")
+            await expect(page.locator(".notice", has_text="--dry-run")).to_be_visible()
+            await expect(button).to_have_count(0)
+            await inspect(f"plan-first-{job}")
+        await page.goto("about:blank")

@@ -18,7 +18,7 @@ from markupsafe import Markup
 from tocsin._display import ORDINARY, escape, last_line, params_text, render, shorten
 from tocsin._input.sizes import shown_size
 from tocsin._specs.job_words import input_words
-from tocsin_node.web.pages import links
+from tocsin_node.web.pages import links, undone_buttons
 
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 # A message may begin with the name of a job, node or host, so only these words are capitalised.
@@ -159,3 +159,4 @@ TEMPLATES.filters.update(
     job_of=lambda run: run.rpartition("/")[0],
     run_id=lambda run: run.rpartition("/")[2],
 )
+TEMPLATES.tests["plan_first"] = undone_buttons.needs_plan

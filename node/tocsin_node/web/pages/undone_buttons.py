@@ -66,7 +66,7 @@ def repair_period(label: str, job: str, first: str, last: str) -> Button:
 
 
 def needs_plan(fix: str) -> bool:
-    """Whether advice is to read a repair's plan first. `repair_period` would show none."""
+    """Whether advice is to read the plan first. A button's question shows only its totals."""
     return fix.endswith(" --dry-run")
 
 
