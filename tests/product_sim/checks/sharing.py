@@ -65,3 +65,5 @@ class Sharing(Check):
                 other.is_running for other in run.life.unfinished.values()
             )
             assert not (is_stuck and run.definition.parts), f"{run} adds to {waiting} at the limit"
+        if self._full_since:
+            self._note_room()  # A later parent of this entry may use the room.

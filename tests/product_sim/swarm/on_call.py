@@ -18,9 +18,11 @@ from tests.product_sim.model import ms
 from tests.product_sim.swarm.due_work import DueWork, Excuses
 from tests.scheduler_sim.simulation import TICK
 from tocsin.types import Job, Notify
+from tocsin_node.leader.dispatch import paces
 
 QUEUE = "on-call"
 COMMIT_MS = 300
+UNHEARD_FLEET_MS = 10_000  # network.md: a large cluster's new leader waits this long at least
 CLOCKS = "clock", "slow"  # these keys of an incident stand for one job, and for no cause
 
 
@@ -148,6 +150,8 @@ class OnCall:
                 del self._expired_ms[job]  # The wait for the event starts again.
         if terms != last_terms or team not in self._served:
             self._elected_ms = now_ms
+            if max(len(state.links.queue_jobs), len(state.roster.hosts)) > paces.UNPACED_MAX:
+                self._return_ms = max(self._return_ms, UNHEARD_FLEET_MS)
         if is_served:
             self._served[team] = now_ms, terms
             self._stopped.discard(team)

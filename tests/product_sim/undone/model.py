@@ -69,6 +69,7 @@ class Work:
     hidden: Entry | None = None  # of a replaced trigger, while its job has `cancel_running`
     is_due: bool = False  # it has had no call, and nothing has been decided about it
     is_done: bool = False  # it has succeeded, perhaps with tolerated parts
+    was_tolerated: bool = False  # it has had a success with tolerated parts
     is_stuck: bool = False  # the list showed it as stuck when it was last read
     is_retried: bool = False  # the list showed it as being retried when it was last read
     is_superseded: bool = False  # its key was cancelled, or got a newer run
@@ -503,6 +504,7 @@ class Model:
                 other.entry.is_certain = False  # The trigger is older, but has run since.
         is_listed = job.spec.parts == "listed"
         if work.unfinished and work.time and is_listed and not self.is_latest_only(job):
+            work.was_tolerated = True
             self._enter(job, work, "tolerated", quiet=True)
         if not was_done:
             self._release_followers(job, work)
