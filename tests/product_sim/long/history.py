@@ -4,6 +4,7 @@ The log gives the order in which runs were created and ended. The ledger, the st
 records of repairs are never read, because they are what is being tested.
 """
 
+import math
 import pickle
 from collections import defaultdict
 from dataclasses import dataclass, field
@@ -29,6 +30,7 @@ class Time:
     unfinished: list = field(default_factory=list)  # runs
     is_plain: bool = True  # it has had one run, for it alone, which did not fail
     is_covered: bool = False  # a run has had it among other times
+    cover_ms: float = math.inf  # the first time of such a run, where their result is stored
     ran_again: bool = False  # `result` is that of a new run for this time alone
     end_index: int = 0
     input_index: int = 0  # when the run that gave the result was released
@@ -320,6 +322,7 @@ class History:
             time.is_plain &= run.is_first and len(run.times) == 1
         for time in run.times:
             time.is_covered |= len(run.times) > 1
+            time.cover_ms = min(time.cover_ms, run.times[0].ms)
 
     def _end(self, run):
         """history.md: a time has the result of the run that ended last."""

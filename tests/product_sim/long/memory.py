@@ -28,7 +28,7 @@ def is_crowded_out(history, time):
     """history.md: whether later ranges, versions or failures can have filled the job's ledger."""
     life = history.jobs[time.job]
     versions = sum(ms >= time.ms for ms in life.versions.values())
-    later = [each for each in life.times.values() if each.ms >= time.ms]
+    later = [each for each in life.times.values() if each.ms >= min(time.ms, time.cover_ms)]
     unusual = sum(not each.is_plain for each in later)
     if life.is_after:  # Only evenly spaced times with the same result share a series.
         steps = (b - a for a, b in pairwise(sorted(each.ms for each in later)))
