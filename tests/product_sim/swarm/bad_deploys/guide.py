@@ -136,8 +136,14 @@ class Undoing:
         """A latest-only job does not list a cancelled time. Its repair then advises a retry."""
         is_latest_only = self._client.get_job(JOB).effective_latest_only
         run = self._cancelled[name][0]
-        if is_latest_only and all(map(self._is_good, _labels(run))) and name in self._kept():
+        if not (is_latest_only and all(map(self._is_good, _labels(run)))):
+            return
+        if name in self._kept():
             self._run(f"run retry {name} --current", codes=(0, 4))
+        elif run.nominal_time and not (run.upstream or run.attempts or run.children):
+            times = _labels(run)  # The guide's last table covers an evicted run.
+            period = f"--from {min(times):%FT%TZ} --to {max(times):%FT%TZ}"
+            self._run(f"job repair {JOB} {period} {UNATTENDED}", INCOMPLETE)
 
     def _repair(self):
         # A run from before the upgrade does not show which end of its upstream run started it.
