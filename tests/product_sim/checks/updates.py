@@ -24,7 +24,7 @@ class Updates(Check):
         assert run.shown.template.description == run.definition.description, f"{run} is outdated"
         assert _kept(run.shown) == _kept(before), f"an update changed more of {run}"
         expected = str(before.state), before.ready_time_ms
-        if run.releases >= 4 and str(before.state) != "PENDING":
+        if run.releases >= 4 and before.stage.releases.backs_off:
             # handlers.md, "Released runs": the first update ends its backoff.
             expected = "PENDING", self.history.time_ms
         assert (run.state, run.shown.ready_time_ms) == expected, f"{run} is ready at a wrong time"
