@@ -29,7 +29,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from tocsin import ApiError, AsyncClient
+from tocsin import ApiError, AsyncClient, Unavailable
 from tocsin_node.runtime.loop_monitor import StallCause
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.security.provision import secure_in_place
@@ -249,7 +249,10 @@ class Cluster:
 
         async def is_written() -> bool:
             waited_s = time.time() - began_s
-            found = [await archive_of(*each) for each in itertools.product(nodes, shards)]
+            try:
+                found = [await archive_of(*each) for each in itertools.product(nodes, shards)]
+            except Unavailable:  # The others can elect a leader while one node is still starting.
+                return False
             return all(each is None or each.lag.total_seconds() <= waited_s for each in found)
 
         await until("the archives are written", is_written, patience_s=patience_s, every_s=0.3)
