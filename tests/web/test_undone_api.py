@@ -45,7 +45,8 @@ class Team:
         return self
 
     async def _work(self, ctx: Context):
-        work = ctx.job.partition("/")[2], ctx.nominal_time and ctx.nominal_time.day, ctx.part or ""
+        day = ctx.nominal_time and self.site.days.get(ctx.nominal_time, ctx.nominal_time.day)
+        work = ctx.job.partition("/")[2], day, ctx.part or ""
         self.calls.append(work)
         self.keys[work].add(ctx.idempotency_key)
         if work in self.failing:
@@ -55,8 +56,28 @@ class Team:
     async def job(self, name, **keys):
         keys = {"handler": "work", "queue": self.name, "latest_only": False} | keys
         await self.client.apply_job(f"{self.name}/{name}", **keys)
-        if "cron" in keys:
-            await self.client.backfill(f"{self.name}/{name}", FIRST, LAST, again=True)
+        if "start" in keys:
+            await self.client.backfill(
+                f"{self.name}/{name}", keys["start"], keys["end"], again=True
+            )
+
+    async def job_that_fires(self, name, **keys):
+        """Returns the schedule of its two times, which count as days 1 and 2. Pause the queue.
+
+        A need requires these times. It would not require a backfill from before the job existed.
+        """
+        schedule = {"cron": "* * * * * *", "overlap": "allow"}
+        await self.job(name, **schedule, misfire="all", max_runs=2, **keys)
+
+        async def has_fired():
+            runs = self.client.list_runs(f"{self.name}/{name}")
+            times = sorted({run.nominal_time async for run in runs})
+            self.site.days = {time: day for day, time in enumerate(times, 1)}
+            return len(times) == 2
+
+        await until_awaited(has_fired, every_s=0.05)
+        first, last = self.site.days
+        return schedule | {"start": first, "end": last}
 
     async def post(self, method, status=200, token=None, **body):
         path = f"/v1/JobService/{method}"
@@ -87,6 +108,7 @@ class Team:
 @pytest.fixture
 async def site(tmp_path):
     async with web_cluster(tmp_path, secured=True) as site, contextlib.AsyncExitStack() as stack:
+        site.days = {}
         site.team = lambda name, *roles: Team(site, name).start(stack, *roles)
         yield site
 
@@ -163,8 +185,8 @@ async def test_another_teams_follower_runs_once_after_either_verb(site, link, ve
     red, blue = await site.team("red"), await site.team("blue", "viewer:red")
     red.failing = {("bill", 1, "globex")}
     await site.client.pause_queue("red")
-    await red.job("bill", **NIGHTS, **LISTED)
-    await blue.job("report", **{link: ["red/bill"]}, **NIGHTS if link == "needs" else {})
+    schedule = await red.job_that_fires("bill", **LISTED)
+    await blue.job("report", **{link: ["red/bill"]}, **schedule if link == "needs" else {})
     await site.client.resume_queue("red")
     await blue.until_done(("report", 2, ""))
     await red.until_listed(1)
@@ -184,9 +206,11 @@ async def test_another_teams_follower_runs_once_after_either_verb(site, link, ve
 async def test_a_follower_that_gave_up_is_repaired_only_by_its_own_team(site):
     red, blue = await site.team("red"), await site.team("blue", "viewer:red")
     red.failing = {("bill", 2, "")}
-    await red.job("bill", **NIGHTS)
+    await site.client.pause_queue("red")
+    schedule = await red.job_that_fires("bill")
+    await site.client.resume_queue("red")
     await red.until_listed(1)
-    await blue.job("report", **NIGHTS, needs=["red/bill"], needs_timeout="1s")
+    await blue.job("report", **schedule, needs=["red/bill"], needs_timeout="1s")
     (row,) = await blue.until_listed(1)
     assert row["job"] == "blue/report"
     red.failing.clear()
