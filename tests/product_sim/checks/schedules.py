@@ -77,7 +77,9 @@ class Schedules(Check):
         is_beyond_limit = job.misfire_policy == "ALL" and len(newer) >= job.catchup_limit
         if is_beyond_limit and self._is_late(job, time_ms):
             return True
-        others = (run for run in life.unfinished.values() if run.shown.due_time_ms <= now_ms)
+        # An edit decides a time before its jitter ends, and that of the last time may not have.
+        unfinished = life.unfinished.values()
+        others = (run for run in unfinished if run.shown.due_time_ms <= now_ms or run.times)
         return job.overlap_policy == "SKIP" and not job.each_host and any(others)
 
     def _is_late(self, job, time_ms):
