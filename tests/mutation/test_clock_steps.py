@@ -7,20 +7,25 @@ from tests.mutation.test_swarm import _by
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core.rules.recovery import provisional
 
+
+def _restarts(seed):
+    return seed % 16 == 2
+
+
 MUTATIONS = (
     Mutation(
         "the step moves delays, but no snooze or backoff",
         provisional._moved_ready_ms,
         "step.covers(from_ms)",
         "False",
-        noticed_by=_by("NoEarlyEnd"),
+        noticed_by=_by("NoEarlyEnd", _restarts),
     ),
     Mutation(
         "the step moves no wait",
         provisional.end,
         "_move_durations(state, step)",
         "pass",
-        noticed_by=_by("NoEarlyEnd"),
+        noticed_by=_by("NoEarlyEnd", _restarts),
     ),
 )
 

@@ -3,11 +3,23 @@
 import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught
-from tests.mutation.test_swarm import _by
+from tests.mutation.test_swarm import _by, _is_plain
+from tests.product_sim.swarm import connections
+from tests.product_sim.swarm.seeds import VARIATIONS, Swarm
 from tests.scheduler_sim.simulation import Violation
 from tests.scheduler_sim.test_standbys import revoke_before_a_failover
 from tocsin.worker._connection import Connection
 from tocsin_node.service.workers._parked import ParkedStream
+
+
+def _stalls(seed):
+    kind = connections.in_some_seeds(Swarm, seed, is_paced=seed % 5 == 4)
+    return _is_plain(seed) and kind is not Swarm
+
+
+def _has_twin_with_standbys(seed):
+    return seed % 8 == 1 and VARIATIONS[seed // 8 % len(VARIATIONS)] is connections.WithStandbys
+
 
 STALLS = tuple(
     Mutation(
@@ -15,9 +27,9 @@ STALLS = tuple(
         Connection.failed,
         "self._review_links(failure)",
         "pass",
-        noticed_by=_by(check),
+        noticed_by=_by(check, among),
     )
-    for check in ("LeasesAreKept", "Twins")
+    for check, among in (("LeasesAreKept", _stalls), ("Twins", _has_twin_with_standbys))
 )
 MUTATIONS = (
     *STALLS,

@@ -15,14 +15,14 @@ MUTATIONS = (
         JobClocks.expiries,
         "self.stopped()",
         "None",
-        noticed_by=_by("OnCall"),
+        noticed_by=_by("OnCall", lambda seed: seed % 16 == 3),
     ),
     Mutation(
         "no run counts as slow",
         JobClocks.expiries,
         "self.slow()",
         "()",
-        noticed_by=_by("OnCall"),
+        noticed_by=_by("OnCall", lambda seed: seed % 16 == 3),
     ),
     Mutation(
         "the time to report a stop is learned from the slowest run",

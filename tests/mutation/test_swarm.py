@@ -13,10 +13,17 @@ from tocsin_node.leader.dispatch.placement import Placement
 CPU_SECONDS_MAX = 600
 
 
-def _by(check):
+def _is_plain(seed):
+    """Whether a seed has no twin, no shards and no simulation of its own. Those are quickest."""
+    return seed % 4 == 0 and seed % 16 != 8
+
+
+def _by(check, among=_is_plain):
+    """Plays the kind of seed that has the feature, until that check fails."""
+
     def search(first=0):
         began = time.process_time()
-        for seed in itertools.count(first):
+        for seed in filter(among, itertools.count(first)):
             try:
                 play(seed)
             except Violation as violation:

@@ -3,7 +3,8 @@
 import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught
-from tests.mutation.test_swarm import _by
+from tests.mutation.test_swarm import _by, _is_plain
+from tests.product_sim.swarm import undoing
 from tests.product_sim.swarm.bad_deploys import twins
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.admission import params
@@ -12,6 +13,10 @@ from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.planning import outdated
 
 TWINS_MAX = 400
+
+
+def _undoes_a_deploy(seed):
+    return _is_plain(seed) and bool(undoing.in_some_seeds(seed))
 
 
 def _by_twins(check, *fields):
@@ -37,21 +42,21 @@ MUTATIONS = (
         reconciling.is_affected,
         "if checks.ended(run) or",
         "if checks.ended(run) or run.state is RunState.RETRY_WAIT or",
-        noticed_by=_by("Undone"),
+        noticed_by=_by("Undone", _undoes_a_deploy),
     ),
     Mutation(
         "what cannot be updated is not held",
         reconciling._hold,
         "    pause = holds.pause_of(state, job.name)\n",
         "    return Applied()\n",
-        noticed_by=_by("Undone"),
+        noticed_by=_by("Undone", _undoes_a_deploy),
     ),
     Mutation(
         "the timers of a removed job are cancelled",
         reconciling.obstacle,
         "if run.origin.is_deferred or",
         "if",
-        noticed_by=_by("Cancellations"),
+        noticed_by=_by("Cancellations", _undoes_a_deploy),
     ),
     Mutation(
         "a run stores its defaults as if its trigger had given them",
