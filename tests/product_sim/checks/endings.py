@@ -41,6 +41,11 @@ class Successes(Check):
         super().__init__(sim)
         self._targets = {}  # the parts or hosts of each parent
         self._succeeded = set()  # runs, each with a part or host
+        self._repaired = set()
+
+    def retried(self, run, before, previous_definition):
+        if self.history.repairs or self.history.asked(run.name, "repair_undone"):
+            self._repaired.add(run)
 
     def assigned(self, run):
         job = run.definition
@@ -63,8 +68,8 @@ class Successes(Check):
         targets = self._targets[run]
         if run.definition.each_host:
             done = hosts_done(run)
-            # A repair gives a run its job's current queue, whose roster may lack a host.
-            targets = [host for host in targets if host in site.hosts_of(run.definition.queue)]
+            if run in self._repaired:  # Its job's current queue may lack a host.
+                targets = [host for host in targets if host in site.hosts_of(run.definition.queue)]
         else:
             done = {
                 call.context.part for each in run.children for call in each.calls if call.result
