@@ -43,7 +43,7 @@ async def test_a_diamond_is_drawn_repaired_and_backfilled(served, page, inspect,
 
     await page.goto(f"{url}/jobs/data/report")
     await expect(main).to_contain_text("Only the last time, window 1d earlier, ignores skipped")
-    await expect(main.locator("#content .notice")).to_have_count(1)
+    await expect(main.locator("#content .notice:not(#single-host)")).to_have_count(1)
     await click("Graph", "link")
     states = ["Failed, 23 of 24 done", "Succeeded", "Failed", "Blocked", "Blocked", "Blocked"]
     await expect(boxes).to_have_text(states)
