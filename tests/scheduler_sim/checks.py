@@ -418,7 +418,7 @@ class NothingIsLeftOver(Check):
         parts = [("the leader", dispatcher, self._LEADER)]
         for worker in self.sim.workers:
             session = worker.session and dispatcher.sessions.get(worker.instance_id)
-            if not session or session.free() <= 0:
+            if not session or (session.free() <= 0 and not self._offers_elsewhere(worker)):
                 return [f"{worker.id} cannot be given work"]
             parts.append((worker.id, worker.session.home, self._WORKER))
             parts.append((f"the session of {worker.id}", session, self._SESSION))
@@ -428,6 +428,15 @@ class NothingIsLeftOver(Check):
             for field in fields
             if attrgetter(field)(part)
         ]
+
+    @staticmethod
+    def _offers_elsewhere(worker):
+        """After its handlers were blocked, a worker may offer fewer slots than it has shards."""
+        sharing, cap = worker.session.sharing, worker.session.start_window.cap
+        if sharing is None or not cap or cap >= len(sharing.shares):
+            return False
+        shares = sharing.shares.values()
+        return sum(each.credit for each in shares) == cap and not any(each.late for each in shares)
 
 
 CHECKS = (

@@ -1,5 +1,6 @@
 """A new leader calls the workers that stand by on it. `make chaos STAGE=standbys` plays more."""
 
+import asyncio
 from unittest import mock
 
 import pytest
@@ -100,6 +101,25 @@ def test_a_failover_opens_no_stream_for_a_session(fault, kind):
         assert {each.id for each in served.values()} <= working_on_standbys(sim.cluster.leader)
 
     run(script, kind)
+
+
+def test_a_shard_without_credit_gets_the_only_slot_of_a_worker_that_was_blocked():
+    async def block(sim, worker, context):
+        worker.handler_loop.freeze_for(sim.lasting(3))
+        await asyncio.sleep(0)
+
+    def script(sim):
+        worker = sim.probes[LONE]
+        worker.session.sharing._seed = 0  # A single slot goes to the shard that joined first.
+        with mock.patch.object(sim, "behaviour_for", return_value=block):
+            sim.call(sim.client.trigger("default/lone"))
+            sim.run_for(10)
+        assert sim.cluster.leader.group.dispatcher.sessions.get(worker.instance_id).free() == 0
+
+        name = sim.call(sim.client.trigger("default/lone")).name
+        assert sim.run_until(lambda: sim.history.starts[-1].context.run == name, 0.5)
+
+    run(script, SHARDED)
 
 
 def test_dead_standbys_get_no_run_and_are_then_absent(monkeypatch):
