@@ -36,6 +36,7 @@ from tests.support.access import User
 from tests.support.api import DEADLINE_S, ServerCluster, config, refusal, running, until
 from tocsin.v1 import calendar_pb2, cluster_pb2, fence_pb2, job_pb2, queue_pb2, worker_pb2
 from tocsin_node.core import command as commands
+from tocsin_node.leader import pauses_and_deadlines, watchdog
 from tocsin_node.service import status
 from tocsin_node.service.context import MESSAGE_BYTES_MAX
 
@@ -62,8 +63,10 @@ OWN = (
     commands.SendWithheld,
     commands.SwitchTimeouts,
     commands.BeginTzdata, commands.ReleaseRuns, commands.FailUnmet, commands.RerunTimes,
-    commands.RepairTimes, commands.ReportIncident,
+    commands.RepairTimes, commands.ReportIncident, commands.AdvanceParent, commands.HostsAbsent,
 )  # fmt: skip
+# These loops log what becomes of earlier requests' runs, during whichever call is in progress.
+OWN_LOGGERS = (watchdog.log.name, pauses_and_deadlines.log.name)
 
 
 @dataclass
@@ -71,6 +74,7 @@ class Watched(logging.Handler):
     """The lines that a node writes, and the commands that it proposes."""
 
     lines: list[str] = field(default_factory=list)
+    own_lines: list[str] = field(default_factory=list)
     written: list[object] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -79,10 +83,12 @@ class Watched(logging.Handler):
     __hash__ = logging.Handler.__hash__
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.lines.append(record.getMessage())
+        lines = self.own_lines if record.name in OWN_LOGGERS else self.lines
+        lines.append(record.getMessage())
 
     def clear(self) -> None:
         self.lines.clear()
+        self.own_lines.clear()
         self.written.clear()
 
 
@@ -218,7 +224,7 @@ class Trial:
         lines = self.seen.lines
         if len(lines) > most:
             self._blame(method, sent, f"{len(lines)} lines: {lines}")
-        for line in lines:
+        for line in lines + self.seen.own_lines:
             if any(map(is_control, line)):
                 self._blame(method, sent, f"a line holds control characters: {line!r}")
 
@@ -345,7 +351,7 @@ async def test_a_request_that_is_no_message_is_refused_as_invalid(trial: Trial) 
         refused = await refusal(call)
         assert refused.code is grpc.StatusCode.INVALID_ARGUMENT
         assert refused.reason == "FIELD_INVALID"
-    assert trial.seen.lines == []
+    assert trial.seen.lines + trial.seen.own_lines == []
 
 
 @pytest.mark.parametrize("field", ["worker_id", "instance_id", "queues", "handlers", "sdk"])
@@ -359,7 +365,7 @@ async def test_a_worker_writes_no_lines_of_its_own_into_the_log(trial: Trial, fi
     refused = await refusal(anext(aiter(session(iter([frame.SerializeToString()])))))
     assert refused.reason == "FIELD_INVALID"
     assert refused.message.isprintable()
-    assert trial.seen.lines == []
+    assert trial.seen.lines + trial.seen.own_lines == []
 
 
 @pytest.mark.parametrize(
