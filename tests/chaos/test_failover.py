@@ -12,11 +12,12 @@ import time
 
 import pytest
 
-from bench import _shards, failover
+from bench import _cluster, _shards, failover
 from bench.fleet.company import PACED_RELEASE, running, source_of, until
 from bench.fleet.haproxy import start_haproxy
 from bench.fleet.trial import Trial
 from tests.support.released import V0_6
+from tocsin.worker._standbys import DIALS_PER_VOTER, STICKY_ROUNDS
 from tocsin_node.runtime.ports import free_ports
 
 TEAMS = int(os.environ.get("TOCSIN_TEAMS", "600"))
@@ -179,11 +180,28 @@ async def test_haproxy_in_front_of_a_new_cluster(setup):
     assert max(waits_s) < COVERED_WAIT_S_MAX
 
 
+async def until_the_search_has_ended(trial):
+    """The workers first dial in bursts, all to one node, which may then limit its connections.
+
+    Its alarm, or a dial that it turns away, would rightly change a command's exit code.
+    """
+    session, single_dials = 2, 2
+    bursts = STICKY_ROUNDS * DIALS_PER_VOTER * len(trial.company.scratch.node_ids)
+    channels = TEAMS * (session + bursts + single_dials)
+    await until("the workers dial singly", lambda: trial.counts()["channels"] >= channels, 600)
+
+    async def is_calm():
+        return (await trial.company.command("cluster", "status")).returncode == 0
+
+    await _cluster.until("the node accepts every connection", is_calm, patience_s=120)
+
+
 async def test_status_and_doctor_report_a_sticky_haproxy():
     async with running(TEAMS, settings=PROXY_STANDBYS) as company:
         address = start_plain_haproxy(company, "balance source")
         async with no_attempt_lost(company, {"endpoints": [address]}) as trial:
             await trial.settle(stands_by=False)
+            await until_the_search_has_ended(trial)
             status = await company.command("cluster", "status")
             doctor = await company.command("doctor")
     for result in status, doctor:
