@@ -77,8 +77,8 @@ def put_run(state: State, run: Run) -> None:
 
 
 def put_rescheduled(state: State, run: Run) -> None:
-    """Stores an unassigned run whose due time has changed."""
-    if state.runs[run.name].state is not RunState.PENDING:  # It backs off, so it is not deferred.
+    """Stores an unfinished run whose due time or `is_deferred` may have changed."""
+    if state.runs[run.name].state is not RunState.PENDING:  # Only those are indexed as timers.
         put_run(state, run)
         return
     own, before = state.index_for(run), state.runs[run.name].origin
