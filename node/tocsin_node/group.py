@@ -27,6 +27,7 @@ from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.parents import Parents
+from tocsin_node.leader.passed_parents import PassedParents
 from tocsin_node.leader.paused_restore import safe_mode_ended
 from tocsin_node.leader.pauses_and_deadlines import PauseAndDeadlineLoop
 from tocsin_node.leader.resumer import Resumer
@@ -108,6 +109,7 @@ class RaftGroup:
             JobCleaner(self.replica),
             WithheldRuns(self.replica),
             HeldRetries(self.replica),
+            PassedParents(self.replica),
             self.needs,
         )
         own_work = (

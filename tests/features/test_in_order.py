@@ -285,3 +285,30 @@ async def test_a_declared_function_takes_its_key_from_an_argument(bank):
         await post.trigger_async(account, cents)
     await bank.c.advance(20 * MINUTE)
     assert calls == [("globex", 70), ("acme", 500), ("acme", 200)]
+
+
+async def test_a_retry_that_passed_a_held_parent_and_lost_its_turn_stops_nothing(bank):
+    parts, worker = [], Worker()
+
+    @worker.handler
+    async def split(context):
+        assert context.attempt > 1
+        parts.append(context.part)
+
+    await bank.c.serve(worker)
+    await bank.start()
+    await bank.client.apply_job(JOB, handler="split", parts=2, overlap="skip", retry_initial="1m")
+    await bank.client.trigger(JOB)
+    await bank.c.advance(5)
+    await bank.client.pause_job(JOB, hold=True)
+    await bank.define()
+    bank.errors = {("a", 1): [Permanent("no")], ("a", 2): [RuntimeError("not yet")]}
+    failed, _ = await bank.send("a", 1, 2)
+    await bank.c.advance(5)
+    assert bank.numbers("a") == [1, 2]
+
+    await bank.client.resume_job(JOB)
+    await bank.client.retry_runs([failed.name])
+    await bank.c.advance("10m")
+    assert len(parts) == 2
+    assert bank.numbers("a") == [1, 2, 1, 2]

@@ -81,7 +81,7 @@ class Shard(mixed_history.Shard):
             for command in splitting.cancellations(self.state, commands, self.now_ms):
                 self._append([command])
             parts = list(splitting.split(self.state, commands))
-        *_, result = map(self._append, parts)
+        *_, result = [self._append(part) for part in parts]
         if not isinstance(result, Applied):
             return None
         return True if result.value is None else result.value

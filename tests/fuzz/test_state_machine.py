@@ -59,3 +59,11 @@ def test_a_printed_history_replays_exactly(capsys):
 def test_a_failing_history_shrinks_to_the_steps_that_matter():
     found = history.History.parse("1,define:1,tick:2,unknown:3,work:4,tick:5")
     assert str(shrink(found, "KeyError in shrink > play > take")) == "1,unknown:3"
+
+
+def test_a_released_run_that_a_delayed_trigger_relies_on_can_start_after_the_pause():
+    Search(0).play_swarm(1909)
+
+
+def test_a_passed_parent_and_two_runs_of_one_line_do_not_wait_for_each_other():
+    Search(0).play_swarm(5288)

@@ -223,6 +223,13 @@ def update_runs(s):
     if s.chance(0.3) and (edited := s.some_job()):
         s.apply(*(replace(_trigger(s, edited), payload=each) for each in PAYLOADS[1:]))
         params = tuple(m.Param(name, default="1") for name in s.some("ab", 2))
+        # Admission refuses an edit that removes the parameter of a concurrency key.
+        key, names = edited.spec.concurrency_key, {param.name for param in params}
+        params += tuple(
+            param
+            for param in edited.spec.params
+            if key.endswith(f"param.{param.name}}}}}") and param.name not in names
+        )
         s.apply(s.definition(s.key(), edited.name, replace(edited.spec, params=params)))
     old = (run.job for run in s.state.runs.values() if run.version != s.state.jobs[run.job].version)
     for job in s.some(old, 1) if s.state.schema >= c.UpdateRuns.schema else ():

@@ -233,7 +233,7 @@ class AdvanceParent(Command, frozen=True, tag=105):
 
 
 class SetAside(Command, frozen=True, tag=179):
-    """Makes a held or withheld retry PENDING, so that newer runs need not pass it."""
+    """Makes a retry that cannot continue PENDING, so that other runs need not pass it."""
 
     schema: ClassVar[int] = 10
 

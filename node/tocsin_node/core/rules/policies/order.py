@@ -8,9 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tocsin_node.core.model import Overlap, Run
+from tocsin_node.core.command import SetAside
+from tocsin_node.core.model import Overlap, Run, RunState, changed
+from tocsin_node.core.result import Applied
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.counters import key_of
+from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
 
@@ -42,6 +46,27 @@ def waits_for(state: State, run: Run) -> str | None:
 
 def is_behind(state: State, run: Run) -> bool:
     return waits_for(state, run) is not None
+
+
+def has_lost_its_turn(state: State, run: Run) -> bool:
+    """Whether a retry that is ahead of a passed parent now waits for an earlier run of its key.
+
+    That run may wait for the parent, whose children wait for this one until it is set aside.
+    """
+    if run.state is not RunState.RETRY_WAIT or not is_behind(state, run):
+        return False
+    active, started = state.run_indexes[run.job].active, state.families.started
+    fewer, more = (started, active) if len(started) < len(active) else (active, started)
+    return any(holds.is_passed(state.runs[name]) for name in fewer if name in more)
+
+
+def set_aside(state: State, command: SetAside) -> Applied:
+    """Like `holds.set_aside`, but also for a retry that has lost its turn."""
+    run = state.runs.get(command.run)
+    if run is None or not has_lost_its_turn(state, run):
+        return holds.set_aside(state, command)
+    put_run(state, changed(run, state=RunState.PENDING, revision=state.index))
+    return Applied()
 
 
 def divides_line(state: State, old: Run, new: Run) -> bool:
