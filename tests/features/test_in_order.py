@@ -287,7 +287,10 @@ async def test_a_declared_function_takes_its_key_from_an_argument(bank):
     assert calls == [("globex", 70), ("acme", 500), ("acme", 200)]
 
 
-async def test_a_retry_that_passed_a_held_parent_and_lost_its_turn_stops_nothing(bank):
+@pytest.mark.parametrize("has_failover", [False, True])
+async def test_a_retry_that_passed_a_held_parent_and_lost_its_turn_stops_nothing(
+    bank, has_failover
+):
     parts, worker = [], Worker()
 
     @worker.handler
@@ -309,6 +312,8 @@ async def test_a_retry_that_passed_a_held_parent_and_lost_its_turn_stops_nothing
 
     await bank.client.resume_job(JOB)
     await bank.client.retry_runs([failed.name])
+    if has_failover:
+        await bank.c.kill_leader()
     await bank.c.advance("10m")
     assert len(parts) == 2
     assert bank.numbers("a") == [1, 2, 1, 2]
