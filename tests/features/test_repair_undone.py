@@ -81,6 +81,18 @@ async def test_a_stuck_attempt_is_stopped_and_retried_with_its_checkpoint(billin
     assert await billing.listed() == []
 
 
+async def test_a_part_that_is_slow_to_stop_does_not_delay_the_next_report(billing):
+    await billing.start_and_hang("globex", lease="20m")
+    billing.heal()
+    billing.stop_s = 15 * 60
+    await billing.repair()
+    await billing.until(2, 55)
+    billing.assert_charged_once([1, 2])
+    await billing.client.apply_job(BILL, handler="other", queue="unserved", cron="0 * * * *")
+    await billing.until(3, 32)
+    assert await billing.listed() == [("stuck", run_of(3), ())]
+
+
 async def test_a_restarted_run_stays_listed_and_a_second_paste_does_not_stop_it(billing):
     await billing.start_and_hang("initech")
     await billing.repair(f"{BILL} --run {run_of(2)}")

@@ -16,18 +16,23 @@ STOPPING = "a repair is stopping this attempt, and then retries the run"
 
 
 def begin(state: State, run: Run) -> None:
-    if run.origin.child is not None and (parent := children.awaiting(state, run)) is not None:
-        # The parent counts from now too, so that the hang does not lengthen its job's allowance.
-        put_quietly(state, changed(parent, due_since_ms=state.time_ms))
     if run.lease is None:
         retry(state, run)
     else:
+        _restart_parent_clocks(state, run)
         put_run(state, changed(run, is_restarting=True, reason=STOPPING, revision=state.index))
 
 
 def retry(state: State, run: Run) -> None:
     """Gives a waiting run all its attempts, and its job's current definition if that fits."""
+    _restart_parent_clocks(state, run)
     if state.job(run.job) is None or params.cannot_change_definition(state, run):
         requeueing.requeue(state, run, current_definition=False)
     else:
         requeueing.restart(state, run)
+
+
+def _restart_parent_clocks(state: State, run: Run) -> None:
+    """Keeps a part's hang, and the wait for its attempt to stop, out of the job's allowance."""
+    if run.origin.child is not None and (parent := children.awaiting(state, run)) is not None:
+        put_quietly(state, changed(parent, due_since_ms=state.time_ms))
