@@ -1,5 +1,6 @@
 """What the manual lets the cluster forget, or call out of date."""
 
+import math
 from itertools import pairwise
 
 from tests.product_sim.long.schedules import DAY_MS
@@ -31,14 +32,21 @@ def is_crowded_out(history, time):
     later = [each for each in life.times.values() if each.ms >= min(time.ms, time.cover_ms)]
     unusual = sum(not each.is_plain for each in later)
     if life.is_after:  # Only evenly spaced times with the same result share a series.
-        steps = (b - a for a, b in pairwise(sorted(each.ms for each in later)))
-        return sum(a != b for a, b in pairwise(steps)) + 2 * unusual >= retention.RESULTS_MAX
+        pairs = list(pairwise(sorted(later, key=lambda each: each.ms)))
+        uneven = sum(a != b for a, b in pairwise(b.ms - a.ms for a, b in pairs))
+        # A time that ends before the previous one begins a series, until that one has ended too.
+        early = sum(a.is_plain and b.is_plain and _ended_before(b, a) for a, b in pairs)
+        return uneven + early + 2 * unusual >= retention.RESULTS_MAX
     return (
         versions > ledger.SPANS_MAX
         or unusual > retention.RESULTS_MAX
         or versions + 2 * unusual >= ledger.RANGES_MAX
         or sum(_may_have_been_marked(history, each) for each in later) > retention.OUT_OF_DATE_MAX
     )
+
+
+def _ended_before(time, other):
+    return 0 < time.end_index < (other.end_index or math.inf)
 
 
 def _may_have_been_marked(history, time):

@@ -30,6 +30,7 @@ PUBLIC_NAMES = {
     "names": "parts",
 }
 FAILED_ONCE = 40099, 50076, 50091, 50118, 70079, 80405, 82190, 1798972673183, 1798978389070
+FAILED_ONCE += 1006304, 1006350
 
 
 @pytest.mark.parametrize("seed", [*range(160), *FAILED_ONCE])
