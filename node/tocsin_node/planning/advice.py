@@ -12,9 +12,15 @@ from itertools import chain
 
 from tocsin import _advice
 from tocsin_node.core import schemas
-from tocsin_node.core.model import Cause, Disposal, Job, Run, utc_name
+from tocsin_node.core.model import Cause, Disposal, Job, Overlap, Run, utc_name
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules.by_request import cancel_retry, finishing, recreating, relisting
+from tocsin_node.core.rules.by_request import (
+    cancel_retry,
+    finishing,
+    recreating,
+    relisting,
+    updating,
+)
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import undone
@@ -143,6 +149,22 @@ def for_waiting(job: str) -> str:
         "it will still run, so do not do its work by hand; to see why it takes so long, run "
         f"tocsin job get {job}"
     )
+
+
+def to_current_definition(run: Run) -> str:
+    """The command that gives a waiting run its job's current definition."""
+    if not updating.has_started(run):
+        return f"tocsin job move-runs {run.job} --current"
+    if run.template.overlap is Overlap.IN_ORDER:
+        return f"tocsin job reconcile {run.job}"  # A cancellation would let its key continue.
+    return f"tocsin run cancel {run.name} && tocsin run retry {run.name} --current"
+
+
+def for_overtaken(state: State, run: Run) -> str:
+    """For a run that newer ones keep waiting; see `outdated.is_overtaken`."""
+    if why := updating.refusal(state, run):
+        return f"it starts once none of them is active; it cannot take their definition, as {why}"
+    return f"to give it the job's current definition, run: {to_current_definition(run)}"
 
 
 def for_slow(run: str) -> str:

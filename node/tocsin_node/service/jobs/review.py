@@ -266,9 +266,7 @@ class Review:
             yield f"{count} an earlier definition; to use this one, run: {fix}"
         snoozed = (run for run in old if run.is_snoozed and not offboarding.is_earlier(state, run))
         for run in islice(snoozed, 1):
-            fix = f"tocsin run cancel {run.name} && tocsin run retry {run.name} --current"
-            if run.template.overlap is Overlap.IN_ORDER:
-                fix = f"tocsin job reconcile {name}"  # A cancellation would let its key continue.
+            fix = advice.to_current_definition(run)
             yield f"a snoozed run keeps its definition until it ends; to use this one, run: {fix}"
         old = [run for run in old if not run.is_snoozed]
         if started := sum(run.origin.period is None and updating.has_started(run) for run in old):

@@ -1,0 +1,109 @@
+"""A run keeps its overlap policy, so newer runs that overlap each other can keep it waiting."""
+
+from datetime import timedelta
+
+import pytest
+
+from tests.support.nights import nights  # noqa: F401
+from tocsin import Context, Job, Notify, Permanent, Snooze, Worker
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+JOB = "pay/sync"
+
+
+class Team:
+    """Its job is due every ten minutes, and each scheduled run takes fifteen."""
+
+    def __init__(self, nights, parts):
+        self.nights, self.client, self.parts = nights, nights.client, parts
+        self.triggered, self.incidents = [], []
+        self.is_broken, self.takes = False, timedelta(minutes=15)
+
+    async def start(self):
+        worker = Worker()
+        worker.add_handler("sync", self._sync)
+        worker.add_handler("page", self._page, raw=True)
+        await self.nights.cluster.serve(worker)
+        await self.client.apply_job(
+            Job(name="pay/page", handler="page", notify=Notify(["BLOCKED"]))
+        )
+        await self.define("queue_all")
+
+    async def define(self, overlap, **keys):
+        keys |= {"parts": self.parts} if self.parts else {}
+        await self.nights.job(JOB, "*/10 * * * *", handler="sync", overlap=overlap, **keys)
+
+    async def _sync(self, ctx: Context, region: str = ""):
+        if self.is_broken:
+            raise Permanent("not yet")
+        if ctx.nominal_time is None:
+            self.triggered.append(ctx.part)
+        elif self.nights.cluster.now < ctx.nominal_time + self.takes:
+            raise Snooze(300)
+
+    async def _page(self, ctx: Context, payload):
+        self.incidents.append(ctx.event.incident)
+
+    async def follow(self, fix):
+        for command in fix.rpartition("run: ")[2].split(" && "):
+            self.nights.tocsin(command.removeprefix("tocsin "))
+        await self.nights.cluster.advance("1m")
+
+
+@pytest.fixture(params=[0, 2], ids=["whole", "parts"])
+async def team(nights, request):
+    team = Team(nights, request.param)
+    await team.start()
+    return team
+
+
+async def assert_advice_gets_it_done(team, run):
+    await team.nights.to("01T02:30")
+    assert team.triggered == []
+    [incident] = team.incidents
+    assert f"run {run.name} keeps an earlier definition" in incident.message
+    assert incident.blocked_by == "", "no other run is at fault"
+    assert incident.fix in (await team.client.get_run(run.name)).state_reason
+    await team.follow(incident.fix)
+    assert len(team.triggered) == (team.parts or 1)
+    assert await team.nights.listed() == []
+
+
+async def test_the_alert_for_an_overtaken_timer_says_how_to_start_it(team):
+    run = await team.client.trigger(JOB, delay="25m")
+    await team.define("allow")
+    await assert_advice_gets_it_done(team, run)
+
+
+async def test_the_alert_for_an_overtaken_retry_says_how_to_start_it(team):
+    team.is_broken = True
+    run = await team.client.trigger(JOB)
+    await team.nights.to("01T00:35")
+    team.is_broken = False
+    await team.define("allow")
+    await team.nights.to("01T00:55")
+    await team.client.retry_runs([run.name])
+    await assert_advice_gets_it_done(team, run)
+
+
+async def test_no_command_is_advised_that_would_refuse_the_run(team):
+    await team.define("queue_all", params={"region": {"default": "eu"}})
+    await team.client.trigger(JOB, delay="25m", params={"region": "us"})
+    await team.define("allow")
+    await team.nights.to("01T02:30")
+    [incident] = team.incidents
+    assert "cannot take their definition" in incident.fix
+    assert "tocsin " not in incident.fix
+    await team.client.pause_job(JOB)
+    await team.nights.to("01T03:00")
+    assert len(team.triggered) == (team.parts or 1)
+
+
+async def test_a_newer_run_that_hangs_is_still_blamed(team):
+    team.takes = timedelta(days=1)
+    await team.client.trigger(JOB, delay="25m")
+    await team.define("allow")
+    await team.nights.to("01T06:00")
+    assert team.incidents[-1].blocked_by.startswith(f"{JOB}/20270101T004000Z")
