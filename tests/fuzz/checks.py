@@ -36,6 +36,7 @@ class Checks:
         names = {*state.changed_jobs, *(name.rpartition("/")[0] for name in state.changed_runs)}
         for job in filter(None, map(state.job, sorted(names))):
             if not (state.transfers.is_installing or state.moves.halts(job.name)):
+                _check_undone(state, job, first_schema)
                 self._check_job(state, job, is_released)
 
     def _check_ends(self, state, is_released):
@@ -48,7 +49,6 @@ class Checks:
                 self._ends.add(end)
 
     def _check_job(self, state, job, is_released):
-        _check_undone(state, job)
         own = state.run_indexes.get(job.name)
         runs, children = _unfinished(state, own), _unfinished(state, own and own.children)
         _check_chain(state, job, runs)
@@ -144,7 +144,7 @@ def _check_chain(state, job, unfinished):
         assert all(run.last_token for run in links), f"{job.name} goes on"
 
 
-def _check_undone(state, job):
+def _check_undone(state, job, first_schema):
     """The list is bounded, its counts match its rows, and it follows the runs that have ended."""
     entries = undone.entries(state, job.name)
     assert not entries or state.schema >= schemas.UNDONE_WORK, "entries before their schema"
@@ -160,7 +160,7 @@ def _check_undone(state, job):
     total = sum(row.count if row.kind in ("older", "dropped", "retried") else 1 for row in loud)
     assert total == undone.count(state, job.name), f"{job.name} is counted unlike its rows {loud}"
     ended = [run for run in state.ended if run.job == job.name and not run.origin.child]
-    if state.schema >= schemas.UNDONE_WORK and len(ended) == 1 and not state.has_edits:
+    if first_schema >= schemas.UNDONE_WORK and len(ended) == 1 and not state.has_edits:
         _check_listed(state, job, ended[0], entries)
 
 

@@ -67,3 +67,12 @@ def test_a_released_run_that_a_delayed_trigger_relies_on_can_start_after_the_pau
 
 def test_a_passed_parent_and_two_runs_of_one_line_do_not_wait_for_each_other():
     Search(0).play_swarm(5288)
+
+
+@pytest.mark.parametrize("number", [19780, 32075])
+def test_the_advice_for_an_overtaken_run_gets_it_done(number):
+    Search(0).play_swarm(number)
+
+
+def test_a_run_may_fail_in_the_entry_that_enables_the_list_of_undone_work():
+    Search(0).play_swarm(19940)
