@@ -33,11 +33,22 @@ def test_each_fate_raises_its_event_and_no_other():
     assert set(play_every_fate()) >= CASES
 
 
+def begin_all_but_no_worker(*args, begin=incidents.Incidents._begin):
+    report = begin(*args)
+    return None if report.incident.kind == "no_worker" else report
+
+
+# Without its diagnosis, a deserted job is reported by its clock. That comes first if the seed's
+# failover has extended the wait for the right event.
+UNDIAGNOSED = "raises no no_worker|is deserted, but raises blocked"
+
+
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "report"),
     [
         (progress.Progress, "of", lambda *_: None, "raises no held_up"),
-        (diagnosis.Diagnosis, "missing_worker", lambda *_: None, "raises no no_worker"),
+        (incidents.Incidents, "_begin", begin_all_but_no_worker, "raises no no_worker"),
+        (diagnosis.Diagnosis, "missing_worker", lambda *_: None, UNDIAGNOSED),
         (notifications, "tell", lambda *_: None, "raises no dead_letter"),
         (progress.Progress, "_has_passed", lambda *_: True, "is early|but raises held_up"),
     ],
