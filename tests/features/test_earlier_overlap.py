@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.nights import nights  # noqa: F401
-from tocsin import Context, Job, Notify, Permanent, Snooze, Worker
+from tocsin import After, Context, Job, Notify, Permanent, Snooze, Worker
 
 # ruff: noqa: F811
 
@@ -18,12 +18,13 @@ class Team:
 
     def __init__(self, nights, parts):
         self.nights, self.client, self.parts = nights, nights.client, parts
-        self.triggered, self.incidents = [], []
+        self.triggered, self.followed, self.incidents = [], [], []
         self.is_broken, self.takes = False, timedelta(minutes=15)
 
     async def start(self):
-        worker = Worker()
+        worker = Worker(host="web1")
         worker.add_handler("sync", self._sync)
+        worker.add_handler("tidy", self._tidy)
         worker.add_handler("page", self._page, raw=True)
         await self.nights.cluster.serve(worker)
         await self.client.apply_job(
@@ -35,6 +36,9 @@ class Team:
         keys |= {"parts": self.parts} if self.parts else {}
         await self.nights.job(JOB, "*/10 * * * *", handler="sync", overlap=overlap, **keys)
 
+    async def add_follower(self):
+        await self.client.apply_job(Job(name="pay/tidy", handler="tidy", after=[After(JOB, "ANY")]))
+
     async def _sync(self, ctx: Context, region: str = ""):
         if self.is_broken:
             raise Permanent("not yet")
@@ -43,13 +47,15 @@ class Team:
         elif self.nights.cluster.now < ctx.nominal_time + self.takes:
             raise Snooze(300)
 
+    async def _tidy(self, ctx: Context):
+        self.followed.append(ctx.upstream_run)
+
     async def _page(self, ctx: Context, payload):
         self.incidents.append(ctx.event.incident)
 
-    async def follow(self, fix):
+    def follow(self, fix):
         for command in fix.rpartition("run: ")[2].split(" && "):
             self.nights.tocsin(command.removeprefix("tocsin "))
-        await self.nights.cluster.advance("1m")
 
 
 @pytest.fixture(params=[0, 2], ids=["whole", "parts"])
@@ -59,14 +65,17 @@ async def team(nights, request):
     return team
 
 
-async def assert_advice_gets_it_done(team, run):
+async def assert_advice_gets_it_done(team, run, within="1m"):
     await team.nights.to("01T02:30")
     assert team.triggered == []
     [incident] = team.incidents
     assert f"run {run.name} keeps an earlier definition" in incident.message
     assert incident.blocked_by == "", "no other run is at fault"
     assert incident.fix in (await team.client.get_run(run.name)).state_reason
-    await team.follow(incident.fix)
+    [row] = [each for each in await team.client.list_undone(JOB) if each.run == run.name]
+    assert incident.fix in row.fix
+    team.follow(incident.fix)
+    await team.nights.cluster.advance(within)
     assert len(team.triggered) == (team.parts or 1)
     assert await team.nights.listed() == []
 
@@ -77,7 +86,7 @@ async def test_the_alert_for_an_overtaken_timer_says_how_to_start_it(team):
     await assert_advice_gets_it_done(team, run)
 
 
-async def test_the_alert_for_an_overtaken_retry_says_how_to_start_it(team):
+async def retry_after_the_edit(team):
     team.is_broken = True
     run = await team.client.trigger(JOB)
     await team.nights.to("01T00:35")
@@ -85,7 +94,54 @@ async def test_the_alert_for_an_overtaken_retry_says_how_to_start_it(team):
     await team.define("allow")
     await team.nights.to("01T00:55")
     await team.client.retry_runs([run.name])
+    return run
+
+
+async def test_the_alert_for_an_overtaken_retry_says_how_to_start_it(team):
+    await assert_advice_gets_it_done(team, await retry_after_the_edit(team))
+
+
+async def test_the_advice_starts_no_job_that_follows_a_cancellation(team):
+    await team.add_follower()
+    run = await retry_after_the_edit(team)
     await assert_advice_gets_it_done(team, run)
+    assert team.followed.count(run.name) == 2, "its failure, and its success"
+
+
+async def test_the_advice_for_a_snoozed_run_starts_no_follower_either(nights):
+    team = Team(nights, parts=0)
+    await team.start()
+    await team.add_follower()
+    await nights.to("01T00:42")
+    output = nights.tocsin(f"job update {JOB} --max-attempts 5")
+    [warning] = [line for line in output.splitlines() if "a snoozed run" in line]
+    team.follow(warning)
+    await nights.to("01T00:56")
+    assert team.followed == [f"{JOB}/20270101T004000Z"]
+
+
+async def test_no_command_is_advised_for_a_time_that_the_job_now_excludes(team, tmp_path):
+    team.is_broken = True
+    await team.nights.to("01T00:45")
+    team.is_broken = False
+    calendar = tmp_path / "closed.yaml"
+    calendar.write_text('{name: pay/closed, cron: ["40 0 * * *"]}')
+    team.nights.tocsin(f"calendar apply -f {calendar}")
+    await team.define("allow", exclude=["closed"])
+    await team.nights.to("01T00:55")
+    await team.client.retry_runs([f"{JOB}/20270101T004000Z"])
+    await team.nights.to("01T02:30")
+    [incident] = team.incidents
+    assert "calendars exclude its time" in incident.fix
+    assert "tocsin " not in incident.fix
+
+
+async def test_the_alert_says_how_to_start_a_timer_after_an_edit_to_each_host(nights):
+    team = Team(nights, parts=0)
+    await team.start()
+    run = await team.client.trigger(JOB, delay="25m")
+    await team.define("queue_all", each_host=True)
+    await assert_advice_gets_it_done(team, run, within="16m")  # It still waits for its host.
 
 
 async def test_no_command_is_advised_that_would_refuse_the_run(team):

@@ -17,12 +17,14 @@ from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import (
     cancel_retry,
     finishing,
+    reconciling,
     recreating,
     relisting,
     updating,
 )
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.policies import exclusion
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
@@ -60,6 +62,7 @@ _REFUSALS = {
 }
 _LASTING = frozenset(_REFUSALS) - {Reason.QUOTA_EXCEEDED, Reason.KEY_CHANGED}
 OLDER = f"the list has kept only a count of this work; check the job's history, {_THEN_DISMISS}"
+OVERTAKEN = "keeps an earlier definition that forbids overlap, and newer runs start ahead of it"
 SUPERSEDED = "check why its key is set again faster than its runs can finish"
 DROPPED = f"these failed runs were evicted with their input; check the logs, {_THEN_DISMISS}"
 NAMES_GONE = (
@@ -143,28 +146,47 @@ def for_succeeded_list(job: str) -> str:
     )
 
 
-def for_waiting(job: str) -> str:
+def for_waiting(state: State, run: Run) -> str:
     """For a listed run that has no attempt which a repair should stop."""
+    other = exclusion.excluded_by(state, run) if run.name in state.waiting else None
+    if other is not None and outdated.is_overtaken(state, run, state.runs[other]):
+        return f"it {OVERTAKEN}; {for_overtaken(state, run)}"
     return (
         "it will still run, so do not do its work by hand; to see why it takes so long, run "
-        f"tocsin job get {job}"
+        f"tocsin job get {run.job}"
     )
 
 
-def to_current_definition(run: Run) -> str:
+def to_current_definition(state: State, run: Run) -> str:
     """The command that gives a waiting run its job's current definition."""
     if not updating.has_started(run):
         return f"tocsin job move-runs {run.job} --current"
-    if run.template.overlap is Overlap.IN_ORDER:
-        return f"tocsin job reconcile {run.job}"  # A cancellation would let its key continue.
+    if _would_pass_on_cancellation(state, run):
+        return f"tocsin job reconcile {run.job}"
     return f"tocsin run cancel {run.name} && tocsin run retry {run.name} --current"
+
+
+def _would_pass_on_cancellation(state: State, run: Run) -> bool:
+    """Whether cancelling a run could start or fail others, which its retry would not undo."""
+    is_upstream = bool(state.dependants.get(run.job) or state.needed_by.get(run.job))
+    return is_upstream or run.template.overlap is Overlap.IN_ORDER
 
 
 def for_overtaken(state: State, run: Run) -> str:
     """For a run that newer ones keep waiting; see `outdated.is_overtaken`."""
-    if why := updating.refusal(state, run):
+    if why := _why_keeps_definition(state, run):
         return f"it starts once none of them is active; it cannot take their definition, as {why}"
-    return f"to give it the job's current definition, run: {to_current_definition(run)}"
+    whom = "it" if updating.has_started(run) else "it and the job's other unstarted runs"
+    return f"to give {whom} the current definition, run: {to_current_definition(state, run)}"
+
+
+def _why_keeps_definition(state: State, run: Run) -> str:
+    """Why `to_current_definition` would refuse a run, or cancel it; "" if it would update it."""
+    if (objection := outdated.bar(state, run)) is not None:
+        return objection.reason
+    if updating.has_started(run) and _would_pass_on_cancellation(state, run):
+        return reconciling.obstacle(state, run)
+    return updating.refusal(state, run)
 
 
 def for_slow(run: str) -> str:

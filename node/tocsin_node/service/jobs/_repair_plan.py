@@ -178,7 +178,7 @@ class JobPlanner:
         if not loud:
             if self._is_catching_up(stuck[0].run):
                 return Step(row, Action.WAIT, "it had to wait, and needs no repair", is_moving=True)
-            return Step(row, Action.REFUSE, advice.for_waiting(row.job))
+            return Step(row, Action.REFUSE, advice.for_waiting(self._state, stuck[0].run))
         runs = [each.run for each in loud if not each.run.stage.must_stop]
         if not runs:
             return Step(row, Action.WAIT, "its attempt is being stopped", is_moving=True)

@@ -266,7 +266,7 @@ class Review:
             yield f"{count} an earlier definition; to use this one, run: {fix}"
         snoozed = (run for run in old if run.is_snoozed and not offboarding.is_earlier(state, run))
         for run in islice(snoozed, 1):
-            fix = advice.to_current_definition(run)
+            fix = advice.to_current_definition(state, run)
             yield f"a snoozed run keeps its definition until it ends; to use this one, run: {fix}"
         old = [run for run in old if not run.is_snoozed]
         if started := sum(run.origin.period is None and updating.has_started(run) for run in old):

@@ -266,7 +266,7 @@ def is_hidden(state: State, row: Row, caller: Caller) -> bool:
 
 def _fix_of_stuck(state: State, stuck: list[Stuck]) -> str:
     run = next((each.run for each in stuck if each.can_restart), None)
-    return advice.for_waiting(stuck[0].run.job) if run is None else advice.for_stuck(state, run)
+    return advice.for_waiting(state, stuck[0].run) if run is None else advice.for_stuck(state, run)
 
 
 def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
