@@ -76,3 +76,7 @@ def test_the_advice_for_an_overtaken_run_gets_it_done(number):
 
 def test_a_run_may_fail_in_the_entry_that_enables_the_list_of_undone_work():
     Search(0).play_swarm(19940)
+
+
+def test_replicas_agree_on_a_pending_run_that_a_repair_retries_with_its_old_definition():
+    Search(0).play_swarm(900396)

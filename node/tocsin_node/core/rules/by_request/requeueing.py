@@ -35,19 +35,20 @@ def requeue(state: State, run: Run, *, current_definition: bool) -> None:
         origin = params.current_origin(state, run)
         again = replace(again, version=job.version, template=job.template, origin=origin)
         release_version(state, run)
+    before = state.runs.get(run.name)
     put_run(state, again)
+    # If the run was already PENDING, `put_run` did not update the indexes of pending runs. Update
+    # them here, because the run now counts as retried, and its queue may have changed.
+    if before is not None and before.state is RunState.PENDING:
+        own = state.index_for(before)
+        LEAVE[before.state](state, own, before)
+        enter_pending(state, own, again)
 
 
 def restart(state: State, run: Run) -> None:
     """Retries a waiting run with its job's current definition, without ending it first."""
     start_deadlines.close_ranges(state, run)
     requeue(state, run, current_definition=True)
-    # The run was PENDING and still is, so `put_run` did not update the indexes of pending runs.
-    # Update them here, because the run's queue may have changed.
-    if run.state is RunState.PENDING:
-        own = state.index_for(run)
-        LEAVE[run.state](state, own, run)
-        enter_pending(state, own, state.runs[run.name])
 
 
 def anew(state: State, run: Run) -> Run:
