@@ -38,17 +38,11 @@ def begin_all_but_no_worker(*args, begin=incidents.Incidents._begin):
     return None if report.incident.kind == "no_worker" else report
 
 
-# Without its diagnosis, a deserted job is reported by its clock. That comes first if the seed's
-# failover has extended the wait for the right event.
-UNDIAGNOSED = "raises no no_worker|is deserted, but raises blocked"
-
-
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "report"),
     [
         (progress.Progress, "of", lambda *_: None, "raises no held_up"),
         (incidents.Incidents, "_begin", begin_all_but_no_worker, "raises no no_worker"),
-        (diagnosis.Diagnosis, "missing_worker", lambda *_: None, UNDIAGNOSED),
         (notifications, "tell", lambda *_: None, "raises no dead_letter"),
         (progress.Progress, "_has_passed", lambda *_: True, "is early|but raises held_up"),
     ],
@@ -57,6 +51,20 @@ def test_a_missing_or_false_event_is_noticed(monkeypatch, owner, name, bug, repo
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises(Violation, match=report):
         play_every_fate()
+
+
+def test_a_missing_diagnosis_is_noticed_as_a_missing_event(monkeypatch):
+    """A seed with an early failover fails first for the `blocked` event that comes instead."""
+    monkeypatch.setattr(diagnosis.Diagnosis, "missing_worker", lambda *_: None)
+    reports = []
+    for seed in range(20):
+        sim = seeds.Watched(seed, (), False)
+        if "deserted" in sim.fates.values():
+            print("seed", seed)
+            with pytest.raises(Violation, match="bravo/c") as caught:
+                sim.play()
+            reports.append(str(caught.value))
+    assert any("raises no no_worker" in report for report in reports), reports
 
 
 def test_an_event_that_a_new_leader_repeats_is_noticed(monkeypatch):
