@@ -8,6 +8,7 @@ from unittest import mock
 
 from tests.product_sim import simulation
 from tests.product_sim.actions import timers
+from tests.product_sim.actions.runs import _values
 from tests.product_sim.checks import CHECKS
 from tests.product_sim.checks.check import Check
 from tests.product_sim.long import cluster as long_cluster
@@ -26,7 +27,7 @@ def play(seed, *, sharded=False):
 
 def _with_snoozes(sim):
     sim.behaviours += [snooze] * 2
-    sim.actions = [*sim.actions, *timers.ACTIONS, list_timers, list_timers]
+    sim.actions = [*sim.actions, *timers.ACTIONS, list_timers, list_timers, list_new_timers]
     sim.random_steps()
 
 
@@ -38,6 +39,15 @@ async def snooze(sim, worker, context):
 
 async def list_timers(sim, job):
     await sim.user_of(job).list_runs(sim.rng.choice(("", job)), sort="due")
+
+
+async def list_new_timers(sim, job):
+    """Other actions seldom leave a job with two timers at the moment of a listing."""
+    for delay in 2, 3:
+        await sim.user_of(job).trigger(
+            job, delay=delay, payload=b'{"timer": %d}' % sim.number(), params=_values(sim, job)
+        )
+    await list_timers(sim, job)
 
 
 class Snoozes(Check):
