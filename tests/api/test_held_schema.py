@@ -27,7 +27,7 @@ def test_the_finalize_command_knows_the_newest_schema():
     "text", ["1", "true", "0.4.0", "70", "-7", "9" * 5000], ids=lambda t: t[:5]
 )
 def test_a_mistaken_hold_stops_the_start(tmp_path, text):
-    with pytest.raises(ConfigError, match=r"TOCSIN_HOLD_SCHEMA.*such as 11"):
+    with pytest.raises(ConfigError, match=r"TOCSIN_HOLD_SCHEMA.*such as 12"):
         parse(api.config_text(1), path=tmp_path / "c.yaml", env={"TOCSIN_HOLD_SCHEMA": text})
 
 
