@@ -6,11 +6,17 @@ import asyncio
 import json
 import random
 from collections.abc import Callable, Collection, Iterable
+from typing import TYPE_CHECKING
 
+from bench._worker_layout import HAS_FOLDERS
 from bench._workload import NOTE, fails_first
 from tocsin._transport.channel import SessionStream, StreamBroken
 from tocsin.v1 import worker_pb2
-from tocsin.worker._heartbeats import HEARTBEAT_EVERY, NAME_AFTER
+
+if TYPE_CHECKING or HAS_FOLDERS:
+    from tocsin.worker._link._heartbeats import HEARTBEAT_EVERY, NAME_AFTER
+else:
+    from tocsin.worker._heartbeats import HEARTBEAT_EVERY, NAME_AFTER
 
 Frame = worker_pb2.SessionRequest
 Note = Callable[[str, int, float], None]

@@ -15,15 +15,21 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 from unittest import mock
 
+from bench._worker_layout import HAS_FOLDERS
 from bench._workload import Workload
 from bench.cost.counting import Counts, counting
 from tocsin import AsyncClient, Context, Cron, Job, Worker
 from tocsin._transport.channel import Router
-from tocsin.worker._attempt import Environment
 from tocsin_node.core.model import RunState
 from tocsin_node.embedded.cluster import EmbeddedCluster
+
+if TYPE_CHECKING or HAS_FOLDERS:
+    from tocsin.worker._attempts._attempt import Environment
+else:
+    from tocsin.worker._attempt import Environment
 
 DUE = datetime(2027, 1, 1, 2, tzinfo=UTC)
 DUE_S = 36  # on the loop's clock; by then, even the slowest pace has had a heartbeat

@@ -24,21 +24,29 @@ from collections import Counter
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 import grpc
 
+from bench._worker_layout import HAS_FOLDERS
 from bench.fleet._counts import publish
 from bench.fleet._sent import count, count_sent
 from tocsin import Context, Worker
 from tocsin._transport.channel import Router, resolve
 from tocsin.client._logs import log_urls
 from tocsin.v1.worker_pb2 import Welcome
-from tocsin.worker import _logging
-from tocsin.worker._connection import Connection
 from tocsin.worker._lease import LeaseTable
-from tocsin.worker._logs import Uploader
-from tocsin.worker._shards import ShardSessions
+
+if TYPE_CHECKING or HAS_FOLDERS:
+    from tocsin.worker._capture import _logging
+    from tocsin.worker._capture._logs import Uploader
+    from tocsin.worker._link._connection import Connection
+    from tocsin.worker._link._shards import ShardSessions
+else:
+    from tocsin.worker import _logging
+    from tocsin.worker._connection import Connection
+    from tocsin.worker._logs import Uploader
+    from tocsin.worker._shards import ShardSessions
 
 try:
     from tocsin_node.runtime.poller import serve_poller_eagerly

@@ -11,11 +11,17 @@ import sys
 import time
 from collections import Counter
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from bench._worker_layout import HAS_FOLDERS
 from bench.fleet._counts import publish
 from bench.fleet._sent import count, count_sent
 from tocsin import Context, Worker
-from tocsin.worker._session import Session
+
+if TYPE_CHECKING or HAS_FOLDERS:
+    from tocsin.worker._link._session import Session
+else:
+    from tocsin.worker._session import Session
 
 counts: Counter[str] = Counter()
 

@@ -18,7 +18,7 @@ from bench.fleet._link import counts
 from bench.fleet._ready import Ready
 from tocsin._transport.retry import Failure
 from tocsin.v1 import worker_pb2
-from tocsin.worker._sharing import Share, Sharing
+from tocsin.worker._link._sharing import Share, Sharing
 
 PREFETCH_RUNS = 100  # the library's depth for a handler that returns at once
 COALESCE_S = 0.02  # before a larger credit gets a frame of its own

@@ -28,12 +28,13 @@ from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
 from tocsin.errors import ControlFlow, NotAHandler
 from tocsin.types import Event, Part, Run
 from tocsin.v1 import worker_pb2
-from tocsin.worker import Worker, _listing, _returned
-from tocsin.worker._arguments import EncodedList, call_arguments, encoded_result
-from tocsin.worker._attempt import Environment, Handler
-from tocsin.worker._declared import as_handler, job_arguments, job_params, param_values
-from tocsin.worker._decorators import job_below
-from tocsin.worker._shards import ShardSessions
+from tocsin.worker import Worker
+from tocsin.worker._attempts import _listing, _returned
+from tocsin.worker._attempts._arguments import EncodedList, call_arguments, encoded_result
+from tocsin.worker._attempts._attempt import Environment, Handler
+from tocsin.worker._declaring._declared import as_handler, job_arguments, job_params, param_values
+from tocsin.worker._declaring._decorators import job_below
+from tocsin.worker._link._shards import ShardSessions
 
 if TYPE_CHECKING:
     from tocsin_node.embedded.cluster import EmbeddedCluster

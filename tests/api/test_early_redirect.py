@@ -8,7 +8,7 @@ import grpc
 from tests.support.api import until
 from tocsin._transport.channel import Pool
 from tocsin.v1 import worker_pb2
-from tocsin.worker._connection import Connection
+from tocsin.worker._link._connection import Connection
 
 
 async def test_the_redirect_is_read_and_the_call_ends(monkeypatch):

@@ -13,7 +13,7 @@ from tocsin._transport import retry, search
 from tocsin._transport import stubs as node_stubs
 from tocsin._transport.channel import _pool
 from tocsin.v1 import cluster_pb2, job_pb2, worker_pb2
-from tocsin.worker import _connection
+from tocsin.worker._link import _connection
 from tocsin_node.api import forwarder
 from tocsin_node.api.metadata import FORWARDED_KEY, RELAY_KEY
 from tocsin_node.core import shares

@@ -11,9 +11,9 @@ from tests.api.test_failover import complete_runs, net, working  # noqa: F401 - 
 from tests.scheduler_sim.pacing import paced
 from tests.support.api import config, running, until
 from tocsin._transport.channel import Pool, Router, _pool, resolve
-from tocsin.worker import _logs
-from tocsin.worker._connection import Connection
+from tocsin.worker._capture import _logs
 from tocsin.worker._lease import Lease
+from tocsin.worker._link._connection import Connection
 from tocsin.worker._pace import Pace
 
 

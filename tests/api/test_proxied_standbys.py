@@ -15,7 +15,7 @@ from tests.support.api import until
 from tests.support.async_waiting import until as eventually
 from tocsin import Worker
 from tocsin.v1.cluster_pb2 import GetStatusRequest
-from tocsin.worker import _standbys
+from tocsin.worker._link import _standbys
 from tocsin_node.config._sections import WorkersConfig
 from tocsin_node.runtime.ports import free_ports
 

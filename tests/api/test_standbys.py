@@ -19,8 +19,8 @@ from tocsin import Worker
 from tocsin._transport.channel import _pool
 from tocsin._transport.link import OWN_LAG
 from tocsin.v1.worker_pb2 import StandbyPlan
-from tocsin.worker import _standbys as worker_standbys
-from tocsin.worker._connection import Connection
+from tocsin.worker._link import _standbys as worker_standbys
+from tocsin.worker._link._connection import Connection
 from tocsin_node.core import shares
 from tocsin_node.leader.dispatch import standbys, window
 from tocsin_node.service.workers import _standbys as node_standbys

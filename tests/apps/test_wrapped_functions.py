@@ -8,7 +8,7 @@ import pytest
 
 from tocsin import Worker
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker._attempt import _ProcessCall
+from tocsin.worker._attempts._attempt import _ProcessCall
 
 
 def plain(function):

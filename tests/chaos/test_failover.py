@@ -17,7 +17,7 @@ from bench.fleet.company import PACED_RELEASE, running, source_of, until
 from bench.fleet.haproxy import start_haproxy
 from bench.fleet.trial import Trial
 from tests.support.released import V0_6
-from tocsin.worker._standbys import DIALS_PER_VOTER, STICKY_ROUNDS
+from tocsin.worker._link._standbys import DIALS_PER_VOTER, STICKY_ROUNDS
 from tocsin_node.runtime.ports import free_ports
 
 TEAMS = int(os.environ.get("TOCSIN_TEAMS", "600"))

@@ -8,7 +8,7 @@ import pytest
 from tests.cli.test_restore_jobs import back_up, delete_all
 from tests.cli.test_skip_until import HOURLY, SKIP, hours
 from tests.support.recovery_site import at, running
-from tocsin.worker._attempt import Attempt
+from tocsin.worker._attempts._attempt import Attempt
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ import pytest
 from tocsin import AsyncClient, Worker
 from tocsin.errors import WaitTimeout
 from tocsin.v1 import run_pb2
-from tocsin.worker import _drain
+from tocsin.worker._attempts import _drain
 
 RUN = "default/report/20261129T070000Z"
 

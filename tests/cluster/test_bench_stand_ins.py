@@ -9,7 +9,7 @@ from bench.fleet.cases import parse_case
 from bench.fleet.company import STANDBY_RELEASE, running
 from bench.fleet.due_time import DueTime
 from bench.fleet.trial import Trial
-from tocsin.worker._token_expiry import FIRST_AFTER
+from tocsin.worker._link._token_expiry import FIRST_AFTER
 
 pytestmark = pytest.mark.slow
 

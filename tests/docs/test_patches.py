@@ -19,7 +19,7 @@ def column(number):
 def test_the_table_matches_the_source():
     modules = [(str(p.relative_to(top)), p) for top in PACKAGES for p in top.rglob("*.py")]
     patching = {name for name, path in modules if PATCH.search(path.read_text())}
-    assert "worker/_abandoned.py" in patching
+    assert "worker/_attempts/_abandoned.py" in patching
     assert patching - column(1) == set()
     assert column(1) - dict(modules).keys() == set()
     assert [name for name in column(5) if not (ROOT / name).exists()] == []

@@ -13,7 +13,7 @@ from tocsin._specs.job_documents import read_documents
 from tocsin.errors import ApiError, InvalidArgument, NotFound
 from tocsin.schedule import Cron
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker import _identity
+from tocsin.worker._link import _identity
 from tocsin.workers.shell_environment import attempt_variables
 
 START = "2027-03-01T00:00:30Z"

@@ -6,7 +6,7 @@ import pytest
 
 from tocsin import Worker
 from tocsin.testing import Cluster
-from tocsin.worker._identity import Identity
+from tocsin.worker._link._identity import Identity
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.params import ParamType, typed
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker import _identity
+from tocsin.worker._link import _identity
 from tocsin_node.service.jobs._triggers import Triggers
 
 PARAMS = [

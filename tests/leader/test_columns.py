@@ -5,7 +5,7 @@ import asyncio
 from tests.support.leader import Node, virtual
 from tests.support.log import single_commands
 from tocsin.v1 import worker_pb2
-from tocsin.worker._assigned import FIELDS, Assignment
+from tocsin.worker._attempts._assigned import FIELDS, Assignment
 from tocsin_node.core.batch import BYTES_MAX, pack
 from tocsin_node.core.model import RetryPolicy
 from tocsin_node.service.workers._assigning import put_assignments

@@ -8,7 +8,7 @@ from tests.product_sim.swarm import connections
 from tests.product_sim.swarm.seeds import VARIATIONS, Swarm
 from tests.scheduler_sim.simulation import Violation
 from tests.scheduler_sim.test_standbys import revoke_before_a_failover
-from tocsin.worker._connection import Connection
+from tocsin.worker._link._connection import Connection
 from tocsin_node.service.workers._parked import ParkedStream
 
 

@@ -5,9 +5,9 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught
 from tests.product_sim.crowds.simulation import Play
 from tests.scheduler_sim.simulation import Violation
-from tocsin.worker._connection import Connection
-from tocsin.worker._heartbeats import Heartbeats
-from tocsin.worker._standbys import Standbys as WorkerStandbys
+from tocsin.worker._link._connection import Connection
+from tocsin.worker._link._heartbeats import Heartbeats
+from tocsin.worker._link._standbys import Standbys as WorkerStandbys
 from tocsin_node.leader.dispatch.due_times import DueTimes
 from tocsin_node.leader.dispatch.standbys import Standbys
 from tocsin_node.leader.dispatch.window import Window

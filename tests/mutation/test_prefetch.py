@@ -7,7 +7,7 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.scheduler_sim import prefetching
 from tests.scheduler_sim import test_prefetch as tests
-from tocsin.worker._session import Session
+from tocsin.worker._link._session import Session
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.leader.dispatch.prefetch import may_wait

@@ -6,7 +6,7 @@ from tests.mutation.mutant import Mutation, assert_caught
 from tests.product_sim.swarm import twins
 from tests.product_sim.swarm.run_logs import LogsInReports
 from tests.scheduler_sim.simulation import Violation
-from tocsin.worker._logs import HeldLog
+from tocsin.worker._capture._logs import HeldLog
 from tocsin_node.service.run_logs import LogService
 
 

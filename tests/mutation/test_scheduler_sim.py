@@ -10,7 +10,7 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.scheduler_sim import checks
 from tests.scheduler_sim.simulation import Violation, play
-from tocsin.worker._session import Session
+from tocsin.worker._link._session import Session
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
 from tocsin_node.leader.self_check import SelfCheck

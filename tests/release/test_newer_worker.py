@@ -7,7 +7,7 @@ import pytest
 from tests.api.test_failover import complete_runs, working
 from tests.support.released import V0_5, each_release
 from tocsin import AsyncClient, Job, RetryPolicy, Worker
-from tocsin.worker._heartbeats import Heartbeats
+from tocsin.worker._link._heartbeats import Heartbeats
 
 
 @each_release

@@ -14,7 +14,7 @@ from tests.support.api import DEADLINE_S, until
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Job, NotFound, RetryPolicy, RunState, Worker
 from tocsin._transport.web import WebClient
-from tocsin.worker._logs import Uploader
+from tocsin.worker._capture._logs import Uploader
 from tocsin.workers.shell import create_shell_worker
 from tocsin_node.runlogs.store import Store
 
@@ -53,7 +53,7 @@ async def test_output_is_live_and_masked(site):
 
 
 async def test_silent_and_short_commands_upload_nothing(tmp_path, monkeypatch):
-    monkeypatch.setattr("tocsin.worker._logs.FIRST_UPLOAD_S", 60)
+    monkeypatch.setattr("tocsin.worker._capture._logs.FIRST_UPLOAD_S", 60)
     async with web_cluster(tmp_path) as site:
         async with working(create_shell_worker(site.config.path)):
             assert await site.read(await start(site, "true"), follow=True) == b""
@@ -201,11 +201,11 @@ async def test_short_logs_share_requests_unless_a_web_process_is_too_old(
         return post(self, urls, path, *arguments, **options)
 
     monkeypatch.setattr(WebClient, "post_any", note)
-    monkeypatch.setattr("tocsin.worker._logs.FIRST_UPLOAD_S", 600)
-    monkeypatch.setattr("tocsin.worker._logs.TICK_S", 0.01)
+    monkeypatch.setattr("tocsin.worker._capture._logs.FIRST_UPLOAD_S", 600)
+    monkeypatch.setattr("tocsin.worker._capture._logs.TICK_S", 0.01)
     monkeypatch.setattr("tocsin_node.runlogs.cluster.PUT_PATIENCE_S", 60)
     if not takes_batches:
-        monkeypatch.setattr("tocsin.worker._logs.APPEND_MANY_PATH", "/v1/logs/unknown")
+        monkeypatch.setattr("tocsin.worker._capture._logs.APPEND_MANY_PATH", "/v1/logs/unknown")
     is_due = Uploader._is_due  # Nothing is uploaded until the worker stops.
     monkeypatch.setattr(Uploader, "_is_due", lambda self, log: self._closing and is_due(self, log))
     async with web_cluster(tmp_path, 3) as site:

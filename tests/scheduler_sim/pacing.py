@@ -4,7 +4,7 @@ import contextlib
 from unittest import mock
 
 from tocsin._transport.channel import StandbyStream
-from tocsin.worker._session import Session
+from tocsin.worker._link._session import Session
 from tocsin_node.leader.dispatch import crowd, due_times, paces, standbys, window
 
 

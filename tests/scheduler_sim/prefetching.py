@@ -9,8 +9,8 @@ from tests.scheduler_sim import actions, faults, workers
 from tests.scheduler_sim.checks import CHECKS, Check
 from tests.scheduler_sim.simulation import play
 from tocsin.types import Job, OverlapPolicy, RetryPolicy
-from tocsin.worker import _prefetch
-from tocsin.worker._session import Session
+from tocsin.worker._link import _prefetch
+from tocsin.worker._link._session import Session
 from tocsin_node.core.model import RunState
 from tocsin_node.service.workers.stream import SessionStream
 

@@ -20,7 +20,7 @@ from tocsin._transport.link import Link
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron
 from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
-from tocsin.worker._session import Session
+from tocsin.worker._link._session import Session
 from tocsin_node.core.store.state import State
 from tocsin_node.leader import incidents
 from tocsin_node.leader.dispatch import crowd, dispatcher, paces, standbys, window

@@ -6,7 +6,7 @@ import pytest
 
 from tests.scheduler_sim.pacing import paced
 from tests.scheduler_sim.simulation import play
-from tocsin.worker._session import Session
+from tocsin.worker._link._session import Session
 from tocsin_node.service.workers import admission
 from tocsin_node.service.workers.admission import Admission
 

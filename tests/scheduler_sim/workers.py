@@ -8,7 +8,7 @@ from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Loop
 from tocsin.errors import AttemptFailed
 from tocsin.worker import Worker
-from tocsin.worker._attempt import Environment
+from tocsin.worker._attempts._attempt import Environment
 
 QUEUES = ("red", "blue")
 HANDLERS = ("one", "two")

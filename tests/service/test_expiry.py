@@ -17,7 +17,7 @@ from tocsin import ApiError, Worker
 from tocsin._transport import credentials
 from tocsin.cli.doctor import _expiry
 from tocsin.v1.cluster_pb2 import StreamSnapshotResponse
-from tocsin.worker import _token_expiry
+from tocsin.worker._link import _token_expiry
 from tocsin_node.core import command as c
 from tocsin_node.core.access import Principal, Token
 from tocsin_node.core.model import DAY_MS

@@ -19,7 +19,7 @@ from tests.support.raft import free_address
 from tests.support.shards import sharded
 from tocsin import Worker
 from tocsin._transport.channel import _pool
-from tocsin.worker import _connection, _standbys
+from tocsin.worker._link import _connection, _standbys
 from tocsin_node.config._sections import WorkersConfig
 from tocsin_node.raft.errors import RaftError
 

@@ -11,7 +11,7 @@ from tests.support.shards import sharded
 from tocsin import Job, OverlapPolicy, RetryPolicy
 from tocsin._transport.channel import _pool
 from tocsin.v1 import worker_pb2
-from tocsin.worker import _prefetch, _unstarted
+from tocsin.worker._link import _prefetch, _unstarted
 from tocsin_node.service.workers.stream import SessionStream
 from tocsin_node.shards.spanning import totals
 

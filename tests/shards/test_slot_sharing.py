@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from tocsin.worker._sharing import GRACE, PATIENCE, UNEVEN_MAX, Sharing
+from tocsin.worker._link._sharing import GRACE, PATIENCE, UNEVEN_MAX, Sharing
 
 
 @dataclass

@@ -12,8 +12,9 @@ from tests.support.client import PATIENCE, item, kit
 from tocsin import Worker
 from tocsin.errors import NotAllowed
 from tocsin.v1 import worker_pb2
-from tocsin.worker import _drain, _sharing
-from tocsin.worker._flow_control import WINDOW_FIRST
+from tocsin.worker._attempts import _drain
+from tocsin.worker._link import _sharing
+from tocsin.worker._link._flow_control import WINDOW_FIRST
 
 __all__ = ["kit"]
 
@@ -262,7 +263,7 @@ async def test_max_runs_counts_the_runs_of_all_shards(shards):
 
 async def test_a_drained_worker_does_not_wait_for_a_shard_that_is_down(shards, monkeypatch):
     monkeypatch.setattr(_drain, "REPORT_WITHIN", 3_600)
-    monkeypatch.setattr("tocsin.worker._connection.FIRST_FRAME_WITHIN", 3_600)
+    monkeypatch.setattr("tocsin.worker._link._connection.FIRST_FRAME_WITHIN", 3_600)
     _, other = await shards.start()
     other.end()
     await shards.accept(1)

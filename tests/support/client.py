@@ -24,7 +24,7 @@ from tocsin.v1 import (
     worker_pb2,
     worker_pb2_grpc,
 )
-from tocsin.worker import _drain
+from tocsin.worker._attempts import _drain
 
 PATIENCE = 20.0  # seconds that a condition may take before a test fails
 

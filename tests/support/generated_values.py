@@ -17,8 +17,8 @@ import pydantic
 from pydantic import AliasChoices, AliasPath, Field, SecretStr
 
 from tocsin import Worker
-from tocsin.worker._attempt import call_arguments  # where release 0.3.0 has it too
-from tocsin.worker._declared import as_handler
+from tocsin.worker._attempts._arguments import call_arguments
+from tocsin.worker._declaring._declared import as_handler
 
 Colour = enum.Enum("Colour", {"RED": "red", "SEVEN": "7"})
 SECRET = "hunter2"

@@ -92,7 +92,7 @@ class Site:
 @contextmanager
 def running():
     with (
-        mock.patch("tocsin.worker._threads.IDLE_S", 0.1),
+        mock.patch("tocsin.worker._attempts._threads.IDLE_S", 0.1),
         Cluster.embedded(now=at(0, 30), nodes=1) as cluster,
         cluster.sync_client() as client,
     ):

@@ -97,7 +97,7 @@ async def test_a_log_is_stored_although_its_run_has_left_memory(web, monkeypatch
     worker.add_handler("say", lambda context: print(context.run))
     async with working(worker):
         with monkeypatch.context() as patch:
-            patch.setattr("tocsin.worker._logs.Uploader._is_due", lambda *_: False)
+            patch.setattr("tocsin.worker._capture._logs.Uploader._is_due", lambda *_: False)
             runs = [await (await web.client.trigger("red/b")).wait() for _ in range(3)]
         await until(lambda: not worker._services.logs._logs)
     assert (await web.teams.root.error("GetRun", name=runs[0].name)).reason == "RUN_NOT_FOUND"

@@ -15,7 +15,7 @@ from tocsin import Worker
 from tocsin._runlog import RELAY_PATH
 from tocsin._transport.channel import Caller
 from tocsin._transport.web import WebClient
-from tocsin.worker import _connection
+from tocsin.worker._link import _connection
 from tocsin_node.runlogs import cluster
 from tocsin_node.runlogs.membership import Membership
 from tocsin_node.service import call_queue, log_relay, run_logs
@@ -157,7 +157,7 @@ async def test_a_worker_turns_to_other_web_ports_if_its_node_has_none(site, post
 
 @pytest.mark.parametrize("ended_by", ["output", "stop"])
 async def test_a_paced_worker_holds_only_small_logs(site, posts, monkeypatch, ended_by):
-    monkeypatch.setattr("tocsin.worker._logs.FIRST_UPLOAD_S", 600)
+    monkeypatch.setattr("tocsin.worker._capture._logs.FIRST_UPLOAD_S", 600)
     worker, root = speaker(site), site.teams.root
     worker.add_handler("shout", lambda context: print("x" * 20_000))
     for name in "say", "shout":
@@ -175,8 +175,8 @@ async def test_a_paced_worker_holds_only_small_logs(site, posts, monkeypatch, en
 
 
 async def test_a_backlog_of_small_logs_does_not_wait_for_the_relay(site, posts, monkeypatch):
-    monkeypatch.setattr("tocsin.worker._logs.FIRST_UPLOAD_S", 600)
-    monkeypatch.setattr("tocsin.worker._logs.SESSION_BYTES", len("hello\n"))
+    monkeypatch.setattr("tocsin.worker._capture._logs.FIRST_UPLOAD_S", 600)
+    monkeypatch.setattr("tocsin.worker._capture._logs.SESSION_BYTES", len("hello\n"))
     worker, root = speaker(site), site.teams.root
     await root.create("red/say", handler="say")
     with paced(interval_s=0.8, return_s=1):

@@ -5,7 +5,8 @@ import pytest
 from tests.support.api import DEADLINE_S, free_address, until
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Job, Worker
-from tocsin.worker import _connection, _logs
+from tocsin.worker._capture import _logs
+from tocsin.worker._link import _connection
 from tocsin_node.runlogs.membership import Membership
 from tocsin_node.service import log_relay
 from tocsin_node.service.history import reading

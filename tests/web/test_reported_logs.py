@@ -11,7 +11,7 @@ from tests.support.api import DEADLINE_S, until
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Job, Worker
 from tocsin.v1.worker_pb2 import COMPLETION_OUTCOME_APPLIED
-from tocsin.worker import _logs
+from tocsin.worker._capture import _logs
 from tocsin.workers.shell import create_shell_worker
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.runlogs.membership import Membership
@@ -86,7 +86,7 @@ async def test_a_hung_store_holds_no_slot_and_the_worker_keeps_its_logs(site):
 @pytest.mark.parametrize("cause", ["no room", "no answer", "exit"])
 async def test_the_worker_uploads_a_log_that_is_not_confirmed(site, monkeypatch, cause):
     site.is_open.clear()
-    monkeypatch.setattr("tocsin.worker._connection.APPEND_WITHIN", 0.05)
+    monkeypatch.setattr("tocsin.worker._link._connection.APPEND_WITHIN", 0.05)
     if cause == "no room":
         monkeypatch.setattr(log_relay, "WAITING_BYTES_MAX", 0)
     if cause == "no answer":

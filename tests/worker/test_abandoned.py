@@ -13,7 +13,7 @@ from tests.support.commands import pid_in
 from tests.workers.processes.test_processes import is_running
 from tocsin import Worker
 from tocsin.errors import ControlFlow, Draining
-from tocsin.worker import _drain
+from tocsin.worker._attempts import _drain
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from tocsin.errors import AttemptFailed
-from tocsin.worker._arguments import call_arguments
+from tocsin.worker._attempts._arguments import call_arguments
 
 
 def city_of(payload):

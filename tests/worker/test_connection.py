@@ -6,7 +6,7 @@ import pytest
 from tocsin._transport import link
 from tocsin._transport.channel import Pool
 from tocsin._transport.retry import Failure
-from tocsin.worker._connection import Connection
+from tocsin.worker._link._connection import Connection
 from tocsin.worker._pace import Pace
 
 

@@ -12,7 +12,8 @@ PROGRAM = """
 import asyncio, pathlib, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from tocsin import Worker
-from tocsin.worker import _drain, _exit, _worker
+from tocsin.worker._attempts import _drain
+from tocsin.worker import _exit, _worker
 from tocsin.worker._group import WorkerGroup
 
 _drain.ABORT_WITHIN = _exit.EXIT_WITHIN = _worker.FLUSH_S = 0.5

@@ -12,7 +12,7 @@ from tests.support.http_site import reply, site
 from tocsin import Job, RetryPolicy, RunState, Worker
 from tocsin.errors import ConfigError
 from tocsin.testing import Cluster
-from tocsin.worker._secrets import Secrets
+from tocsin.worker._capture._secrets import Secrets
 from tocsin.workers import _http_outcome
 from tocsin.workers.http import create_http_worker
 from tocsin.workers.http_payload import HttpPayload

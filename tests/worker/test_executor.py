@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tocsin.worker._executor import LoopQueue, Runner
+from tocsin.worker._attempts._executor import LoopQueue, Runner
 
 PATIENCE = 20.0
 

@@ -7,7 +7,7 @@ import pytest
 from tocsin._transport.channel import Pool, StreamBroken
 from tocsin._transport.retry import Failure
 from tocsin.v1 import worker_pb2
-from tocsin.worker._connection import HOME, Connection
+from tocsin.worker._link._connection import HOME, Connection
 
 
 class Dialler:
@@ -21,7 +21,7 @@ class Dialler:
         )
 
     async def dial(self):
-        with mock.patch("tocsin.worker._standbys.open_session", return_value=self.stream):
+        with mock.patch("tocsin.worker._link._standbys.open_session", return_value=self.stream):
             return await self.connection.dial(worker_pb2.Hello())
 
     async def fail(self, after_s, **details):

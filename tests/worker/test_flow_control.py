@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tocsin.worker._flow_control import EARLY, LATE, WINDOW_FIRST, WINDOW_MIN, StartWindow
+from tocsin.worker._link._flow_control import EARLY, LATE, WINDOW_FIRST, WINDOW_MIN, StartWindow
 
 
 def test_few_slots_are_all_offered_at_once() -> None:

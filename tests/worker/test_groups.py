@@ -175,8 +175,8 @@ async def test_frames_that_come_at_once_are_taken_in_their_order(kit: Any) -> No
 async def test_what_a_worker_takes_is_said_with_its_reports(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tocsin.worker._credit.COALESCE", 3_600.0)
-    monkeypatch.setattr("tocsin.worker._credit.COALESCE_LITTLE", 3_600.0)
+    monkeypatch.setattr("tocsin.worker._link._credit.COALESCE", 3_600.0)
+    monkeypatch.setattr("tocsin.worker._link._credit.COALESCE_LITTLE", 3_600.0)
     node = await kit.node()
     worker = Worker([node.address], slots=8)
 

@@ -12,8 +12,8 @@ from tests.worker import guest_handlers as handlers
 from tocsin import ConfigError, Job, RetryPolicy, RunState, Worker
 from tocsin._platform.process import resident_bytes
 from tocsin.testing import Cluster
-from tocsin.worker import _recycling
-from tocsin.worker._secrets import revealed
+from tocsin.worker._capture._secrets import revealed
+from tocsin.worker._link import _recycling
 
 HOW = ["thread", "async", "process"]
 SECRET = "hunter2\\and'more"

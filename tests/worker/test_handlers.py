@@ -38,8 +38,8 @@ from tocsin.context import Control
 from tocsin.errors import Overloaded
 from tocsin.logs import AttemptFilter
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker import _process
-from tocsin.worker._attempt import NO_THREAD, _ProcessCall
+from tocsin.worker._attempts import _process
+from tocsin.worker._attempts._attempt import NO_THREAD, _ProcessCall
 
 WITHIN = 30.0
 
@@ -181,8 +181,8 @@ async def test_a_process_whose_lease_is_lost_is_killed_at_once(tmp_path: Path) -
 PARENT = """
 import sys
 from tests.worker import process_handlers
-from tocsin.worker import _process
-from tocsin.worker._attempt import Retry, _ProcessCall
+from tocsin.worker._attempts import _process
+from tocsin.worker._attempts._attempt import Retry, _ProcessCall
 from tocsin._platform.clock import boottime
 from tocsin.context import Control
 from tocsin.testing import run_handler

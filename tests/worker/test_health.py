@@ -15,7 +15,8 @@ from tocsin import Worker
 from tocsin.cli import cli
 from tocsin.errors import ConfigError
 from tocsin.v1 import worker_pb2
-from tocsin.worker import _health, _stuck
+from tocsin.worker import _health
+from tocsin.worker._attempts import _stuck
 from tocsin_node.runtime.ports import free_ports
 
 OK = 200, "ok\n"
@@ -229,7 +230,7 @@ async def test_an_invalid_port_is_named(value, monkeypatch):
 
 
 def test_a_port_in_use_ends_the_worker_with_an_error(capsys, monkeypatch):
-    monkeypatch.setattr("tocsin.worker._logging.print_by_default", lambda *_: None)
+    monkeypatch.setattr("tocsin.worker._capture._logging.print_by_default", lambda *_: None)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(SystemExit, match="2"):

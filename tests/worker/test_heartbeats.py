@@ -2,8 +2,8 @@
 
 import pytest
 
-from tocsin.worker._heartbeats import Heartbeats
 from tocsin.worker._lease import LeaseTable
+from tocsin.worker._link._heartbeats import Heartbeats
 from tocsin.worker._pace import Pace
 
 

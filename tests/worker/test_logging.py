@@ -10,7 +10,7 @@ PROGRAM = """
 import asyncio, json, logging, logging.config, sys, threading
 from concurrent.futures import ThreadPoolExecutor
 from tocsin import Worker
-from tocsin.worker._attempt import Attempt
+from tocsin.worker._attempts._attempt import Attempt
 
 address, config, when, how = sys.argv[1:]
 worker = Worker([address], secrets_dir=".")

@@ -7,8 +7,8 @@ import pytest
 
 from tocsin import Job, RetryPolicy
 from tocsin.testing import Cluster
-from tocsin.worker._environment import secret_values
-from tocsin.worker._secrets import LogMasker
+from tocsin.worker._capture._environment import secret_values
+from tocsin.worker._capture._secrets import LogMasker
 from tocsin.workers.shell import create_shell_worker
 
 KEY = "Zq8kT3vLp0Xw9RbN"

@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace import TracerProvider, export
 from sentry_sdk.integrations.logging import LoggingIntegration
 from sentry_sdk.integrations.threading import ThreadingIntegration
 from tocsin import Worker
-from tocsin.worker._attempt import Attempt
+from tocsin.worker._attempts._attempt import Attempt
 
 address, how, config = sys.argv[1:]
 

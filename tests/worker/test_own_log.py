@@ -10,7 +10,7 @@ import pytest
 
 from tocsin import Worker
 from tocsin.errors import ConfigError
-from tocsin.worker import _echo, _logging, _spool
+from tocsin.worker._capture import _echo, _logging, _spool
 from tocsin.worker._lease import Lease
 from tocsin.workers.shell import create_shell_worker
 

@@ -9,10 +9,10 @@ from tocsin import Worker
 from tocsin.cli import cli
 from tocsin.errors import ConfigError
 from tocsin.v1 import worker_pb2
-from tocsin.worker._flow_control import StartWindow
 from tocsin.worker._lease import Lease, LeaseTable
-from tocsin.worker._prefetch import OVERRUN, Prefetch
-from tocsin.worker._unstarted import Unstarted
+from tocsin.worker._link._flow_control import StartWindow
+from tocsin.worker._link._prefetch import OVERRUN, Prefetch
+from tocsin.worker._link._unstarted import Unstarted
 
 
 def asks(worker):

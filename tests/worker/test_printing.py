@@ -16,8 +16,8 @@ import structlog
 from tests.worker import guest_handlers as handlers
 from tests.worker import printers
 from tocsin import Worker
-from tocsin.worker._attempt import Attempt
-from tocsin.worker._secrets import revealed
+from tocsin.worker._attempts._attempt import Attempt
+from tocsin.worker._capture._secrets import revealed
 
 RUNS = [f"a/job/run-{number}" for number in range(3)]
 HOW = ["thread", "async", pytest.param("process", marks=pytest.mark.slow)]

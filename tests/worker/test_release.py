@@ -84,7 +84,7 @@ async def test_a_handlers_variables_are_freed_without_a_collection(
 
 @pytest.mark.parametrize("is_old", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_a_quiet_worker_frees_the_cycles_that_a_handler_leaves(kit, is_old, monkeypatch):
-    monkeypatch.setattr("tocsin.worker._logging.print_by_default", lambda *_: None)
+    monkeypatch.setattr("tocsin.worker._capture._logging.print_by_default", lambda *_: None)
     references = []
 
     def work(ctx):

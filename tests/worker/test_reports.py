@@ -7,9 +7,9 @@ import math
 import pytest
 
 from tocsin import Worker
-from tocsin.worker import _reports
+from tocsin.worker._attempts import _reports
+from tocsin.worker._attempts._reports import FEW_BEHIND, NEXT_END_WITHIN, SHORT_ATTEMPT, Reports
 from tocsin.worker._lease import Lease
-from tocsin.worker._reports import FEW_BEHIND, NEXT_END_WITHIN, SHORT_ATTEMPT, Reports
 
 AT_ONCE = -math.inf
 

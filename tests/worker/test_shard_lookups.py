@@ -7,8 +7,8 @@ import pytest
 from tocsin._transport.channel import Router
 from tocsin.errors import DeadlineExceeded, Unavailable
 from tocsin.v1.shard_pb2 import GetDirectoryResponse
-from tocsin.worker._identity import Identity
-from tocsin.worker._shards import ShardSessions
+from tocsin.worker._link._identity import Identity
+from tocsin.worker._link._shards import ShardSessions
 
 DOUBLING = [1, 2, 4, 8, 16, 30, 30]
 

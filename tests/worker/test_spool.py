@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from tocsin.worker import _spool
-from tocsin.worker._spool import Budget, Spool
+from tocsin.worker._capture import _spool
+from tocsin.worker._capture._spool import Budget, Spool
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from tests.workers.processes.test_worker_process import payload
 from tocsin import Worker
 
 IMPATIENT = (
-    "from tocsin.worker import _drain; _drain.ABORT_WITHIN = 0.5; "
+    "from tocsin.worker._attempts import _drain; _drain.ABORT_WITHIN = 0.5; "
     "from tocsin.cli import main; main()"
 )
 
@@ -35,7 +35,7 @@ async def test_the_worker_reports_silent_jobs_and_exits(kit, kind):
 
 
 async def test_the_session_continues_and_dropped_records_are_counted(kit, caplog, monkeypatch):
-    monkeypatch.setattr("tocsin.worker._log_writer.RECORDS_MAX", 3)
+    monkeypatch.setattr("tocsin.worker._capture._log_writer.RECORDS_MAX", 3)
     node, reading = await kit.node(), threading.Event()
     worker = Worker([node.address], slots=10)
     worker.add_handler("work", lambda ctx: None)

@@ -15,7 +15,7 @@ from tocsin.cli.doctor import _checks
 from tocsin.errors import LeaseLost
 from tocsin.testing import Cluster
 from tocsin.types import Notify
-from tocsin.worker._stuck import StoppingAttempts
+from tocsin.worker._attempts._stuck import StoppingAttempts
 
 
 class Site:

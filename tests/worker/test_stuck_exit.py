@@ -14,7 +14,8 @@ PROGRAM = """
 import asyncio, contextlib, socket
 from concurrent.futures import ThreadPoolExecutor
 from tocsin import Worker
-from tocsin.worker import _exit, _stuck, _worker
+from tocsin.worker import _exit, _worker
+from tocsin.worker._attempts import _stuck
 
 _stuck.STUCK_AFTER = _exit.EXIT_WITHIN = _worker.FLUSH_S = 0.2
 reader, writer = socket.socketpair()

@@ -7,8 +7,8 @@ import sys
 import threading
 from types import SimpleNamespace
 
-from tocsin.worker import _threads
-from tocsin.worker._threads import ThreadRunner
+from tocsin.worker._attempts import _threads
+from tocsin.worker._attempts._threads import ThreadRunner
 
 PATIENCE = 20.0
 
@@ -56,7 +56,7 @@ def test_idle_threads_exit_and_later_calls_still_run(monkeypatch):
 def test_tracing_still_works_after_an_interruptible_handler():
     program = """
 import sys, types
-from tocsin.worker._interrupt import Interrupt
+from tocsin.worker._attempts._interrupt import Interrupt
 for is_open in (True, False):
     interrupt = Interrupt(types.SimpleNamespace(on_stop=lambda callback: lambda: None))
     interrupt._open = is_open

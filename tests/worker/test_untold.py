@@ -11,7 +11,7 @@ import pytest
 from tests.worker import process_handlers
 from tests.worker.process_handlers import Mute, NamedOddly, Textless
 from tocsin import AttemptFailed, Cancelled, Context, Permanent, Worker
-from tocsin.worker._attempt import UNREPORTABLE
+from tocsin.worker._attempts._attempt import UNREPORTABLE
 
 RUN = "default/report/20261129T070000Z"
 SURROGATE = "cannot read caf\udce9"

@@ -27,13 +27,14 @@ import tocsin
 from tocsin import Context, Worker
 from tocsin._transport.retry import BACKOFF_MIN
 from tocsin.v1 import worker_pb2
-from tocsin.worker import GC_ALLOCATIONS, _connection, _credit
-from tocsin.worker._arguments import call_arguments
-from tocsin.worker._assigned import Assignment
-from tocsin.worker._attempt import Attempt, Environment, WorkerServices
-from tocsin.worker._executor import LoopQueue
-from tocsin.worker._identity import Identity
+from tocsin.worker import GC_ALLOCATIONS
+from tocsin.worker._attempts._arguments import call_arguments
+from tocsin.worker._attempts._assigned import Assignment
+from tocsin.worker._attempts._attempt import Attempt, Environment, WorkerServices
+from tocsin.worker._attempts._executor import LoopQueue
 from tocsin.worker._lease import Lease
+from tocsin.worker._link import _connection, _credit
+from tocsin.worker._link._identity import Identity
 
 RUN = "default/report/20261129T070000Z"
 
@@ -768,7 +769,7 @@ def test_a_context_is_freed_without_the_collector() -> None:
 async def test_a_worker_that_begins_late_takes_less_at_a_time(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tocsin.worker._flow_control.WINDOW_MIN", 1)
+    monkeypatch.setattr("tocsin.worker._link._flow_control.WINDOW_MIN", 1)
     node = await kit.node()
     worker = Worker([node.address], slots=8)
     ahead = [0.0]
@@ -819,7 +820,7 @@ async def test_what_is_stopped_before_its_turn_is_never_called(kit: Any) -> None
 async def test_little_room_is_told_later_than_much(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tocsin.worker._credit.COALESCE_LITTLE", 3_600.0)
+    monkeypatch.setattr("tocsin.worker._link._credit.COALESCE_LITTLE", 3_600.0)
     node = await kit.node()
     worker = Worker([node.address], slots=8)
 
@@ -845,7 +846,7 @@ async def test_little_room_is_told_later_than_much(
 async def test_reports_gather_while_the_node_is_behind_and_heartbeats_do_not_wait(
     bound: str, value: float, kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(f"tocsin.worker._reports.{bound}", value)
+    monkeypatch.setattr(f"tocsin.worker._attempts._reports.{bound}", value)
     node = await kit.node()
     worker = Worker([node.address], slots=8)
 
@@ -875,8 +876,8 @@ async def test_reports_gather_while_the_node_is_behind_and_heartbeats_do_not_wai
 async def test_a_worker_whose_reports_wait_for_the_leader_takes_no_more_runs(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tocsin.worker._reports.REPORTS_IN_FLIGHT_MAX", 1)
-    monkeypatch.setattr("tocsin.worker._credit.REPORTS_WAITING_MAX", 2)
+    monkeypatch.setattr("tocsin.worker._attempts._reports.REPORTS_IN_FLIGHT_MAX", 1)
+    monkeypatch.setattr("tocsin.worker._link._credit.REPORTS_WAITING_MAX", 2)
     node = await kit.node()
     worker = Worker([node.address], slots=2)
 

@@ -13,7 +13,7 @@ from tests.support.http_jobs import LOCAL, WITHIN
 from tests.support.http_site import Site, ok, reply
 from tocsin import AttemptFailed
 from tocsin.testing import run_handler
-from tocsin.worker._secrets import Secrets
+from tocsin.worker._capture._secrets import Secrets
 from tocsin.workers import _http_oauth2
 from tocsin.workers.http import AddressPolicy, run_http
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError

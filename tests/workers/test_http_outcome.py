@@ -10,7 +10,7 @@ from tests.support.http_jobs import LOCAL, call, failure
 from tests.support.http_site import Site, reply
 from tocsin import Context, Draining, Job, Overloaded, RetryPolicy, RunState, TimedOut
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker._secrets import Secrets
+from tocsin.worker._capture._secrets import Secrets
 from tocsin.workers import _http_outcome
 from tocsin.workers._http_outcome import POLL_ERRORS_MAX, _sleep
 from tocsin.workers.http import AddressPolicy, create_http_worker

@@ -64,7 +64,7 @@ async def test_a_request_is_resent_if_a_reused_connection_closes_before_its_resp
 ):
     lines = []
     monkeypatch.setattr(
-        "tocsin.worker._attempt.Attempt.log", lambda _, line: lines.append(line.decode())
+        "tocsin.worker._attempts._attempt.Attempt.log", lambda _, line: lines.append(line.decode())
     )
     first = await get("red/a")
 

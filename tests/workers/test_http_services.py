@@ -8,7 +8,7 @@ import pytest
 from tests.support.http_jobs import call, failure
 from tests.support.http_site import Site, reply
 from tocsin import Context
-from tocsin.worker._secrets import Secrets
+from tocsin.worker._capture._secrets import Secrets
 from tocsin.workers import _http_outcome
 from tocsin.workers.http import AddressPolicy
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError

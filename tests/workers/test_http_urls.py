@@ -15,7 +15,7 @@ from tests.support.http_jobs import LOCAL, RUN, call, failure
 from tests.support.http_site import Site, reply
 from tocsin import AttemptFailed, Context, Job, Notify, RetryPolicy, Worker
 from tocsin.testing import Cluster, run_handler
-from tocsin.worker._secrets import Secrets
+from tocsin.worker._capture._secrets import Secrets
 from tocsin.workers.http import create_http_worker, run_http
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
 from tocsin.workers.notify import create_notify_worker

@@ -17,7 +17,7 @@ import pytest
 import tocsin
 from tests.support import waiting
 from tocsin.context import Context, Control
-from tocsin.worker._output import RESULT_BYTES_MAX
+from tocsin.worker._capture._output import RESULT_BYTES_MAX
 from tocsin.workers.shell import Output, create_shell_worker, environment, run_shell
 from tocsin.workers.shell_payload import ShellPayload
 

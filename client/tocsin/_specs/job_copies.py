@@ -10,7 +10,7 @@ from tocsin._input.tree import matching_key
 from tocsin._owner_labels import APPLICATION, with_owner
 from tocsin._specs import job_code, job_defaults
 from tocsin.types import Job
-from tocsin.worker._declared import param_values
+from tocsin.worker._declaring._declared import param_values
 
 _FIXED = ("job", "handler", "params")
 _SCHEDULES = ("cron", "every", "every_local", "at", "schedule", "schedules", "fixed_delay")

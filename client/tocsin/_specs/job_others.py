@@ -19,7 +19,7 @@ from tocsin.types import Job
 
 if TYPE_CHECKING:
     from tocsin.client import Client
-    from tocsin.worker._attempt import Handler
+    from tocsin.worker._attempts._attempt import Handler
 
 BUSY_MAX = 20  # jobs whose waiting runs are checked too
 

@@ -161,7 +161,8 @@ def encodable(context: click.Context, option: click.Parameter, value: Any) -> An
 def start_logging() -> None:
     """Logs to stderr, and exports spans if the environment asks for it."""
     from tocsin._tracing import spans  # noqa: PLC0415 - keeps other commands quick to start
-    from tocsin.worker import _logging, _settings  # noqa: PLC0415 - needs grpc
+    from tocsin.worker import _settings  # noqa: PLC0415 - needs grpc
+    from tocsin.worker._capture import _logging  # noqa: PLC0415 - needs grpc
 
     given = click.get_current_context().meta.get(_GIVEN, {}).get("log_format")
     console = logging.StreamHandler()

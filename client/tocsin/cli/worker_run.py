@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 def _memory_limit(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
     if value is not None:
-        from tocsin.worker._recycling import Lifetime  # noqa: PLC0415 - needs grpc
+        from tocsin.worker._link._recycling import Lifetime  # noqa: PLC0415 - needs grpc
 
         try:
             Lifetime(None, value)

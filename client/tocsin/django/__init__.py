@@ -33,7 +33,7 @@ def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) 
             can still roll the transaction back.
     """
     _check_declared(job)
-    from tocsin.worker._declared import check_trigger  # noqa: PLC0415 - see `__getattr__`
+    from tocsin.worker._declaring._declared import check_trigger  # noqa: PLC0415 - see `__getattr__`
 
     check_trigger(job, args, kwargs)
     args, kwargs = copy.deepcopy((args, kwargs))  # the caller may change them before the commit

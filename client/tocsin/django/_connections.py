@@ -26,7 +26,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from tocsin.context import Context
-from tocsin.worker import _process
+from tocsin.worker._attempts import _process
 
 _orm_thread: ContextVar[ThreadSensitiveContext] = ContextVar("tocsin_django_orm_thread")
 _local = threading.local()

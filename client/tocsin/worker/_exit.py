@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 
-from tocsin.worker._log_writer import is_left_stalled
+from tocsin.worker._capture._log_writer import is_left_stalled
 
 log = logging.getLogger("tocsin.worker")
 

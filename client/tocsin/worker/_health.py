@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from http import HTTPStatus
 
 from tocsin.errors import ConfigError
-from tocsin.worker._shards import ShardSessions
+from tocsin.worker._link._shards import ShardSessions
 
 TICK_S = 1.0
 # An event loop counts as blocked after this many ticks. Counting ticks instead of reading a clock

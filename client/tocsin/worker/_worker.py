@@ -34,24 +34,10 @@ from tocsin.client import Endpoints, _blocked_loop
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
 from tocsin.errors import ApiError, ConfigError
-from tocsin.worker import (
-    _abandoned,
-    _decorators,
-    _exit,
-    _flask,
-    _health,
-    _listing,
-    _log_writer,
-    _logging,
-    _process,
-    _settings,
-    _signals,
-    _spool,
-    _variables,
-)
-from tocsin.worker._application import Application
-from tocsin.worker._assigned import Assigned
-from tocsin.worker._attempt import (
+from tocsin.worker import _exit, _health, _settings
+from tocsin.worker._attempts import _abandoned, _listing, _process, _signals, _variables
+from tocsin.worker._attempts._assigned import Assigned
+from tocsin.worker._attempts._attempt import (
     HANDLER_MISSING,
     Attempt,
     Environment,
@@ -59,17 +45,20 @@ from tocsin.worker._attempt import (
     Retry,
     WorkerServices,
 )
-from tocsin.worker._executor import LoopQueue, Runner
+from tocsin.worker._attempts._executor import LoopQueue, Runner
+from tocsin.worker._attempts._hooks import Hooks, check_hook
+from tocsin.worker._attempts._reports import Ended
+from tocsin.worker._attempts._threads import ThreadRunner
+from tocsin.worker._capture import _log_writer, _logging, _spool
+from tocsin.worker._capture._logs import FLUSH_S, Uploader
+from tocsin.worker._capture._secrets import Secrets
+from tocsin.worker._declaring import _decorators, _flask
+from tocsin.worker._declaring._application import Application
 from tocsin.worker._garbage import Collector
-from tocsin.worker._handler_loop import HandlerLoop
-from tocsin.worker._hooks import Hooks, check_hook
-from tocsin.worker._identity import Identity
-from tocsin.worker._logs import FLUSH_S, Uploader
-from tocsin.worker._recycling import Lifetime
-from tocsin.worker._reports import Ended
-from tocsin.worker._secrets import Secrets
-from tocsin.worker._shards import ShardSessions
-from tocsin.worker._threads import ThreadRunner
+from tocsin.worker._link._handler_loop import HandlerLoop
+from tocsin.worker._link._identity import Identity
+from tocsin.worker._link._recycling import Lifetime
+from tocsin.worker._link._shards import ShardSessions
 
 __all__ = ["Retry", "Worker"]
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from tocsin.context import Context
-from tocsin.worker._threads import ThreadRunner
+from tocsin.worker._attempts._threads import ThreadRunner
 
 _T = TypeVar("_T")
 

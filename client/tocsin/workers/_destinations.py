@@ -22,7 +22,7 @@ from typing import Any
 from tocsin._transport.tls import accept_private_cas
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Overloaded
-from tocsin.worker._secrets import Masker, Secrets, namespace_of, url_parts
+from tocsin.worker._capture._secrets import Masker, Secrets, namespace_of, url_parts
 from tocsin.workers._blocking import call_until_stopped
 from tocsin.workers._http_sender import parse_retry_after
 from tocsin.workers._messages import Style, link_of, message_of

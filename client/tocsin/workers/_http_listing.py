@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from tocsin import _parts
 from tocsin.errors import AttemptFailed, Permanent
-from tocsin.worker._listing import failing_if_invalid, has_secret
+from tocsin.worker._attempts._listing import failing_if_invalid, has_secret
 from tocsin.workers import _http_paging
 from tocsin.workers._http_conditions import MISSING
 from tocsin.workers._http_oauth2 import Authorizer

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 
 from tocsin._platform.clock import boottime
 from tocsin.errors import AttemptFailed
-from tocsin.worker._secrets import Secrets, namespace_of
+from tocsin.worker._capture._secrets import Secrets, namespace_of
 from tocsin.workers._http_sender import (
     BASE_HEADERS,
     Request,

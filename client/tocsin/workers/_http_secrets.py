@@ -8,7 +8,7 @@ import re
 import urllib.parse
 from collections.abc import Callable, Mapping, Sequence
 
-from tocsin.worker._secrets import PART_LENGTH_MIN
+from tocsin.worker._capture._secrets import PART_LENGTH_MIN
 from tocsin.workers.http_payload import quoted, quoted_raw
 
 # Checkpoints hold these names. If several forms are equal, the first is used.

@@ -23,8 +23,8 @@ import httpcore
 from tocsin._urls import without_paths
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
-from tocsin.worker._arguments import PAYLOAD_INVALID
-from tocsin.worker._secrets import Masker
+from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
+from tocsin.worker._capture._secrets import Masker
 from tocsin.workers._addresses import AddressRefused
 from tocsin.workers._blocking import call_until_stopped
 from tocsin.workers._http_secrets import spellings

@@ -17,8 +17,8 @@ from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import supervise
 from tocsin.context import Control
 from tocsin.errors import AttemptFailed, ControlFlow, Draining
-from tocsin.worker._environment import secret_values
-from tocsin.worker._secrets import LogMasker
+from tocsin.worker._capture._environment import secret_values
+from tocsin.worker._capture._secrets import LogMasker
 from tocsin.workers.shell import KILL_GRACE
 from tocsin.workers.shell_environment import ShellPolicy, directory_or_root, identity
 from tocsin.workers.shell_payload import DEFAULT_SHELL

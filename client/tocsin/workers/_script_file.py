@@ -16,7 +16,7 @@ from tocsin._display import escape
 from tocsin._supervisor.protocol import Command
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed
-from tocsin.worker._secrets import Masker
+from tocsin.worker._capture._secrets import Masker
 from tocsin.workers.shell_payload import ShellPayload
 
 log = logging.getLogger("tocsin.worker")

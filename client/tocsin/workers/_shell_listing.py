@@ -11,9 +11,9 @@ from dataclasses import replace
 
 from tocsin import _parts, _scripts
 from tocsin.errors import Permanent
-from tocsin.worker._arguments import PAYLOAD_INVALID
-from tocsin.worker._listing import failing_if_invalid, has_secret
-from tocsin.worker._secrets import Masker
+from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
+from tocsin.worker._attempts._listing import failing_if_invalid, has_secret
+from tocsin.worker._capture._secrets import Masker
 from tocsin.workers.shell_payload import DEFAULT_SHELL, ShellPayload
 
 OUTPUT_BYTES_MAX = 4 * 1024 * 1024  # with padding, blank lines and duplicates

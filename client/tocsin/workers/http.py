@@ -25,9 +25,9 @@ from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent, TimedOut
 from tocsin.fencing import http_headers
 from tocsin.worker import Worker
-from tocsin.worker._arguments import PAYLOAD_INVALID
-from tocsin.worker._output import RESULT_BYTES_MAX
-from tocsin.worker._secrets import Secrets, invalid_secret, namespace_of, url_parts
+from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
+from tocsin.worker._capture._output import RESULT_BYTES_MAX
+from tocsin.worker._capture._secrets import Secrets, invalid_secret, namespace_of, url_parts
 from tocsin.workers import _http_listing
 from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers._http_conditions import decoded

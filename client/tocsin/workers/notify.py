@@ -26,8 +26,8 @@ from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ConfigError, Permanent
 from tocsin.types import Event
 from tocsin.worker import Worker
-from tocsin.worker._arguments import PAYLOAD_INVALID
-from tocsin.worker._secrets import Secrets, invalid_secret, namespace_of, url_parts
+from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
+from tocsin.worker._capture._secrets import Secrets, invalid_secret, namespace_of, url_parts
 from tocsin.workers._addresses import AddressPolicy
 from tocsin.workers._destinations import Destinations
 from tocsin.workers._messages import link_of

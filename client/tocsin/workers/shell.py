@@ -20,10 +20,10 @@ from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Cancelled, Draining, Permanent, Snooze, TimedOut
 from tocsin.types import ProcessExit
 from tocsin.worker import Worker
-from tocsin.worker._arguments import PAYLOAD_INVALID
-from tocsin.worker._environment import secret_values
-from tocsin.worker._output import Output
-from tocsin.worker._secrets import LogMasker, Masker, Secrets, namespace_of
+from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
+from tocsin.worker._capture._environment import secret_values
+from tocsin.worker._capture._output import Output
+from tocsin.worker._capture._secrets import LogMasker, Masker, Secrets, namespace_of
 from tocsin.workers._script_file import as_script, deletion_note, import_advice
 from tocsin.workers._shell_listing import PrintedList, listing_payload
 from tocsin.workers.shell_environment import (

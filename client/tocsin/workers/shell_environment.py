@@ -16,7 +16,7 @@ from tocsin import _scripts
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed
 from tocsin.params import text_of
-from tocsin.worker._secrets import Secrets
+from tocsin.worker._capture._secrets import Secrets
 from tocsin.workers.shell_payload import ShellPayload
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from tests.product_sim.swarm import actions, handlers
 from tests.product_sim.swarm.lists import Lists
 from tests.scheduler_sim.workers import HANDLERS
 from tocsin import Permanent
-from tocsin.worker._identity import Identity
+from tocsin.worker._link._identity import Identity
 
 SHARE = 0.15  # of the seeds
 

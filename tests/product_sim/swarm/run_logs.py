@@ -15,7 +15,8 @@ from tests.product_sim.swarm.twins import Variation
 from tests.scheduler_sim.pacing import paced
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin.errors import Unavailable
-from tocsin.worker import Worker, _logs
+from tocsin.worker import Worker
+from tocsin.worker._capture import _logs
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.service import run_logs
 from tocsin_node.service.log_relay import LogRelay

@@ -11,7 +11,7 @@ from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
 from tocsin.worker import Worker
-from tocsin.worker._arguments import PAYLOAD_INVALID
+from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
 from tocsin.workers.kubernetes._access import accessible, stopping_if_refused
 from tocsin.workers.kubernetes._api import Api
 from tocsin.workers.kubernetes._attempt import Options, PodAttempt

@@ -16,8 +16,8 @@ from tocsin._platform.clock import boottime
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost
 from tocsin.types import ProcessExit
-from tocsin.worker._arguments import PAYLOAD_INVALID
-from tocsin.worker._output import Output
+from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
+from tocsin.worker._capture._output import Output
 from tocsin.workers.kubernetes._api import Api
 from tocsin.workers.kubernetes._changes import Changes, History
 from tocsin.workers.kubernetes._connection import KubernetesError

@@ -6,7 +6,7 @@ import re
 import threading
 import time
 
-from tocsin.worker._output import Output
+from tocsin.worker._capture._output import Output
 from tocsin.workers.kubernetes._api import LINE_BYTES_MAX, Api, Stream
 from tocsin.workers.kubernetes._connection import KubernetesError
 from tocsin.workers.kubernetes._status import containers, may_restart

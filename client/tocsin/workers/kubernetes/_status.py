@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from tocsin.worker._attempt import TIMED_OUT
+from tocsin.worker._attempts._attempt import TIMED_OUT
 from tocsin.workers.kubernetes_payload import Object
 
 _PULLING = ("ErrImagePull", "ImagePullBackOff", "ImageInspectError", "RegistryUnavailable")

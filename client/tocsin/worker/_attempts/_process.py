@@ -1,0 +1,378 @@
+"""Runs handlers in child processes, for work that holds the GIL or may need to be killed.
+
+    worker ── stop requests ──▶ child: the main thread runs the handler
+           ◀── progress, checkpoints, secrets to mask, log records, outcome ──
+
+A supervisor process (see `supervise`) starts a new interpreter for each attempt, which imports the
+handler's module as multiprocessing's "spawn" does. The supervisor also kills the child if it
+outlasts its lease, or the grace period after a stop request.
+"""
+
+from __future__ import annotations
+
+import concurrent.futures
+import contextlib
+import functools
+import inspect
+import itertools
+import multiprocessing
+import multiprocessing.spawn
+import os
+import pickle
+import select
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from multiprocessing.connection import Connection
+from typing import Any, cast
+
+from tocsin import errors
+from tocsin._platform.clock import boottime
+from tocsin._supervisor.protocol import Command
+from tocsin._supervisor.run import Ended, supervise
+from tocsin._tracing import spans
+from tocsin.context import Context, Control
+from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost, Snooze
+from tocsin.types import AttemptDetails
+from tocsin.worker._attempts import _telemetry
+from tocsin.worker._attempts._exception_groups import unwrapped
+from tocsin.worker._attempts._hooks import Hooks
+from tocsin.worker._attempts._interrupt import Interrupt
+from tocsin.worker._capture import _logging
+from tocsin.worker._capture._output import Output
+from tocsin.worker._capture._printing import Tee
+from tocsin.worker._capture._secrets import Secrets, revealed
+from tocsin.worker._capture._text import text_of, traceback_of
+
+PROCESS_DIED = "process-died"
+UNREPORTABLE = "unreportable"
+UNREPORTABLE_MESSAGE = "the handler failed with an exception that could not be formatted"
+_BOOTSTRAP = (
+    "import pickle, sys; sys.path[:] = pickle.load(sys.stdin.buffer); "
+    "from tocsin.worker._attempts._process import main; main()"
+)
+
+importing = threading.Event()  # set in a child while it imports the worker's program
+
+Call = Callable[[Context], bytes]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Work:
+    """The work for a child process. It is pickled, so functions are passed by name.
+
+    Attributes:
+        hooks: the functions to call before and after the handler. This field is first so that it is
+            unpickled first: importing a hook's module can then set up a framework that the
+            handler's module needs.
+        call: runs the handler and returns its encoded result.
+        failure: converts the handler's exception to the failure to report.
+        interrupt: raise an exception in the handler when it must stop.
+        ends: when the attempt times out, on the `boottime` clock. None means no limit.
+    """
+
+    hooks: Hooks = field(default_factory=Hooks)
+    call: Call
+    failure: Callable[[BaseException], AttemptFailed]
+    context: Context
+    interrupt: bool
+    ends: float | None
+    secrets: Secrets = field(default_factory=Secrets)
+    captures_printing: bool = True
+
+
+def is_importable(function: Callable[..., Any]) -> bool:
+    """Whether pickle can refer to the function by name, so that a child process can import it."""
+    try:
+        pickle.dumps(function)
+    except Exception:
+        return False
+    return True
+
+
+def is_top_level(function: Callable[..., Any]) -> bool:
+    """Whether the function is defined at the top level of a module.
+
+    Unlike `is_importable`, this works while the function is being decorated, when its name is not
+    bound yet.
+    """
+    return inspect.isfunction(function) and function.__qualname__.isidentifier()
+
+
+def run(work: Work, control: Control, *, grace: float) -> bytes:
+    """Runs work in a child and returns the encoded result, blocking the calling thread.
+
+    Args:
+        grace: seconds from the stop request to SIGKILL.
+
+    Raises:
+        ControlFlow: the attempt was stopped.
+        AttemptFailed: the handler failed, or its process died.
+        Snooze: the handler raised it.
+    """
+    output = Output(log=control.log)
+    ended, outcome = _run_child(work, control, grace, output)
+    process = ended.process
+    if "result" in outcome and ended.interrupted is None:
+        control.record(AttemptDetails(process=process))
+        return cast("bytes", outcome["result"][0])
+    details = output.details(process)
+    if "failed" in outcome and ended.interrupted is None:
+        *failure, trace = outcome["failed"]
+        control.record(replace(details, traceback=trace))
+        raise _failed(*failure)
+    control.record(details)
+    if "snoozed" in outcome and ended.interrupted is None:
+        raise Snooze(*outcome["snoozed"])
+    if cause := control.stopped() or ended.interrupted:
+        raise cause
+    if "stopped" in outcome:
+        raise _cause(*outcome["stopped"])
+    how = f"signal {process.signal}" if process.signal else f"exit code {process.exit_code}"
+    raise AttemptFailed(f"the handler's process ended with {how}{ended.hint}", kind=PROCESS_DIED)
+
+
+def _run_child(
+    work: Work, control: Control, grace: float, output: Output
+) -> tuple[Ended, dict[str, Any]]:
+    """Runs the child. Returns how it ended, and its final message as {kind: values}."""
+    preparation = multiprocessing.spawn.get_preparation_data(f"tocsin-{work.context.run}")
+    preparation["authkey"] = bytes(preparation["authkey"])
+    # A `Control` cannot cross processes; the child creates its own.
+    sent = replace(work, context=replace(work.context, control=cast("Control", None)))
+    stdin = b"".join(map(pickle.dumps, (sys.path, preparation, sent)))
+    flags: list[str] = getattr(subprocess, "_args_from_interpreter_flags", list)()
+    argv = [os.fsdecode(multiprocessing.spawn.get_executable()), *flags, "-Pu", "-c", _BOOTSTRAP]
+    command = Command(
+        argv, dict(os.environ), preparation["dir"], grace, outputs=2, cooperative=True
+    )
+    outcome: dict[str, Any] = {}
+    to_log = output.add if work.captures_printing else None
+    tees = [Tee(functools.partial(_relay, file), to_log, control.echoes) for file in (1, 2)]
+    ours, theirs = socket.socketpair()
+    ours.setblocking(True)
+    theirs.setblocking(True)
+    with theirs, Connection(ours.detach()) as pipe:
+        listener = threading.Thread(target=_listen, args=(pipe, control, outcome), daemon=True)
+        listener.start()
+        try:
+            ended = supervise(
+                command,
+                control,
+                [tee.feed for tee in tees],
+                stdin=stdin,
+                files=[theirs.fileno()],
+                on_stop=lambda cause: _send(pipe, ("stop", type(cause).__name__, str(cause))),
+            )
+        finally:
+            # Shut the child's end of the socket down, so that the listener thread reads
+            # end-of-file. Closing it would not be enough, because processes that the child forked
+            # may still have it open.
+            theirs.shutdown(socket.SHUT_WR)
+            listener.join()
+    for tee in tees:
+        tee.finish()
+    return ended, outcome
+
+
+def _relay(file: int, chunk: bytes) -> None:
+    """Writes a chunk of the child's output to the worker's stdout or stderr."""
+    with contextlib.suppress(OSError):
+        while chunk:
+            chunk = chunk[os.write(file, chunk) :]
+
+
+def _listen(pipe: Connection, control: Control, outcome: dict[str, Any]) -> None:
+    with contextlib.suppress(EOFError, OSError):
+        while True:
+            kind, *values = pipe.recv()
+            if kind == "progress":
+                control.progress = values[0]
+            elif kind == "checkpoint":
+                _save(pipe, control, *values)
+            elif kind == "record":
+                if control.captures_logging:
+                    control.log(text_of(values[0]).encode())
+            elif kind == "secret":
+                revealed.add(values[1])
+                _send(pipe, ("saved", values[0], None))
+            else:
+                outcome[kind] = values
+
+
+def _save(pipe: Connection, control: Control, number: int, data: bytes) -> None:
+    def saved(future: concurrent.futures.Future[None]) -> None:
+        error = future.exception() if not future.cancelled() else LeaseLost("not saved")
+        _send(pipe, ("saved", number, error))
+
+    control.save(data).add_done_callback(saved)
+
+
+def _failed(kind: str, message: str, retryable: bool, retry_after: float | None) -> AttemptFailed:
+    after = None if retry_after is None else timedelta(seconds=retry_after)
+    return AttemptFailed(message, kind=kind, retryable=retryable, retry_after=after)
+
+
+def _cause(name: str, message: str) -> ControlFlow:
+    """Rebuilds a stop exception from its class name."""
+    kind = getattr(errors, name, LeaseLost)
+    cause: ControlFlow = kind(message) if issubclass(kind, ControlFlow) else LeaseLost(message)
+    return cause
+
+
+def _send(pipe: Connection, message: tuple[Any, ...]) -> None:
+    """Sends a message to the child without blocking, and drops it if the pipe is full.
+
+    A frozen child must not block the thread that has to kill it.
+    """
+    # These errors mean that the child has exited, which `supervise` detects by itself.
+    with contextlib.suppress(OSError, ValueError):
+        room = select.poll()
+        room.register(pipe, select.POLLOUT)
+        if room.poll(0):
+            pipe.send(message)
+
+
+# Code that runs in the child process
+
+
+def main() -> None:
+    """Runs one attempt in the child process, and exits.
+
+    The pickled `Work` arrives on stdin. The last command-line argument is the file descriptor of
+    the socket to the worker.
+    """
+    pipe = Connection(int(sys.argv[-1]))
+    os.set_inheritable(pipe.fileno(), False)
+    importing.set()
+    multiprocessing.spawn.prepare(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the worker
+    work = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the worker
+    importing.clear()
+    _logging.print_by_default()
+    _call(work, pipe)
+    # Threads and pools that the handler left open must not keep the attempt running.
+    for child in multiprocessing.active_children():
+        child.kill()
+    os._exit(0)
+
+
+def _call(work: Work, pipe: Connection) -> None:
+    control = _ChildControl(pipe, work.ends, work.secrets)
+    threading.Thread(target=control.listen, daemon=True, name="tocsin-worker").start()
+    context = replace(work.context, control=control)
+    pid = os.getpid()  # a process that the handler forks must not write to the pipe
+    _logging.forward(
+        lambda line: control.send(("record", line)) if os.getpid() == pid else None,
+        printed_too=not work.captures_printing,
+    )
+
+    def call() -> bytes:
+        interrupt = Interrupt(control) if work.interrupt else None
+        try:
+            context.check()
+            return work.call(context)
+        finally:
+            if interrupt is not None:
+                interrupt.close()
+
+    try:
+        with _telemetry.flushed(), context.entered(), spans.continued(context):
+            result = work.hooks.around(context, call, lambda: None)
+        control.send(("result", result))
+    except ControlFlow as cause:
+        control.send(("stopped", type(cause).__name__, text_of(cause)))
+    except BaseException as raised:
+        if isinstance(error := unwrapped(raised), Snooze):
+            control.send(("snoozed", error.delay, text_of(error)))
+        else:
+            control.send(("failed", *_failure_fields(work, error)))
+
+
+def _failure_fields(work: Work, error: BaseException) -> tuple[str, str, bool, float | None, str]:
+    """Returns a failure's kind, message, retryable flag, retry delay and traceback.
+
+    The child sends these plain values to the worker. This function never raises.
+    """
+    try:
+        trace = traceback_of(error)
+        failed = work.failure(error)
+        after = None if failed.retry_after is None else failed.retry_after.total_seconds()
+        return text_of(failed.kind), text_of(failed), bool(failed.retryable), after, trace
+    except BaseException as second:
+        return UNREPORTABLE, UNREPORTABLE_MESSAGE, True, None, text_of(second)
+
+
+class _ChildControl(Control):
+    """The `Control` in the child process, which forwards its calls through the pipe."""
+
+    def __init__(self, pipe: Connection, ends: float | None, secrets: Secrets) -> None:
+        self._secrets = secrets
+        self._numbers = itertools.count(1)
+        self._pipe = pipe
+        self._ends = ends
+        self._send_lock = threading.Lock()
+        self._saves: dict[int, concurrent.futures.Future[None]] = {}
+        super().__init__()
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name == "progress":
+            self.send(("progress", value))
+        super().__setattr__(name, value)
+
+    def remaining(self) -> float:
+        return float("inf") if self._ends is None else max(0.0, self._ends - boottime())
+
+    def send(self, message: tuple[Any, ...]) -> None:
+        # Ignore a failed send. It means that the worker has exited, and `listen` then ends this
+        # process.
+        with self._send_lock, contextlib.suppress(OSError):
+            self._pipe.send(message)
+
+    def log(self, data: bytes, *, in_report: bool = False, echo: bytes | None = None) -> None:
+        self.send(("record", data.decode(errors="replace")))
+
+    def listen(self) -> None:
+        """Handles the worker's messages until the worker is gone."""
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                self._take(self._pipe.recv())
+        # The worker has exited. Exit too, because the supervisor process that would normally kill
+        # this child may also be gone.
+        os._exit(1)
+
+    def _take(self, message: tuple[Any, ...]) -> None:
+        if message[0] == "stop":
+            self.stop(_cause(*message[1:]))
+        elif message[0] == "saved":
+            self._saved(*message[1:])
+
+    def save(self, data: bytes) -> concurrent.futures.Future[None]:
+        return self._request("checkpoint", data)
+
+    def secret(self, namespace: str, name: str) -> str:
+        value = self._secrets.get(namespace, name)
+        revealed.add(value)
+        # The worker masks secrets in this process's output. Wait until it has received the value,
+        # so that the handler cannot print the secret before then.
+        self._request("secret", value).result()
+        return value
+
+    def _request(self, kind: str, data: bytes | str) -> concurrent.futures.Future[None]:
+        future: concurrent.futures.Future[None] = concurrent.futures.Future()
+        number = next(self._numbers)
+        self._saves[number] = future
+        self.send((kind, number, data))
+        return future
+
+    def _saved(self, number: int, error: BaseException | None) -> None:
+        future = self._saves.pop(number)
+        if not future.set_running_or_notify_cancel():
+            return
+        if error is None:
+            future.set_result(None)
+        else:
+            future.set_exception(error)

@@ -1,0 +1,1 @@
+"""Turns an application's functions into jobs and handlers, before the worker runs."""

@@ -1,0 +1,445 @@
+"""Turns a function declared with `Worker.job` into a handler, and adds methods to trigger it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from inspect import Parameter
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
+
+from tocsin import _values
+from tocsin._convert.params import CallPayload, keep_problem, to_key
+from tocsin._signature import Parameters, is_declared
+from tocsin._transport.retry import request_id_or_new
+from tocsin.client import AsyncClient, Client
+from tocsin.client._later import later_request
+from tocsin.client._triggered import AsyncTriggeredRun, TriggeredRun
+from tocsin.errors import AttemptFailed, NotFound
+from tocsin.params import Param, allowed, text_of, today_zone
+from tocsin.types import Job, Run, Trigger
+from tocsin.v1 import job_pb2
+from tocsin.worker._attempts._arguments import ARGUMENTS_INVALID, DECODE
+
+if TYPE_CHECKING:
+    from tocsin.context import Context
+
+_P = ParamSpec("_P")
+_R_co = TypeVar("_R_co", covariant=True)
+_Function = Callable[..., Any]
+
+_HANDLER = "_tocsin_handler"  # the attribute of a declared function that holds its handler
+
+# The cluster's limits on a trigger.
+_REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_AHEAD_MAX = timedelta(days=366)
+_PAYLOAD_BYTES_MAX = 512 * 1024  # the highest value of the setting `limits.payload`
+
+
+class JobFunction(Protocol[_P, _R_co]):
+    """A function that is declared with `Worker.job`. Calling it runs it directly.
+
+    Attributes:
+        name: The job's full name, such as `default/report`. It does not depend on a credential.
+
+    Example:
+        >>> worker = Worker(app="shop")
+        >>> @worker.job
+        ... def receipt(order_id: int) -> str:
+        ...     return f"sent {order_id}"
+        >>> receipt(7), receipt.name, receipt.payload(7)
+        ('sent 7', 'default/receipt', b'{"order_id": 7}')
+    """
+
+    name: str
+    __name__: str
+
+    def __call__(self, *args: _P.args, **kwargs: _P.kwargs) -> _R_co: ...
+
+    def trigger(self, /, *args: Any, **kwargs: Any) -> TriggeredRun:
+        """Creates a run that calls the function with these arguments. Do not pass `ctx`.
+
+        The arguments are merged over the job's `args`. Arguments that the job declares in `params`
+        are sent as parameters, which need only the operator role.
+
+        Raises:
+            TypeError, ValueError: The arguments do not match the function. Nothing was sent.
+            NotFound: The job has not been synced.
+        """
+
+    async def trigger_async(self, /, *args: Any, **kwargs: Any) -> TriggeredRun | AsyncTriggeredRun:
+        """Like `trigger`, without blocking the event loop. Await `wait_async` for the run's end."""
+
+    def prepare(self, /, *args: Any, **kwargs: Any) -> Trigger:
+        """Returns what `trigger` would send, for `Client.trigger_many`."""
+
+    def get(self, key: str, /) -> Run:
+        """Returns the newest run of a key, like `Client.get_by_key`."""
+
+    async def get_async(self, key: str, /) -> Run:
+        """Like `get`, without blocking the event loop."""
+
+    def cancel(self, keys: str | Iterable[str], /, **options: Any) -> int:
+        """Cancels a key's unfinished runs and returns how many, like `Client.cancel_by_key`."""
+
+    async def cancel_async(self, keys: str | Iterable[str], /, **options: Any) -> int:
+        """Like `cancel`, without blocking the event loop."""
+
+    def reschedule(self, run: str, /, **when: Any) -> Run:
+        """Calls `Client.reschedule_run`. `run` is a run's name, or its trigger's request ID."""
+
+    async def reschedule_async(self, run: str, /, **when: Any) -> Run:
+        """Like `reschedule`, without blocking the event loop."""
+
+    def payload(self, /, *args: Any, **kwargs: Any) -> bytes:
+        """Checks and encodes the arguments of a run, for `Client.trigger` or `Trigger`."""
+
+    def using(
+        self, client: Client | AsyncClient | None = None, **options: Any
+    ) -> JobFunction[_P, _R_co]:
+        """Returns a copy whose triggers use this client and these `Client.trigger` options."""
+
+    def as_job(self, name: str, /, **options: Any) -> Job:
+        """Returns another job with the function's declared options, for `Client.apply_job`.
+
+        A sync checks such a job, but never changes or deletes it.
+
+        Args:
+            name: By default in the namespace of the declared job.
+            options: Keys of a job file, as for `Worker.job`, such as `cron`, `tz` and `args`. They
+                replace the declared ones, but `args` and `labels` are merged. None drops an option.
+                An argument that is one of the job's `params` becomes its default.
+
+        Raises:
+            TypeError, ValueError: An option is invalid, or `args` do not match the function.
+        """
+
+
+_METHODS = ("trigger", "trigger_async", "reschedule", "reschedule_async", "payload", "using")
+_TIMER_METHODS = ("prepare", "get", "get_async", "cancel", "cancel_async")
+_CELERY_METHODS = {"delay": "trigger(...)", "apply_async": "using(delay=...).trigger(...)"}
+
+
+@dataclass(frozen=True)
+class Triggering:
+    """Implements the methods of a `JobFunction`, such as `trigger`, for one declared job.
+
+    Attributes:
+        declared_name: The name for requests. If it is bare, the credential decides its namespace.
+    """
+
+    name: str
+    declared_name: str
+    parameters: Parameters
+    handler: _Function
+    job_payload: bytes
+    job_params: Sequence[Param]
+    default_client: Callable[[], Client]
+    build_job: Callable[[str, Mapping[str, Any]], Job]
+    client: Client | AsyncClient | None = None
+    options: Mapping[str, Any] = field(default_factory=dict)
+
+    def function(self) -> JobFunction[..., Any]:
+        """Returns a wrapper of the job's function, with this object's methods as attributes.
+
+        It is a function and not a callable object, so that `inspect`, pickle and web frameworks
+        accept it.
+        """
+        original = self.parameters.function
+
+        def plain(*args: Any, **kwargs: Any) -> Any:
+            return original(*args, **kwargs)
+
+        async def awaited(*args: Any, **kwargs: Any) -> Any:
+            return await original(*args, **kwargs)
+
+        made = functools.wraps(original)(
+            awaited if inspect.iscoroutinefunction(original) else plain
+        )
+        for attribute in ("name", "as_job", *_METHODS):
+            setattr(made, attribute, getattr(self, attribute))
+        for attribute in _TIMER_METHODS:
+            # Another decorator may have given the function an attribute with such a common name.
+            if not hasattr(original, attribute) or hasattr(original, "_tocsin_triggering"):
+                setattr(made, attribute, getattr(self, attribute))
+        for attribute, call in _CELERY_METHODS.items():
+            # Make Celery's methods raise an error that names the Tocsin equivalent, unless the
+            # function really is a Celery task and has them.
+            if not hasattr(original, attribute):
+                setattr(made, attribute, functools.partial(_refuse, made.__name__, attribute, call))
+        vars(made).update(
+            {_HANDLER: self.handler, "_tocsin_declared": made, "_tocsin_triggering": self}
+        )
+        return cast("JobFunction[..., Any]", made)
+
+    def payload(self, /, *args: Any, **kwargs: Any) -> bytes:
+        payload, params = self._input(args, kwargs, needs_params=False)
+        if params:
+            raise TypeError(f"{self.name}: pass {', '.join(params)} to the trigger as params")
+        return payload or _values.encode(json.loads(self.job_payload or b"{}"))
+
+    def _input(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], *, needs_params: bool = True
+    ) -> tuple[bytes | None, dict[str, Any]]:
+        """Splits a trigger's arguments into a payload and the values of the job's `params`.
+
+        The payload is None if no argument belongs in it. The run then uses the job's own payload.
+        """
+        try:
+            self._refuse_options(kwargs)
+            given = self.parameters.named(args, kwargs)
+            params = {
+                each.name: given.pop(each.name) for each in self.job_params if each.name in given
+            }
+            passed, given = given, self.parameters.forms(given)
+            defaults = json.loads(self.job_payload or b"{}")
+            payload = CallPayload(_values.encode(defaults | given))
+            payload.default_args = tuple(name for name in defaults if name not in given)
+            values = param_values(self.job_params, {**self.options.get("params", {}), **params})
+            if not needs_params:
+                values = {each.name: None for each in self.job_params}
+            self.parameters.check(payload, values, complete=True, passed=passed)
+        except (TypeError, ValueError) as error:
+            kind = TypeError if isinstance(error, TypeError) else ValueError
+            raise kind(f"{self.name}: {error}") from None
+        return payload if given else None, params
+
+    def _refuse_options(self, kwargs: Mapping[str, Any]) -> None:
+        """Raises TypeError if a trigger option, such as `delay`, is passed as a job argument."""
+        for name in sorted(kwargs.keys() & _trigger_options()):
+            try:
+                self.parameters.named((), {name: None})
+            except TypeError as error:
+                call = f"{self.parameters.function.__name__}.using({name}=...).trigger(...)"
+                raise TypeError(f"{error}; for the trigger's option, call {call}") from None
+
+    def trigger(self, /, *args: Any, **kwargs: Any) -> TriggeredRun:
+        if isinstance(self.client, AsyncClient):
+            raise TypeError("an AsyncClient needs trigger_async")
+        request = self._request(args, kwargs)
+        with _suggesting_sync():
+            return (self.client or self.default_client()).trigger(self.declared_name, **request)
+
+    async def trigger_async(self, /, *args: Any, **kwargs: Any) -> TriggeredRun | AsyncTriggeredRun:
+        if isinstance(self.client, AsyncClient):
+            with _suggesting_sync():
+                return await self.client.trigger(self.declared_name, **self._request(args, kwargs))
+        return await asyncio.to_thread(self.trigger, *args, **kwargs)
+
+    def reschedule(self, run: str, /, **when: Any) -> Run:
+        if isinstance(self.client, AsyncClient):
+            raise TypeError("an AsyncClient needs reschedule_async")
+        return (self.client or self.default_client()).reschedule_run(self._run_name(run), **when)
+
+    async def reschedule_async(self, run: str, /, **when: Any) -> Run:
+        if isinstance(self.client, AsyncClient):
+            return await self.client.reschedule_run(self._run_name(run), **when)
+        return await asyncio.to_thread(self.reschedule, run, **when)
+
+    def prepare(self, /, *args: Any, **kwargs: Any) -> Trigger:
+        return Trigger(self.declared_name, **self._request(args, kwargs))
+
+    def get(self, key: str, /) -> Run:
+        if isinstance(self.client, AsyncClient):
+            raise TypeError("an AsyncClient needs get_async")
+        return (self.client or self.default_client()).get_by_key(self.declared_name, key)
+
+    async def get_async(self, key: str, /) -> Run:
+        if isinstance(self.client, AsyncClient):
+            return await self.client.get_by_key(self.declared_name, key)
+        return await asyncio.to_thread(self.get, key)
+
+    def cancel(self, keys: str | Iterable[str], /, **options: Any) -> int:
+        if isinstance(self.client, AsyncClient):
+            raise TypeError("an AsyncClient needs cancel_async")
+        return (self.client or self.default_client()).cancel_by_key(
+            self.declared_name, keys, **options
+        )
+
+    async def cancel_async(self, keys: str | Iterable[str], /, **options: Any) -> int:
+        if isinstance(self.client, AsyncClient):
+            return await self.client.cancel_by_key(self.declared_name, keys, **options)
+        return await asyncio.to_thread(self.cancel, keys, **options)
+
+    def as_job(self, name: str, /, **options: Any) -> Job:
+        return self.build_job(name, options)
+
+    def _run_name(self, run: str) -> str:
+        if not isinstance(run, str):
+            raise TypeError(f"expected a run's name or request ID, got {type(run).__name__}")
+        if "/" not in run:
+            return f"{self.declared_name}/manual-{run}"
+        job = run.rpartition("/")[0]
+        is_own = job in (self.name, self.name.removeprefix("default/"))
+        if not is_own and job.partition("/")[2] != self.declared_name:
+            raise ValueError(f"{run} is not a run of {self.name}")
+        return run
+
+    def using(
+        self, client: Client | AsyncClient | None = None, **options: Any
+    ) -> JobFunction[..., Any]:
+        if unknown := options.keys() - _trigger_options():
+            raise TypeError(f"{', '.join(sorted(unknown))} is not an option of a trigger")
+        self.parameters.forms(options.get("args") or {})
+        options = {**self.options, **options}
+        # Validate the options here, because the caller may defer `trigger` until its database
+        # transaction has committed, when an error would come too late.
+        request_id_or_new(options.get("request_id"))
+        if options.get("key") is not None:
+            to_key(options["key"])
+        at, delay = options.get("at"), options.get("delay")
+        if at is not None or delay is not None:
+            later_request(job_pb2.TriggerJobRequest(), at, delay)
+        return replace(self, client=client or self.client, options=options).function()
+
+    def _request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+        payload, params = self._input(args, kwargs)
+        # Replacing a job's payload needs a higher role than triggering the job, so `payload` is
+        # None unless the caller gave arguments that belong in it.
+        request = {**self.options, "payload": payload}
+        if request.get("args"):
+            request["args"] = self.parameters.forms(request["args"])
+        return (
+            request | {"params": {**self.options.get("params", {}), **params}}
+            if params
+            else request
+        )
+
+
+@functools.cache
+def _trigger_options() -> frozenset[str]:
+    names = frozenset(inspect.signature(AsyncClient.trigger).parameters)
+    return names - {"self", "name", "payload"}
+
+
+def _refuse(name: str, attribute: str, call: str, /, *args: Any, **kwargs: Any) -> None:
+    raise AttributeError(f"a Tocsin job has no {attribute}(): call {name}.{call}")
+
+
+@contextlib.contextmanager
+def _suggesting_sync() -> Iterator[None]:
+    try:
+        yield
+    except NotFound as error:
+        if error.reason != "RUN_NOT_FOUND":  # That answers a repeat whose run is no longer kept.
+            error.hint = "store the declared jobs first: tocsin job sync MODULE:WORKER"
+        raise
+
+
+def undecorated(function: _Function) -> _Function:
+    return cast("_Function", vars(function)["__wrapped__"]) if is_declared(function) else function
+
+
+def as_handler(function: _Function) -> _Function:
+    """Returns a declared function's handler, which takes the context as its first argument.
+
+    Any other function is returned unchanged.
+    """
+    return cast("_Function", getattr(function, _HANDLER)) if is_declared(function) else function
+
+
+def job_arguments(function: _Function, given: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the job's `args` merged with the given arguments, as a trigger would merge them."""
+    own = cast("Triggering", vars(function)["_tocsin_triggering"])
+    params = {each.name for each in own.job_params}
+    forms = own.parameters.forms({key: given[key] for key in given if key not in params})
+    return {**json.loads(own.job_payload or b"{}"), **given, **forms}
+
+
+def check_trigger(function: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    """Checks the arguments of a declared function's `trigger` without contacting the cluster.
+
+    It raises what `trigger` would raise, for the errors that the client can detect by itself.
+    """
+    own = getattr(function, "_tocsin_triggering", None)
+    if isinstance(own, Triggering):
+        request = own._request(args, kwargs)
+        if problem := _beyond_limits(request):
+            raise ValueError(f"{own.name}: {problem}")
+
+
+def _beyond_limits(request: Mapping[str, Any]) -> str:
+    """Returns why every cluster, however configured, would refuse this trigger. Empty if none."""
+    if not _REQUEST_ID.fullmatch(request_id_or_new(request.get("request_id"))):
+        return "request_id must have 1 to 64 characters from A-Z a-z 0-9 _ -"
+    keeps = {name: bool(request.get(name)) for name in ("keep_existing", "keep_unfinished")}
+    if problem := keep_problem(request.get("key"), **keeps):
+        return problem
+    at, delay = request.get("at"), request.get("delay")
+    if delay is not None:
+        wait = later_request(job_pb2.TriggerJobRequest(), None, delay).delay.ToTimedelta()
+        if not timedelta(0) <= wait <= _AHEAD_MAX:
+            return f"delay must be from 0 to {_AHEAD_MAX.days} days"
+    if at is not None and at - datetime.now(UTC) > _AHEAD_MAX:
+        return f"at is more than {_AHEAD_MAX.days} days ahead"
+    for payload in request["payload"] or b"", _values.encode(request.get("args")):
+        if len(payload) > _PAYLOAD_BYTES_MAX:
+            return f"the arguments take {len(payload)} bytes, more than any cluster allows"
+    return ""
+
+
+def job_params(function: _Function) -> Sequence[Param]:
+    """The `params` of a declared function's job."""
+    return cast("Sequence[Param]", vars(function)["_tocsin_triggering"].job_params)
+
+
+def param_values(
+    params: Sequence[Param], given: Mapping[str, Any], time: datetime | None = None
+) -> dict[str, Any]:
+    """Returns the values of a job's `params`, checked as the cluster would, with defaults added.
+
+    Raises ValueError if a value is not allowed.
+
+    Args:
+        time: A parameter whose default is `today` gets this time's date. Default: now.
+    """
+    values = {}
+    for param in params:
+        default = param.default if today_zone(param) is None else (time or datetime.now(UTC)).date()
+        value = given.get(param.name, default)
+        try:
+            if value is not None or param.name in given:
+                values[param.name] = allowed(param, text_of(value))
+        except (TypeError, ValueError) as error:
+            raise ValueError(f"parameter {param.name}: {error}") from None
+    return values
+
+
+def make_handler(parameters: Parameters) -> _Function:
+    """Returns a handler that decodes its arguments and calls the function."""
+    function = parameters.function
+
+    def decoded(arguments: dict[str, Any]) -> dict[str, Any]:
+        try:
+            return parameters.decode(arguments)
+        except ValueError as error:
+            # Retryable, because a worker with newer code may accept the arguments.
+            raise AttemptFailed(str(error), kind=ARGUMENTS_INVALID) from None
+
+    def plain(context: Context, /, **arguments: Any) -> Any:
+        return parameters.call(context, decoded(arguments))
+
+    async def awaited(context: Context, /, **arguments: Any) -> Any:
+        return await parameters.call(context, decoded(arguments))
+
+    handler = awaited if inspect.iscoroutinefunction(function) else plain
+    functools.update_wrapper(handler, function, updated=())
+    first = Parameter("_context", Parameter.POSITIONAL_ONLY)
+    vars(handler)["__signature__"] = inspect.Signature(
+        [first, *parameters.signature.parameters.values()]
+    )
+    setattr(handler, DECODE, decoded)
+    return handler
+
+
+def make_importable(handler: _Function, function: _Function) -> None:
+    """Lets pickle find the handler as an attribute of the function, for `executor="process"`."""
+    with contextlib.suppress(AttributeError):  # attributes cannot be set on a bound method
+        setattr(function, _HANDLER, handler)
+    handler.__qualname__ += f".{_HANDLER}"
