@@ -74,6 +74,13 @@ if c.SCHEMA >= 11:
 
     MODULES += (allowances,)
 
+if c.SCHEMA >= 12:
+    from tocsin_node.core import undone
+    from tocsin_node.core.rules.pauses import holds
+    from tocsin_node.core.rules.undone_work import undone_runs
+
+    MODULES += (undone,)
+
 START_MS = 1_750_000_000_000
 SEGMENT_BYTES = 32 * 1024
 ZONE = "Europe/Berlin"
@@ -215,6 +222,13 @@ class History:
             await self.gaps()
             await self.unnamed_teams()
             await self.provisional_time()
+        if c.SCHEMA >= 12:
+            await self.undone_triggers()
+            await self.undone_times()
+            await self.undone_parts()
+            await self.undone_deletions()
+            await self.merged_times()
+            await self.lines()
 
     async def calendars(self, tzdata: str) -> None:
         before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
@@ -542,8 +556,11 @@ class History:
         await self.fail(await self.trigger(job))
         await self.trigger(job)
         if self.namespace == "first":  # The snapshot stores the result, so nothing replays this.
-            with mock.patch.object(notifications, "WAITING_MAX", 1):
+            room = {"WAITING_MAX": 1} | ({"FIRSTS_MAX": 0} if c.SCHEMA >= 12 else {})
+            with mock.patch.multiple(notifications, **room):
                 await self.do(c.ReportAlarms("dropped", 1, "nobody has room for it"))
+                if c.SCHEMA >= 12:  # The first event is held back until the second replaces it.
+                    await self.do(c.ReportAlarms("dropped", 2, "nor for this one"))
 
     async def sign_ins(self) -> None:
         name, roles = f"{self.namespace}-team", (f"editor:{self.namespace}",)
@@ -942,6 +959,106 @@ class History:
     async def agree_on_time(self) -> None:
         await self.do(c.ClockBase("majority", "", 60_000, self.now_ms + 60_000))
         self.now_ms += 60_000
+
+    async def undone_triggers(self) -> None:
+        """Leaves a run with each disposal, and one that a repair is restarting."""
+        job = await self.create("disposals", overlap=m.Overlap.ALLOW, latest_only=False)
+        runs = [await self.trigger(job) for _ in range(4)]
+        for run in runs:
+            await self.fail(run)
+        listed, dismissed, repaired, counted = runs
+        await self.do(c.DismissRuns(self.key(), job, (dismissed,), note="done by hand"))
+        await self.do(c.RepairRuns(self.key(), job, (repaired,)))
+        most = 0 if self.namespace == "first" else undone_runs.RETRIES_MAX  # as in `pauses`
+        with mock.patch.object(undone_runs, "RETRIES_MAX", most):
+            await self.do(c.RetryRuns(self.key(), (counted, listed), barred=(listed,)))
+        restarted, _ = await self.grant(await self.trigger(job))
+        await self.do(c.RepairRuns(self.key(), job, stuck=((restarted, 0),)))
+        stuck = (await self.trigger(job),)
+        await self.do(c.CancelRuns(self.key(), stuck, "no worker", stuck=stuck))
+        unwanted = (await self.trigger(job),)
+        await self.edit(job, priority=1)
+        version = self.state.jobs[job].version
+        await self.do(c.UpdateRuns(self.key(), job, unwanted, True, unwanted, version))
+
+        job = await self.create("lapsed", start_deadline_ms=1_000)
+        run = await self.trigger(job)
+        self.now_ms += 2_000
+        await self.do(c.Lapse(run))
+
+    async def undone_times(self) -> None:
+        """Of a stretch of missed times, all but the first two and the last two are dismissed."""
+        options = {"schedules": EVERY, "misfire": m.Misfire.SKIP, "latest_only": False}
+        job = await self.create("missed", **options)
+        self.now_ms += 180_000
+        await self.do(self.fire(job))
+        period = self.state.undone[job].entries[0].period
+        first, last = period.from_ms, period.to_ms
+        pieces = tuple(m.Period(at, at, at + 10_000, 2) for at in (first, last - 10_000))
+        between = first + 20_000, last - 20_000
+        rest = (undone.Remainder(period, pieces),)
+        await self.do(c.DismissFailures(self.key(), job, *between, "not needed", rest))
+        counted = (c.CountedTimes((first,), 0, first + 10_000),)
+        await self.do(c.RepairRuns(self.key(), job, counted=counted))
+
+    async def undone_parts(self) -> None:
+        """One run tolerates a failed part. The next has three, of which one is dismissed."""
+        fan_out = m.FanOut(1, (m.LISTING,), tolerate=1, min_parts=2)
+        job = await self.create("tolerant", schedules=EVERY, fan_out=fan_out)
+        for failing in "a", "abc":
+            self.now_ms += 10_000
+            await self.do(self.fire(job))
+            (parent,) = self.state.untriggered.get(job, ())
+            await self.do(c.AdvanceParent(parent))
+            listing = await self.grant(f"{parent}@{m.LISTING}")
+            await self.do(c.Complete(*listing, m.AttemptOutcome.SUCCEEDED, parts="a b c d"))
+            await self.do(c.AdvanceParent(parent))
+            for part in "abcd":
+                await (self.fail if part in failing else self.succeed)(f"{parent}@{part}")
+        await self.do(c.DismissRuns(self.key(), job, (parent,), part="a"))
+
+    async def undone_deletions(self) -> None:
+        """A deleted job's failed trigger becomes a count, and the job returns with a gap."""
+        job = await self.create("gap", schedules=EVERY, misfire=m.Misfire.ALL)
+        await self.fail(await self.trigger(job))
+        first = self.state.jobs[job].due_time_ms
+        await self.do(c.DeleteJob(self.key(), job, 0, True))
+        self.now_ms += 30_000
+        created = (f"{self.namespace}/renamed",)
+        period = m.Period(first, first, first + 20_000, 3)
+        gap = (undone.Entry(undone.Kind.GAP, period, self.now_ms, created=created),)
+        creation = self.creation("gap", schedules=EVERY, misfire=m.Misfire.ALL)
+        await self.do(replace(creation, gap=gap, created=created))
+
+    async def merged_times(self) -> None:
+        """A hold merges the runs that three upstream times start."""
+        up = await self.create("merging", schedules=EVERY, overlap=m.Overlap.ALLOW)
+        down = await self.create("merged", after=(m.After(up),), overlap=m.Overlap.QUEUE_ONE)
+        planned = self.plan(planner.settle, down)
+        await self.do(c.PauseJob(self.key(), *self.at(down), "hold", *planned, True))
+        most = 1 if self.namespace == "first" else holds.HELD_MAX  # as in `pauses`
+        for _ in range(3):
+            self.now_ms += 10_000
+            await self.do(self.fire(up))
+            with mock.patch.object(holds, "HELD_MAX", most):
+                await self.succeed(self.runs_of(up)[-1])
+
+    async def lines(self) -> None:
+        """The first run of a line waits for its retry, and a trigger keeps it."""
+        job = await self.create(
+            "in-order",
+            overlap=m.Overlap.IN_ORDER,
+            params=(m.Param("account", "STRING"),),
+            concurrency_key="account-{{param.account}}",
+            max_concurrent_per_key=1,
+        )
+        given = {"version": self.state.jobs[job].version, "params": b'{"account":"7"}'}
+        given |= {"has_own_params": True, "own_env": ("REGION",)}
+        first = await self.do(c.TriggerJob(self.key(), job, None, key="first", **given))
+        await self.do(c.TriggerJob(self.key(), job, None, key="second", **given))
+        await self.fail(first.name, retryable=True)
+        kept = c.TriggerJob(self.key(), job, None, key="first", keep_unfinished=True, **given)
+        await self.do(kept)
 
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""

@@ -25,7 +25,8 @@ from tocsin_node.security.provision import secure_in_place
 CONTENT = {each: json.loads((each.data / "content.json").read_text()) for each in RELEASES}
 # (released type, released field) -> current name, for a field renamed without a change of meaning.
 RENAMED_FIELDS = {}
-NUMBERED_ENUMS = {"Extra": "extra", "KeyState": "key_state"}  # and the fields that store them
+# The enums that are stored as numbers, and the fields that store them.
+NUMBERED_ENUMS = {"Extra": "extra", "KeyState": "key_state", "Disposal": "disposal"}
 
 
 def differences(records, expected, actual, path=""):
@@ -126,6 +127,7 @@ def test_the_fixtures_cover_every_command_record_section_and_enum_value(release)
     if release.schema >= 6:  # A state keeps only its newest move, in one step.
         unused |= {"founding", "running", "copying", "installing", "discarded", "purged"}
         unused |= {"move", "shard removal"}
+    values -= {"stuck", "retrying", "dropped", "retried"}  # undone work that readers compute
     assert values - in_journal - in_snapshot == unused
 
 
