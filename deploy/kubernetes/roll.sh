@@ -11,7 +11,7 @@ settled=6 # surveys without a change, after which a shard is down and not just e
 states='' previous='' steady=0
 
 # Runs in a pod, given home's folder and http port. Prints "ID up" or "ID down" for each shard,
-# or "ID up awaiting" while it awaits its standbys. Releases before 0.7.0 lack that probe.
+# or "ID up awaiting" while it awaits its standbys.
 probe='
 import http.client, json, pathlib, ssl, sys
 def status(port, path):

@@ -64,7 +64,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The leader is refusing {{ $value }} workers, so their runs start late"
-          description: Run fewer workers with more slots, add CPU to the nodes, or upgrade any Python workers of 0.4.0 or older.
+          description: Run fewer workers with more slots, or add CPU to the nodes.
       - alert: TocsinFrequentElections
         expr: max by (job, shard) (increase(tocsin_raft_leader_changes_total[15m])) > 5
         labels: {severity: warning}
