@@ -14,7 +14,7 @@ from tests.properties import test_groups
 from tests.release import replay
 from tests.support import histories
 from tests.support.log import single_commands
-from tests.support.released import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, each_release, python
+from tests.support.released import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, each_release, python
 from tocsin_node.core import command
 
 HISTORIES = int(os.environ.get("TOCSIN_HISTORIES", "1"))
@@ -25,6 +25,7 @@ WRITERS = {
     V0_6: "turn_history.py",
     V0_7: "team_history.py",
     V0_8: "listing_history.py",
+    V0_9: "undone_history.py",
 }
 *OLDER, NEWEST = WRITERS
 FIRST_SEEDS = range(0, 16 * HISTORIES, 4)
