@@ -434,6 +434,7 @@ def test_schemas_are_compared_by_name():
 def test_released_behaviours_keep_their_schema():
     pinned = json.loads((ROOT / "tests" / "data" / "released-schemas.json").read_text())
     named = {name: value for name, value in vars(schemas).items() if name.isupper()}
+    assert named.pop("FLOOR") == max(pinned.values())
     assert {name: value for name, value in named.items() if value <= max(pinned.values())} == pinned
 
 

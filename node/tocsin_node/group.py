@@ -10,6 +10,7 @@ from tocsin_node.clock import Clock, ClusterClock, HostClock
 from tocsin_node.config import Config
 from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.compat import FIRST_RELEASED_SCHEMA
+from tocsin_node.core.schemas import FLOOR
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.alarm_events import AlarmEvents
 from tocsin_node.leader.backfills import Backfills
@@ -193,6 +194,7 @@ def _engine(
         first_index=config.raft.first_index,
         schema=SCHEMA,
         held_schema=config.held_schema,
+        floor_schema=FLOOR,
         rejoin=rejoin,
         shard_id=config.shard_id,
     )

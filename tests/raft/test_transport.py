@@ -64,6 +64,7 @@ class End:
         shard_id = changes.pop("shard_id", 0)
         silence_s = changes.pop("silence_s", 4.0)
         dials_all = changes.pop("dials_all", False)
+        schemas = changes.pop("schemas", {})
         assert not changes
         self.poller = LoopPoller(asyncio.get_running_loop(), self.fatal.append)
         nodes = Members.from_addresses(node_id, peers)
@@ -78,6 +79,7 @@ class End:
                 connect_retry_s=0.02, silence_s=silence_s, dials_all=lambda: dials_all
             ),
             tls=None if files is None else certs.contexts(files),
+            **schemas,
         )
         self.nodes = nodes
         self.transport.receive = lambda node, message: self.received.append((node.id, message))
@@ -430,6 +432,31 @@ async def test_a_node_of_another_cluster_is_refused_by_both(new_end, caplog):
     assert "another cluster" in two.transport.mismatches["n1"]
     [line] = [line for line in caplog.messages if "n2 is refused by n1 at " in line]
     assert "WRONG_CLUSTER: 'c2', ours is 'c1'" in line
+
+
+@pytest.mark.parametrize(("new_id", "old_id"), [("n1", "n2"), ("n2", "n1")])
+@pytest.mark.parametrize("hold", [0, 10])
+async def test_a_peer_below_the_floor_is_refused_with_the_step_to_take(
+    new_end, caplog, new_id, old_id, hold
+):
+    new = new_end(new_id, schemas={"schema": 13, "floor_schema": 12})
+    old = new_end(old_id, schemas={"schema": 11, "held_schema": hold})
+    await new_end.until(
+        lambda: new.refused(Refusal.WRONG_PROTOCOL) and old.refused(Refusal.REFUSED_US)
+    )
+    assert not new.linked(old_id)
+    step = "stop all nodes, install the newer release on each, and then start them"
+    detail = f"node {old_id} supports only schema 11, and node {new_id} needs 12; {step}"
+    assert detail in lines(caplog, Refusal.WRONG_PROTOCOL)[0]
+    assert any(f"{old_id} is refused by" in line and detail in line for line in caplog.messages)
+
+
+async def test_a_peer_that_holds_a_schema_below_the_floor_is_accepted(new_end):
+    new = new_end("n1", schemas={"schema": 13, "floor_schema": 12})
+    new_end("n2", schemas={"schema": 12, "held_schema": 11})
+    await new_end.until(lambda: new.linked("n2"))
+    assert new.transport.schemas == {"n2": 12}
+    assert new.transport.held_schemas == {"n2": 11}
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [(0, 1), (1, 0), (1, 2)])

@@ -34,6 +34,7 @@ class Network:
     tls: TlsFiles | None
     schema: int
     held_schema: int
+    floor_schema: int
     shard_id: int
     new_links: Callable[..., Transport]
     _contexts: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
@@ -67,6 +68,7 @@ class Network:
             identity=self.identity(folder),
             schema=self.schema,
             held_schema=self.held_schema,
+            floor_schema=self.floor_schema,
             members=self.members,
             memory=folder,
             poller=poller,

@@ -103,6 +103,7 @@ class Engine:
             fencing tokens, so they must exceed those that external systems have already seen.
         schema: the newest command schema that this node supports; sent to its peers.
         held_schema: if not 0, an older schema that it asks the leader not to pass.
+        floor_schema: a peer is refused unless it supports this schema.
         rejoin: whether this node has lost its data. It then has no vote until it has caught up
             (_rejoin.py).
         shard_id: this group's shard. Data folders and peers of other shards are refused.
@@ -129,6 +130,7 @@ class Engine:
         first_index: int = FIRST_INDEX,
         schema: int = 1,
         held_schema: int = 0,
+        floor_schema: int = 1,
         rejoin: bool = False,
         shard_id: int = 0,
         disk: Disk = DISK,
@@ -145,7 +147,7 @@ class Engine:
         )  # fmt: skip
         self._network = Network(
             NodeName(cluster_id, node_id), self.members, options, tls, schema, held_schema,
-            shard_id, new_links,
+            floor_schema, shard_id, new_links,
         )  # fmt: skip
         self._events = LeaderEvents(node_id)
         self._apply = apply
