@@ -63,7 +63,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied
 from tocsin_node.core.snapshot import capture, restore_chunks, snapshot
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.ticker import fire_groups
+from tocsin_node.leader.ticker import fire_group
 from tocsin_node.planning import planner
 from tocsin_node.replica import apply_payloads
 from tocsin_node.runtime.gc_tuning import set_thresholds
@@ -298,7 +298,7 @@ def _fires(machine: _Node) -> Iterator[list[Group]]:
         alike: dict[planner.Answer, list[Job]] = {}
         for job in due:
             alike.setdefault(planner.due(job, machine.now_ms), []).append(job)
-        yield [group for each in alike.items() for group in fire_groups(*each, c.SCHEMA)]
+        yield [fire_group(*each) for each in alike.items()]
 
 
 def _grants(machine: _Node) -> Iterator[list[Group]]:

@@ -124,17 +124,6 @@ async def test_only_an_idle_worker_yields_to_a_queue_with_runs(busy, monkeypatch
     assert await red.report(seq=1, items=[{"lease": red_lease, "result": b""}]) == APPLIED
 
 
-@pytest.mark.parametrize(
-    ("sdk", "is_old"), [("tocsin-python/0.4.0", True), ("tocsin-javascript/0.9.0", False)]
-)
-async def test_only_a_refused_python_worker_is_told_to_upgrade(busy, sdk, is_old):
-    _held = await idle_workers(busy.root, 2)
-    with pytest.raises(grpc.aio.AioRpcError, match="too busy") as caught:
-        await busy.root.call("Session", hello=greeting("red", instance_id="late", sdk=sdk))
-    said = caught.value.details()
-    assert ("upgrade" in said, "0.4.0" in said) == (is_old, is_old)
-
-
 async def test_the_alarm_and_metric_last_while_workers_wait(busy, monkeypatch):
     async def shown():
         [metric] = await busy.server.admission.metrics()

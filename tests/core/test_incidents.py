@@ -5,9 +5,8 @@ import pytest
 from tests.support import transfers
 from tests.support.machine import NAME, T0
 from tocsin_node.core import command as c
-from tocsin_node.core.command.jobs import definition_schema
 from tocsin_node.core.incidents import IncidentStep
-from tocsin_node.core.model import INCIDENT_EVENTS, EventKind, Incident, JobSpec, Notify, Overlap
+from tocsin_node.core.model import EventKind, Incident, Notify, Overlap
 from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.snapshot import restore, snapshot
 
@@ -61,8 +60,3 @@ def test_a_full_subscription_is_told_later_and_drops_nothing(m, monkeypatch):
     report(m, END)
     assert sent(m) == BOTH
     assert not m.state.dropped_events
-
-
-@pytest.mark.parametrize("kind", sorted(INCIDENT_EVENTS))
-def test_the_events_wait_for_schema_7(kind):
-    assert definition_schema(JobSpec("h", notify=Notify((kind,)))) == 7

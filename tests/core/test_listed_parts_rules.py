@@ -10,8 +10,7 @@ from tocsin import _parts
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import batch, schemas, shares
 from tocsin_node.core import command as c
-from tocsin_node.core.command.jobs import definition_schema
-from tocsin_node.core.model import CHILDREN_MAX, LISTING, ByteLimits, FanOut, JobSpec
+from tocsin_node.core.model import CHILDREN_MAX, LISTING, ByteLimits, FanOut
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.core.rules.resources import capacity
@@ -82,7 +81,6 @@ def failed(m):
 
 
 def test_the_node_and_the_client_agree():
-    assert definition_schema(JobSpec(handler="h", fan_out=LISTED)) == _parts.SCHEMA == 11
     own = LISTING, listings.INVALID, features.LISTED_PARTS, CHILDREN_MAX
     assert own == (_parts.LISTING, _parts.INVALID, _parts.FEATURE, _parts.NAMES_MAX)
 
@@ -176,10 +174,6 @@ def test_only_output_makes_an_empty_list_a_warning(schema, details, has_warning)
     m.state = restore(snapshot(m.state))
     assert (m.parent.state, m.parent.stage.family.has_warning) == ("SUCCEEDED", has_warning)
     assert (m.parent.reason == "no parts") != has_warning
-
-
-def test_min_parts_waits_for_schema_12():
-    assert definition_schema(JobSpec(handler="h", fan_out=FanOut(1, (LISTING,), min_parts=1))) == 12
 
 
 @pytest.mark.parametrize("carry", [transfers.move, lambda state: restore(snapshot(state))])

@@ -252,15 +252,10 @@ def test_a_snapshot_keeps_who_fails_and_what_was_dropped(
     assert loaded.subscriptions == m.state.subscriptions != {}
 
 
-def test_subscriptions_need_every_member_to_know_of_them(m: Machine) -> None:
-    plain, told = JobSpec("h"), JobSpec("h", notify=Notify(ALL))
-    plan = c.Plan(m.now_ms, None, None)
-    made = [c.CreateJob(m.request(), SUB, spec, (), plan) for spec in (plain, told)]
-    edited = [c.UpdateJob(m.request(), SUB, 1, 1, 1, spec, (), plan) for spec in (plain, told)]
-    assert [each.schema for each in (*made, *edited)] == [1, 3, 1, 3]
-    assert c.ApplyJobs(m.request(), (made[0], "=")).schema == 1
-    assert c.ApplyJobs(m.request(), (made[0], edited[1])).schema == c.NOTIFY_SCHEMA
-    assert c.decode(c.encode(made[1])) == made[1]
+def test_a_subscription_survives_encoding(m: Machine) -> None:
+    spec = JobSpec("h", notify=Notify(ALL))
+    created = c.CreateJob(m.request(), SUB, spec, (), c.Plan(m.now_ms, None, None))
+    assert c.decode(c.encode(created)) == created
 
 
 def test_failed_runs_in_a_row_are_counted_without_a_subscription(m: Machine) -> None:

@@ -10,15 +10,19 @@ from msgspec.structs import replace
 from tests.fuzz import order
 from tests.fuzz.reach import Reach
 from tests.properties.world import held_in
+from tests.support.subscriptions import FIRST_EVENTS
 from tests.support.transfers import derived
 from tocsin_node.core import command as c
-from tocsin_node.core import machine
+from tocsin_node.core import machine, schemas
 from tocsin_node.core.batch import pack
 from tocsin_node.core.compat import for_schema, required_schema
+from tocsin_node.core.model import INCIDENT_EVENTS, EventKind, Overlap
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.snapshot import Captured, capture, restore_chunks
 from tocsin_node.replica import State, apply_payloads
 from tocsin_node.schedule import keep_rules
+
+MORE_EVENTS_SCHEMA = 6  # Before it, a subscription could name only `FIRST_EVENTS`.
 
 
 class Observer:
@@ -122,7 +126,37 @@ def _indexes(state):
 def proposable(commands, schema):
     """The commands that a leader may propose at a schema, without their newer fields."""
     older = (downgraded(each, schema) for each in commands if each is not None)
-    return [each for each in older if c.schema_needed(each) <= schema]
+    return [each for each in older if _first_schema(each) <= schema]
+
+
+def _first_schema(command):
+    """The oldest schema at which any release has proposed a command."""
+    if isinstance(command, c.ApplyJobs):
+        items = (each for each in command.items if not isinstance(each, str))
+        return max([c.schema_needed(command), *map(_first_schema, items)])
+    specs = []
+    if isinstance(command, c.CreateJob | c.UpdateJob):
+        specs = [command.spec]
+    elif isinstance(command, c.CreateJobs):
+        specs = map(c.decode_definition, command.definitions)
+    return max([c.schema_needed(command), *map(_schema_of_values, specs)])
+
+
+def _schema_of_values(spec):
+    """The schema that added a definition's values to fields that already existed."""
+    if "{{" in spec.concurrency_key:  # `in_order` needs such a key.
+        return schemas.KEYS_BY_VALUE
+    if spec.is_listed:
+        return schemas.LISTED_PARTS
+    if spec.overlap is Overlap.PER_KEY:
+        return schemas.TURNS_BY_KEY
+    if spec.notify is None:
+        return 1
+    if EventKind.SUCCEEDED in spec.notify.events:
+        return schemas.SUCCESS_EVENTS
+    if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):
+        return schemas.INCIDENTS
+    return c.NOTIFY_SCHEMA if set(spec.notify.events) <= set(FIRST_EVENTS) else MORE_EVENTS_SCHEMA
 
 
 def downgraded(value, schema):

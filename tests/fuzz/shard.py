@@ -7,6 +7,7 @@ from tests.properties.tzif import OneChange
 from tests.properties.world import World
 from tests.release import mixed_history
 from tests.release.mixed_history import JOBS, MINUTE_MS, START_MS, seen
+from tests.support.subscriptions import FIRST_EVENTS
 from tests.support.successes import result_of
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
@@ -162,7 +163,7 @@ class Shard(mixed_history.Shard):
     def subscription(self, namespace):
         is_for_all = namespace == ADMIN_NAMESPACE
         notify = m.Notify(
-            self.maybe(0.8 * (self.state.schema >= 7), EVENTS, tuple(sorted(m.RELEASED_EVENTS))),
+            self.maybe(0.8 * (self.state.schema >= 7), EVENTS, tuple(sorted(FIRST_EVENTS))),
             jobs=() if is_for_all else self.maybe(0.2, (f"{namespace}/j0",), ()),
             after_failures=self.pick(0, 0, 2),
             summary_ms=self.pick(0, 5 * MINUTE_MS),

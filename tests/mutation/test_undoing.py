@@ -61,8 +61,8 @@ MUTATIONS = (
     Mutation(
         "a run stores its defaults as if its trigger had given them",
         params.given,
-        "if with_defaults:",
-        "if True:",
+        "values.items() if name in texts}",
+        "values.items()}",
         noticed_by=_by_twins("extra_calls", "params"),
     ),
     Mutation(

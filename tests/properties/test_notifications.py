@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from tests.properties.world import World
 from tests.support.histories import indexes, replay
+from tests.support.subscriptions import FIRST_EVENTS
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
     FINAL_STATES,
-    RELEASED_EVENTS,
     AttemptOutcome,
     EventKind,
     Job,
@@ -50,7 +50,7 @@ class Told(World):
         spec = super().spec()
         if self.dice.random() < 0.7:
             return spec
-        kinds = self.dice.sample(RELEASED_EVENTS, self.dice.randrange(1, 6))
+        kinds = self.dice.sample(FIRST_EVENTS, self.dice.randrange(1, 6))
         watched = [f"default/j{n}" for n in range(4) if self.dice.random() < 0.5]
         jobs = tuple(watched) if self.dice.random() < 0.5 else ()
         return replace(
@@ -240,4 +240,4 @@ def test_histories_reach_every_kind_of_event_and_the_bound() -> None:
     kinds: Counter[str] = Counter()
     for seed in range(30):
         kinds += play(seed).kinds
-    assert {*map(str, RELEASED_EVENTS), "dropped", "held back"} <= kinds.keys()
+    assert {*map(str, FIRST_EVENTS), "dropped", "held back"} <= kinds.keys()

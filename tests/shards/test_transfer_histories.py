@@ -12,10 +12,10 @@ from tests.properties import test_calendars, test_needs
 from tests.properties.world import World
 from tests.support import transfers
 from tests.support.histories import indexes, replay
+from tests.support.subscriptions import FIRST_EVENTS
 from tocsin_node.core import command as c
 from tocsin_node.core import transfer
 from tocsin_node.core.model import (
-    RELEASED_EVENTS,
     ByteLimits,
     Limits,
     Notify,
@@ -66,7 +66,7 @@ class Shard(World):
     def spec(self):
         spec = replace(super().spec(), payload=b"x" * self.random.randrange(3))
         if self.random.random() < 0.2:
-            notify = Notify(tuple(sorted(RELEASED_EVENTS)), after_failures=self.random.randrange(2))
+            notify = Notify(tuple(sorted(FIRST_EVENTS)), after_failures=self.random.randrange(2))
             return replace(spec, notify=notify, schedules=(), after=(), must_succeed_within_ms=0)
         return replace(spec, finish_within_ms=self.random.choice((0, 30_000)))
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.support.machine import Machine
 from tocsin_node.core.model import (
-    RELEASED_EVENTS,
+    DEFAULT_EVENTS,
     EventKind,
     Job,
     Notify,
@@ -15,7 +15,8 @@ from tocsin_node.core.model import (
 )
 
 JOB, OTHER, SUB = "team/job", "team/other", "team/pager"
-ALL = tuple(sorted(RELEASED_EVENTS))
+FIRST_EVENTS = (EventKind.ATTEMPT_FAILED, *DEFAULT_EVENTS)  # those that every schema has
+ALL = tuple(sorted(FIRST_EVENTS))
 
 
 def subscribe(

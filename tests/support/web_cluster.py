@@ -16,7 +16,6 @@ from tests.support.stored_logs import keys_in
 from tocsin import AsyncClient
 from tocsin._transport import credentials
 from tocsin_node.config import parse
-from tocsin_node.runlogs.membership import Membership
 from tocsin_node.security.provision import secure_in_place
 from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings
@@ -38,7 +37,6 @@ class WebCluster:
     async def start_web(self, node):
         server = serving(Settings.of_node(self.config, node))
         self.apps[node] = await self.servers[node].enter_async_context(server)
-        self.apps[node].state.node_link.update(Membership(log_database=True))
 
     async def stop_web(self, node):
         await self.servers[node].aclose()

@@ -25,7 +25,7 @@ from tocsin_node.service import call_queue, log_relay, run_logs
 def posts(site, monkeypatch):
     """Tells the web processes of each other, and collects the batches that nodes relay."""
     for app in site.apps.values():
-        app.state.node_link.update(Membership(site.config.web_urls(), log_database=True))
+        app.state.node_link.update(Membership(site.config.web_urls()))
     found, post = [], log_relay.LogRelay._post
     monkeypatch.setattr(run_logs.LogService, "has_store", lambda _: False)
     monkeypatch.setattr(log_relay, "TIMEOUT_S", 60)

@@ -25,9 +25,7 @@ async def inform(site, *members, removed=()):
     """Does what the nodes do for their web processes."""
     stores = {node: url for node, url in site.config.web_urls().items() if node not in removed}
     for node in members or site.servers:
-        site.apps[node].state.node_link.update(
-            Membership(stores, node in removed, log_database=True)
-        )
+        site.apps[node].state.node_link.update(Membership(stores, node in removed))
 
 
 def is_whole(site, node, size):

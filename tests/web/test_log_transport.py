@@ -13,7 +13,6 @@ from tocsin import AsyncClient, ConfigError
 from tocsin._transport import credentials, web
 from tocsin._transport.addresses import split_address
 from tocsin_node.runlogs import calls, cluster
-from tocsin_node.runlogs.membership import Membership
 from tocsin_node.web import logs
 
 # ruff: noqa: F811 - the fixture is imported
@@ -88,15 +87,6 @@ async def test_another_program_on_a_web_port_receives_no_token(site):
         assert await site.read(RUN) == b"private"
     assert received
     assert not [data for data in received if b"Bearer" in data]
-
-
-async def test_members_without_tls_on_loopback_are_called_during_an_upgrade(site):
-    await site.stop_web("n1")
-    site.apps["n2"].state.node_link.update(Membership(upgrading=True))
-    received = []
-    async with listening(recorder(received), site.config.node("n1").web_address):
-        assert (await site.http(LOG, node="n2")).status == 200
-        await until(lambda: any(b"POST /v1/logs/member/holding" in data for data in received))
 
 
 async def test_plain_http_needs_a_loopback_url_from_the_user(site, monkeypatch, caplog):

@@ -49,7 +49,7 @@ async def test_what_is_kept_without_the_web_port(tmp_path, monkeypatch, caplog, 
     monkeypatch.setattr(log_relay, "TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(_connection, "APPEND_WITHIN", DEADLINE_S)
     async with web_cluster(tmp_path, secured=secured) as web:
-        web.apps["n1"].state.node_link.update(Membership(web.config.web_urls(), log_database=True))
+        web.apps["n1"].state.node_link.update(Membership(web.config.web_urls()))
         worker = Worker(credentials=web.cluster.admin_file) if secured else Worker(web.config.path)
         worker.add_handler("short", lambda context: print("hello"))
         worker.add_handler("long", lambda context: print("x" * 20_000))

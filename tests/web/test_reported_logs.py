@@ -37,9 +37,7 @@ async def site(tmp_path, monkeypatch):
     monkeypatch.setattr(log_relay, "TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(_logs, "REPORTED_WITHIN_S", 600)
     async with web_cluster(tmp_path, secured=True) as site:
-        site.apps["n1"].state.node_link.update(
-            Membership(site.config.web_urls(), log_database=True)
-        )
+        site.apps["n1"].state.node_link.update(Membership(site.config.web_urls()))
         site.uploads, site.is_open = [], asyncio.Event()
         site.is_open.set()
         yield site

@@ -20,8 +20,7 @@ _KEY_TYPES = "STRING", "INTEGER"
 def implied_overlap(job: job_pb2.Job) -> Overlap | None:
     """The default policy of a job whose key ends in a parameter.
 
-    The cluster's default would run one key at a time. Clients before 0.9.0 also depend on this:
-    they read `in_order` as the default, and send that back in an edit.
+    The cluster's default would run one key at a time.
     """
     if PARAM_PLACEHOLDER not in job.concurrency_key:
         return None

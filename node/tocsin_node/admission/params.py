@@ -68,15 +68,8 @@ def declared(job: job_pb2.Job, field: str, faults: Violations) -> tuple[Param, .
     return params
 
 
-def given(
-    spec: JobSpec,
-    texts: Mapping[str, str],
-    field: str,
-    faults: Violations,
-    *,
-    with_defaults: bool = True,
-) -> bytes:
-    """The values that a triggered run stores. Their limit always counts the defaults."""
+def given(spec: JobSpec, texts: Mapping[str, str], field: str, faults: Violations) -> bytes:
+    """The values that a triggered run stores: those of `texts`. Their limit counts the defaults."""
     names = [param.name for param in spec.params]
     for name in sorted(texts.keys() - names)[: rules.PARAMS_MAX]:
         faults.expected(field, name, ", ".join(names) or "none; the job declares no parameters")
@@ -89,9 +82,8 @@ def given(
                 faults.add(f"{field}.{param.name}", str(error))
         elif param.default is None and param.today_zone is None:
             faults.add(f"{field}.{param.name}", "this parameter is required")
-    data = _encoded(values, field, faults) if values else b""
-    if with_defaults:
-        return data
+    if values:
+        _encoded(values, field, faults)
     own = {name: value for name, value in values.items() if name in texts}
     return rules.encoded(own) if own else b""
 

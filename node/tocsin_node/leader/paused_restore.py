@@ -17,8 +17,8 @@ from tocsin_node.core.store.state import State
 from tocsin_node.raft.storage.backup import SAFE_MODE_QUEUE, SAFE_SUFFIX
 from tocsin_node.replica import Replica
 
-# The note on each queue that is paused after a restore. Clients before 0.5.0, and backups from
-# before schema 8, know that pause only by this text.
+# The note on each queue that is paused after a restore. A backup from before schema 8
+# knows that pause only by this text.
 PAUSE_NOTE = "restored from a backup; review with tocsin cluster resume"
 SCANNED_AT_ONCE = 2_000
 PAUSED_AT_ONCE = 200

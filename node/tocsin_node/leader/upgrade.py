@@ -53,7 +53,7 @@ class Upgrade(LeaderLoop):
 
     def _must_enable_auth(self) -> bool:
         state, configured = self._replica.state, self._replica.config.auth is not None
-        return configured and not state.access.enabled and state.schema >= EnableAuth.schema
+        return configured and not state.access.enabled
 
     def _understood(self) -> int:
         """The newest schema that every member is known to support."""

@@ -404,7 +404,7 @@ class Survey:
         )
 
     def _warn_if_outdated(self, job: Job, each: TimeState, run: Run | None) -> None:
-        if len(self.notes) >= NOTES_MAX or not advice.has_list(self.state):
+        if len(self.notes) >= NOTES_MAX:
             return
         entry = undone.entry_at(self.state, job.name, each.time_ms, each.upstream)
         for warning in advice.repair_warnings(self.state, job, run, entry, keeps_list=True):

@@ -60,7 +60,7 @@ class RollbackGuard:
         if "expects" in hello:
             self._check_own(hello["expects"], peer)
         known = self._record(peer.id, hello["folder"], rejoining=hello.get("rejoining", False))
-        log: LogState | None = hello.get("log")  # Release 0.1.0 does not send this field.
+        log: LogState | None = hello.get("log")
         if log is not None:
             if loss := describe_loss(known, log):
                 self.refused[peer.id] = loss

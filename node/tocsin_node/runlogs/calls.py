@@ -33,6 +33,7 @@ class Peers:
 
     def __init__(self, ca: Callable[[], str], timeout_s: float | None = None) -> None:
         self.web = WebClient(timeout_s or MEMBER_TIMEOUT_S)
+        self.web.allows_plain = lambda _: False  # In a cluster with TLS, every member has it.
         self._ca = ca
         # Not the default executor: members waiting for each other would leave no thread for files.
         self._threads = ThreadPoolExecutor(MEMBER_CALLS_MAX, thread_name_prefix="log-member")

@@ -117,7 +117,6 @@ class ClusterLogs:
         self._peers.close()
 
     def follow(self, membership: Membership) -> None:
-        self._peers.web.allows_plain = lambda _: membership.upgrading
         self._stores = membership.stores
 
     async def admit(self, token: str) -> None:
@@ -360,16 +359,13 @@ class ClusterLogs:
         return await self._checks.get((token, at.run, at.fencing_token, write), RECHECK_S, ask)
 
     async def _check_many(self, token: str, batch: Chunks) -> tuple[LocateLogResponse, list[str]]:
-        """Also returns each chunk's key, or "" if the caller may not write it.
-
-        A node of an older release returns only the first.
-        """
+        """Also returns each chunk's key, or "" if the caller may not write it."""
         first, *others = batch.chunks
         request = LocateLogRequest(run=first.run, fencing_token=first.fencing_token, write=True)
         for each in others:
             request.others.add(run=each.run, fencing_token=each.fencing_token)
         found = await self.locate(token, request, confirm=False)
-        return found, [found.key, *(found.other_keys or [""] * len(others))]
+        return found, [found.key, *found.other_keys]
 
     async def _locate_anywhere(self, token: str, request: LocateLogRequest) -> LocateLogResponse:
         """Asks a follower, and this process's own node if the follower is slow."""

@@ -10,8 +10,6 @@ from msgspec import Struct
 class Membership(Struct, frozen=True):
     stores: dict[str, str] = {}  # web URLs by node id
     removed: bool = False  # this node is no longer a member
-    upgrading: bool = False  # members may run release 0.2.0, which has no TLS on loopback
-    log_database: bool = False  # this node cannot return to a release that reads only folders
 
 
 class NodeLink:

@@ -94,7 +94,6 @@ class Repair:
             if member not in membership.stores:
                 self._former[member] = url, self._now() + HANDOVER_MAX_S
         self._membership = membership
-        self._store.uses_database = membership.log_database
         self._changed.set()
 
     async def run(self) -> None:

@@ -10,7 +10,7 @@ Uploads only add to a log's end, so a repeated or late chunk changes nothing. Co
 members also fill gaps. Names, sizes and times are the only metadata, so a crash leaves a shorter
 log and nothing inconsistent.
 
-With `uses_database`, a new log gets a folder only once it has a gap or is no longer `small`.
+A new log gets a folder only once it has a gap or is no longer `small`.
 
 Only readers treat an unreadable log as absent. Whatever writes or deletes must know what is there.
 """
@@ -114,7 +114,6 @@ class Store:
     """Keeps logs within their limits by deleting from the namespace that holds the most."""
 
     def __init__(self, folder: Path, raft_margin_bytes: int, limits: Limits | None = None) -> None:
-        self.uses_database = False  # Releases before 0.7.0 cannot read it.
         self.losses = 0  # how often damage was found
         self._rows = SmallLogs(folder)
         self._has_rows = False  # The database could be read.
@@ -385,7 +384,7 @@ class Store:
             if small.is_complete and is_upload:
                 return
         has_folder = key in self._index.entries and self._index.entries[key].inodes
-        is_small = small or (self.uses_database and self._has_rows and not has_folder)
+        is_small = small or (self._has_rows and not has_folder)
         if not (is_small and self._add_to_row(small, part, is_upload=is_upload)):
             self._require_room(len(part.data))  # One batch can take many inodes.
             self._unindexed.add(key)

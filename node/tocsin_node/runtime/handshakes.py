@@ -152,8 +152,7 @@ class Handshakes:
             return []
         return [
             f"node {self._node_id} gets more new connections than it can accept, so workers and "
-            "clients take longer to connect; if this lasts, reuse clients, add CPU to the nodes, "
-            "or upgrade any Python workers of release 0.4.0 or older"
+            "clients take longer to connect; if this lasts, reuse clients or add CPU to the nodes"
         ]
 
 

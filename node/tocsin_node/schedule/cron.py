@@ -114,7 +114,7 @@ class CronSpec:
 
     @property
     def extended(self) -> bool:
-        """Whether it uses syntax that nodes before command schema 5 cannot evaluate."""
+        """Whether it uses `LW`, `L-n` or a cycle, which most cron libraries lack."""
         return bool(self.last_weekday or self.before_last or self.cycle)
 
 

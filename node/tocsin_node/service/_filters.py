@@ -193,8 +193,7 @@ def run_filter(
     """Parses a filter of runs. `RUN_TERMS` lists the allowed terms.
 
     Args:
-        is_list: allows `sort=due`. That is a term because an older leader refuses an unknown term,
-            but would ignore an unknown field.
+        is_list: allows `sort=due`.
         operates: whether the caller may see the parameters of a job's runs. A `param.` term matches
             only the runs of such jobs, so a filter cannot be used to guess a hidden value.
     """

@@ -54,7 +54,6 @@ class CalendarService(ServiceBase):
         spec = calendar_spec(request.calendar, faults)
         key = self._key(context, "CreateCalendar", request.request_id, faults, name, spec)
         faults.refuse_if_any()
-        self._require_syntax(spec.crons)
 
         def decide() -> Command | Known:
             index = self._repeated(key)
@@ -90,7 +89,6 @@ class CalendarService(ServiceBase):
             request.allow_missing,
         )
         faults.refuse_if_any()
-        self._require_syntax(spec.crons)
 
         def decide() -> Command | Known:
             index = self._repeated(key)

@@ -122,7 +122,7 @@ class MemberMethods:
             )
 
     def _recorder(self, target: str, context: CallContext) -> Callable[[], Awaitable[object]]:
-        """Returns a function that records the call in the access log. Recording needs schema 5."""
+        """Returns a function that records the call in the access log."""
         action = RecordAction(RequestKey("", b"", actor=context.actor()), target)
         return lambda: self._replica.execute(action, timeout=context.timeout_s(), reserved=True)
 

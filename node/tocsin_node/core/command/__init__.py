@@ -80,7 +80,6 @@ from tocsin_node.core.command.jobs import (
     SkipHandled,
     TriggerJob,
     UpdateJob,
-    definition_schema,
 )
 from tocsin_node.core.command.runs import (
     AdvanceFence,
@@ -204,11 +203,11 @@ def decode_definition(data: bytes) -> JobSpec:
 
 def schema_needed(command: Command) -> int:
     """The schema that the cluster must use before this command may be proposed."""
+    needed = max(command.schema, required_schema(command))
     if isinstance(command, CreateJobs):
-        specs = map(decode_definition, command.definitions)
-        own = schemas.COMBINED_CREATES if command.batches else command.schema
-        return max([own, *map(definition_schema, specs)])
-    return max(command.schema, required_schema(command))
+        specs = [decode_definition(each) for each in command.definitions]
+        return max(needed, required_schema(specs))
+    return needed
 
 
 def check_schema(command: Command) -> None:

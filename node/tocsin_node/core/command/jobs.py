@@ -4,15 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated, ClassVar
 
-from tocsin_node.core import schemas
-from tocsin_node.core.command.base import NOTIFY_SCHEMA, Command, Decision, Plan, RequestKey
-from tocsin_node.core.compat import Since, required_schema
+from tocsin_node.core.command.base import Command, Decision, Plan, RequestKey
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import (
-    INCIDENT_EVENTS,
-    RELEASED_EVENTS,
-    EventKind,
     JobSpec,
-    Overlap,
     PauseCause,
     Period,
     Range,
@@ -48,10 +43,6 @@ class CreateJob(Command, frozen=True, tag=2):
         tuple[str, ...], Since(12)
     ] = ()  # some jobs that the deleting deploy created
 
-    @property
-    def schema(self) -> int:  # type: ignore[override]
-        return definition_schema(self.spec)
-
 
 class UpdateJob(Command, frozen=True, tag=3):
     """Edits a job. `decisions` cover the times that came due under the old version."""
@@ -64,10 +55,6 @@ class UpdateJob(Command, frozen=True, tag=3):
     spec: JobSpec
     decisions: tuple[Decision, ...]
     plan: Plan
-
-    @property
-    def schema(self) -> int:  # type: ignore[override]
-        return definition_schema(self.spec)
 
 
 class DeleteJob(Command, frozen=True, tag=4):
@@ -250,10 +237,6 @@ class ApplyJobs(Command, frozen=True, tag=42):
     request: RequestKey
     items: tuple[CreateJob | UpdateJob | str, ...]
 
-    @property
-    def schema(self) -> int:  # type: ignore[override]
-        return max((each.schema for each in self.items if not isinstance(each, str)), default=1)
-
 
 class CreateJobs(Command, frozen=True, tag=52):
     """A compact `ApplyJobs` that only creates jobs, stored by column.
@@ -276,24 +259,3 @@ class CreateJobs(Command, frozen=True, tag=52):
     # of jobs that belong to it. The command either creates all the jobs and records every key, or
     # changes nothing.
     batches: Annotated[tuple[tuple[RequestKey, int], ...], Since(7)] = ()
-
-
-def definition_schema(spec: JobSpec) -> int:
-    """The command schema that the cluster must use before it may store this job definition.
-
-    Under a lower schema, a member with an older release would ignore the definition's newer fields.
-    """
-    if "{{" in spec.concurrency_key:  # `in_order` needs such a key.
-        return max(required_schema(spec), schemas.KEYS_BY_VALUE)
-    if spec.is_listed:
-        return max(required_schema(spec), schemas.LISTED_PARTS)
-    if spec.overlap is Overlap.PER_KEY:
-        return max(required_schema(spec), schemas.TURNS_BY_KEY)
-    if spec.notify is None:
-        return max(required_schema(spec), Command.schema)
-    if EventKind.SUCCEEDED in spec.notify.events:
-        return max(required_schema(spec), schemas.SUCCESS_EVENTS)
-    if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):
-        return max(required_schema(spec), schemas.INCIDENTS)
-    released = all(kind in RELEASED_EVENTS for kind in spec.notify.events)
-    return max(required_schema(spec), NOTIFY_SCHEMA if released else schemas.MORE_EVENTS)

@@ -79,7 +79,7 @@ NO_WORKER = Kind(
     "start a worker that offers the handler on queue {subject}, or correct the job",
 )
 IF_NORMAL = "(if that is normal, set or raise finish_within)"
-LISTING_FIX = "deploy the code that gives the handler parts=FUNCTION, with Tocsin 0.8.0 or later"
+LISTING_FIX = "deploy the code that gives the handler parts=FUNCTION"
 STUCK_FIX = "restart the workers that tocsin worker list shows as stuck"
 STRANDED = Kind(
     "stranded",

@@ -40,7 +40,7 @@ def edit_warning(state: State, job: Job, spec: JobSpec, first_ms: int) -> str:
         text += " (an edit with --keep-paused-times does not)"
     if not spec.schedules:
         return text
-    if advice.has_list(state) and not is_latest_only(state, job):
+    if not is_latest_only(state, job):
         return f"{text}; to run them afterwards: {_advice.repair(job.name)}"
     # More times can come due before the edit, and a period without an end would repeat later runs.
     return f"{text}; resuming the job prints a command that runs them"

@@ -10,7 +10,7 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from tocsin import _advice, _scripts
+from tocsin import _advice
 from tocsin._specs import job_merging as merging
 from tocsin._specs.payload import check_built_in
 from tocsin._specs.times import shown_duration
@@ -102,9 +102,8 @@ class Review:
         found += self._of_start(name, spec, before)
         found += self._of_success_window(name, spec)
         found += (*_of_payload(written, spec), *self._of_bare_names(name, written))
-        schema = self.state.schema if self.knows_stored else max(_scripts.SCHEMAS.values())
         earlier = stored.spec if stored else None
-        found += script_review.warnings(spec, earlier, schema=schema)
+        found += script_review.warnings(spec, earlier)
         if stored is None:
             created = self.returns.created(self.state, name) if self.returns else ()
             now_ms = self.now_ms
@@ -279,8 +278,6 @@ class Review:
     def _of_started_parents(self, name: str, spec: JobSpec) -> Iterator[str]:
         """A run with parts or hosts counts as leased, even while all of those wait for a worker."""
         state = self.state
-        if not advice.has_list(state):
-            return  # Neither fix exists yet.
         active = map(state.runs.__getitem__, islice(state.active.get(name, ()), _RUNS_MAX))
         old = [
             run

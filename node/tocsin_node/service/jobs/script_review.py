@@ -18,35 +18,25 @@ from tocsin_node.core.model import JobSpec, ScheduleKind
 _CALLS_DATE = re.compile(r"(?:^|[(`;&|])[ \t]{0,8}(?:/usr)?(?:/bin/)?date\b(?! +(-u|--utc))", re.M)
 
 
-def warnings(spec: JobSpec, before: JobSpec | None, *, schema: int) -> Iterator[str]:
-    """Compares a definition with the stored one. Both must have their payloads.
-
-    Args:
-        schema: the cluster's, which decides whether a `#!` line can count.
-    """
+def warnings(spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
+    """Compares a definition with the stored one. Both must have their payloads."""
     if spec.handler != _scripts.HANDLER or (members := _scripts.read(spec.payload)) is None:
         return
-    release = _scripts.RELEASES[_scripts.shebang_for(members["command"]) or _scripts.LINE_PLAIN]
-    can_count = schema >= _scripts.schema_for(members["command"])
     is_new = before is None or before.payload != spec.payload
     if is_new and before is not None and members.get("shebang"):
         old = _scripts.read(before.payload)
         counted = members["shebang"], _scripts.LINE_EXTENDED
         if old is not None and old.get("shebang") not in counted:
             yield (
-                f"its #! line now chooses the interpreter, so its runs need a worker of {release} "
-                "or later that has that program; to keep the earlier behaviour, set shell"
+                "its #! line now chooses the interpreter, so its runs need a worker that has that "
+                "program; to keep the earlier behaviour, set shell"
             )
     if _scripts.ignores_line(members):
-        if can_count:
-            yield (
-                "its #! line is ignored, because it is stored with a shell; apply it without "
-                f"shell, from a client of {release} or later"
-            )
-    elif can_count and _scripts.passes_comment(members):
+        yield "its #! line is ignored, because it is stored with a shell; apply it without shell"
+    elif _scripts.passes_comment(members):
         yield (
             "the comment on its #! line is passed to the interpreter; remove it, or apply the job "
-            f"from a client of {release} or later"
+            "again"
         )
     elif _scripts.has_late_line(members):
         yield (

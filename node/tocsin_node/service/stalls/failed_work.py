@@ -45,7 +45,6 @@ async def scan(
 ) -> job_pb2.ListStallsResponse:
     response, groups, unnamed = job_pb2.ListStallsResponse(), list[Group](), dict[str, Group]()
     caller = scope.caller
-    as_list = as_list and advice.has_list(state)
     for name in await candidates(state, scope, pace):
         await pace.pause_if_expired()
         job = state.job(name)

@@ -14,8 +14,8 @@ from tocsin_node.runtime.slicing import TimeSlice
 _WORDING = {
     "ignored_shebang": (
         "the #! line of jobs{} is ignored, because they are stored with a shell",
-        "apply each again without shell, from a client of 0.7.0 or later; if no file or "
-        "application defines it, run: tocsin job update JOB --unset shell",
+        "apply each again without shell; if no file or application defines it, run: "
+        "tocsin job update JOB --unset shell",
     ),
     "unusable_shebang": (
         "the #! line of jobs{} cannot be used as it is written",
@@ -40,7 +40,7 @@ class Scripts:
     """Remembers the result for each payload, because examining a script is slow."""
 
     def __init__(self) -> None:
-        self._kinds: dict[bytes, str] = {}  # by a digest of the schema and the payload
+        self._kinds: dict[bytes, str] = {}  # by a digest of the payload
 
     async def find(
         self, state: State, batches: Iterable[list[str]], pace: TimeSlice, *, every_kind: bool
@@ -53,24 +53,24 @@ class Scripts:
                 if job.template.handler != _scripts.HANDLER:
                     continue
                 if every_kind or b"#!" in job.payload:
-                    kind = self._kind_of(job.payload, state.schema)
+                    kind = self._kind_of(job.payload)
                     if kind == "ignored_shebang" or (kind and every_kind):
                         yield job.name, kind
                 await pace.pause_if_expired()
             await pace.pause_if_expired()
 
-    def _kind_of(self, payload: bytes, schema: int) -> str:
-        key = blake2b(payload, digest_size=16, salt=b"%d" % schema).digest()
+    def _kind_of(self, payload: bytes) -> str:
+        key = blake2b(payload, digest_size=16).digest()
         if key not in self._kinds:
-            self._kinds[key] = _kind(payload, schema)
+            self._kinds[key] = _kind(payload)
         return self._kinds[key]
 
 
-def _kind(payload: bytes, schema: int) -> str:
+def _kind(payload: bytes) -> str:
     if (members := _scripts.read(payload)) is None:
         return ""
-    if _scripts.ignores_line(members):  # Reported once the schema allows the fix.
-        return "ignored_shebang" if schema >= _scripts.schema_for(members["command"]) else ""
+    if _scripts.ignores_line(members):
+        return "ignored_shebang"
     if _scripts.passes_comment(members):
         return "unusable_shebang"
     return next((each.kind for each in mistakes(members)), "")

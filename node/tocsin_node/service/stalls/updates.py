@@ -68,7 +68,7 @@ class Update:
                 self._response.started_count += 1
                 continue
             objection = outdated.bar(state, run)
-            if objection is not None and not outdated.is_unwanted(state, objection):
+            if objection is not None and not outdated.is_unwanted(objection):
                 self._note([(name, objection.reason)])
             elif not is_repeat:
                 if objection is not None and len(self._response.unwanted) < REFUSED_NAMED:

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 
 from tocsin.v1 import worker_pb2
 from tocsin_node.admission import RequestError, refuse_field
-from tocsin_node.core import schemas, shares
+from tocsin_node.core import shares
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import Session
@@ -118,11 +118,7 @@ class StandbyStreams:
         """Leaves out the nodes that are down or too old, which the fleet would dial in vain."""
         engine, now_ms = self._replica.engine, self._replica.clock.elapsed_ms()
         if now_ms >= self._voters_until_ms:
-            unusable = {
-                peer.id
-                for peer in engine.peer_status()
-                if not peer.reachable or (peer.schema or 0) < schemas.STANDBYS
-            }
+            unusable = {peer.id for peer in engine.peer_status() if not peer.reachable}
             addresses = engine.members.addresses("api")
             self._voters = {
                 each: addresses[each] for each in engine.members.voters if each not in unusable

@@ -20,7 +20,6 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 
 from tocsin_node.admission import RequestError
 from tocsin_node.core.shares import Holdings
-from tocsin_node.leader.dispatch import sdks
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.replica import Replica
@@ -48,17 +47,13 @@ ALARM_AFTER_MS = 10_000
 BEHIND_MS_MAX = 200  # for which frames may queue; a late reply starts a search for a leader
 SHED_AT_ONCE = 25
 
-_BUSY_FOR_OLD = (
-    "the leader is too busy for another worker of release 0.4.0 or older; upgrade this worker"
-)
 _BUSY = (
     "the leader is too busy for another worker that cannot slow its heartbeats; "
     "run fewer such workers with more slots, or add CPU to the nodes"
 )
 _ALARM = (
     "the leader is refusing workers, so their runs start late (their logs give the reason); "
-    "run fewer with more slots, add CPU to the nodes, or upgrade any Python workers of release "
-    "0.4.0 or older"
+    "run fewer with more slots, or add CPU to the nodes"
 )
 
 End = Callable[[RequestError], None]
@@ -120,7 +115,7 @@ class Admission:
         if opening >= OPENING_MAX and not self._is_needed(session):
             return RequestError("OVERLOADED", "too many workers are connecting at once")
         if not session.reads_pace and not self._make_room(session):
-            return _too_busy_for(session)
+            return RequestError("OVERLOADED", _BUSY)
         return None
 
     def _make_room(self, session: Session) -> bool:
@@ -158,7 +153,7 @@ class Admission:
 
     def _send_away(self, session: Session) -> None:
         self._dispatcher.sessions.detach(session)
-        self._unpaced.pop(session)(self._defer(session, _too_busy_for(session)))
+        self._unpaced.pop(session)(self._defer(session, RequestError("OVERLOADED", _BUSY)))
 
     def _is_needed(self, session: Session) -> bool:
         paces, sessions = self._dispatcher.paces, self._dispatcher.sessions
@@ -206,7 +201,3 @@ class Admission:
     async def metrics(self) -> list[Metric]:
         text = "Refused workers that wait to try again (leader only)."
         return [GaugeMetricFamily("tocsin_workers_refused", text, self._count_waiting())]
-
-
-def _too_busy_for(unpaced: Session) -> RequestError:
-    return RequestError("OVERLOADED", _BUSY_FOR_OLD if sdks.is_python(unpaced.sdk) else _BUSY)

@@ -5,7 +5,6 @@ Only the leader knows how many workers there are. Its followers report how many 
 
 from __future__ import annotations
 
-from tocsin_node.core import schemas
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.replica import Replica
 
@@ -18,7 +17,7 @@ _TURN_ON = (
     "and restart the nodes one at a time"
 )
 _CHECK_ROUTE = (
-    "if this lasts, check that workers run 0.8.0 or later without TOCSIN_PROXY_CONNECTIONS, and "
+    "if this lasts, check that workers run without TOCSIN_PROXY_CONNECTIONS, and "
     "that any load balancer reaches every node, has no affinity by client address, and allows "
     "{connections} connections for each worker and shard"
 )
@@ -54,9 +53,7 @@ class UncoveredWorkers:
         engine = self._replica.engine
         voters = [peer for peer in engine.peer_status() if peer.id in engine.members.voters]
         return {
-            peer.id: peer.fitness.standbys
-            for peer in voters
-            if peer.reachable and peer.fitness and (peer.schema or 0) >= schemas.STANDBYS
+            peer.id: peer.fitness.standbys for peer in voters if peer.reachable and peer.fitness
         }
 
     def _count_workers(self) -> int:

@@ -34,7 +34,7 @@ class Upgrades:
     async def _home_schema(self) -> int:
         try:
             return await self._routing.peers.call(HOME, READ_SCHEMA, True)
-        except RequestError:  # Home is down, or runs an older release.
+        except RequestError:  # Home is down.
             return 0
 
     async def _finalize(self, method: Method, request: Message, context: CallContext) -> bytes:

@@ -168,7 +168,7 @@ class MoveChecks:
         timeout_s = MEMBER_TIMEOUT_S if member else TARGET_TIMEOUT_S
         try:
             return await self._peers.call(shard, check, request, timeout_s=timeout_s, member=member)
-        except RequestError:  # also from an older release, which has no checks
+        except RequestError:
             return ""
 
 

@@ -134,8 +134,8 @@ class MoveService:
                 raise RequestError(
                     "SHARD_REFUSED",
                     f"namespace {namespace} uses queue {queue}, which in the last 30 days had a "
-                    "worker that serves only shard 0, as JavaScript workers and those before 0.3.0 "
-                    "do; once the queue has none, move with --allow-older-workers",
+                    "worker that serves only shard 0, as JavaScript workers do; once the queue "
+                    "has none, move with --allow-older-workers",
                     detail={"namespace": namespace, "queue": queue},
                 )
 

@@ -10,7 +10,7 @@ _RETRYABLE = (*MISDIRECTED, "SHARD_UNAVAILABLE")
 
 
 def for_caller(error: RequestError, context: CallContext) -> RequestError:
-    """Released clients retry only the reasons that they know, so they get one of those."""
+    """A client that does not know shards gets a reason that it knows to retry."""
     if error.reason not in _RETRYABLE or context.shard_aware or context.shard is not None:
         return error
     detail = {**error.detail, "cause": error.reason}

@@ -91,12 +91,11 @@ async def split(
         """Leaves out the items that were applied before the cluster had shards."""
         if recall is None or len(places) == len(namespaces):
             return await ask(shard, places, context)
-        if routing.checks_parts:
-            try:
-                return await ask(shard, places, replace(context, is_part=True))
-            except RequestError as error:
-                if error.reason != Reason.REQUEST_ID_REUSED:
-                    raise
+        try:
+            return await ask(shard, places, replace(context, is_part=True))
+        except RequestError as error:
+            if error.reason != Reason.REQUEST_ID_REUSED:
+                raise
         known = await recall(shard, method, request, context)
         results.update((place, known[place]) for place in places if place in known)
         if not (unknown := [place for place in places if place not in known]):

@@ -76,7 +76,7 @@ async def remove_host(
     span = Span(node, method, context, None)
     await span.each(span.shards, span.probe)
     answers = await _ask_each(node, [HOME], method, request, context)
-    with contextlib.suppress(RequestError):  # an older leader cannot tell
+    with contextlib.suppress(RequestError):  # Home may have lost its leader.
         if isinstance(answers[0], bytes) and await node.peers.call(
             HOME, HAS_HOST, (request.name, request.queue)
         ):

@@ -40,7 +40,7 @@ class Unsplit:
             if not await self._node.peers.call(shard, IS_RECORDED, asked, timeout_s=timeout_s):
                 return {}
         except RequestError as error:
-            if error.reason in ("SCHEMA_TOO_OLD", "SHARD_NOT_FOUND"):  # it is old, or was removed
+            if error.reason == "SHARD_NOT_FOUND":  # It was removed.
                 return {}
             raise
         span = Span(self._node, method, context, None)
