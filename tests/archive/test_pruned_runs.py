@@ -26,7 +26,6 @@ from tests.support.web_cluster import web_cluster
 from tests.support.web_steps import tocsin
 from tocsin import AlreadyExists, NotFound
 from tocsin_node.archive.records import Unavailable
-from tocsin_node.config import parse
 from tocsin_node.core import command as c
 from tocsin_node.core import snapshot
 from tocsin_node.server import Server
@@ -190,30 +189,3 @@ async def test_a_full_offboarding_after_one_that_kept_the_jobs_erases_all_histor
         assert not await client.erase_history("red", validate_only=True)
         await tocsin(web, "job delete blue/pruned")
         await until(lambda: has_rows(group, "runs", 0))
-
-
-@pytest.mark.usefixtures("_patient")
-async def test_under_a_held_schema_a_prune_erases_and_offboarding_says_what_it_left(
-    tmp_path, monkeypatch
-):
-    def held(text, *, path, env):
-        return parse(text, path=path, env={"TOCSIN_HOLD_SCHEMA": "8"})
-
-    monkeypatch.setattr(api, "SCHEMA", 8)
-    monkeypatch.setattr("tests.support.web_cluster.parse", held)
-    async with web_cluster(tmp_path, secured=True, web=False, more=ON) as web:
-        client, group = web.teams.admin, web.teams.server.group
-        assert group.replica.state.schema == 8
-        for name in "red/kept", "red/pruned":
-            await web.teams.root.create(name)
-        await client.cancel_runs([(await client.trigger(name)).name])
-        plan = (await client.count_losses([name], keep_archived_runs=True))[name]
-        assert (plan.archived_run_count, plan.kept_run_count) == (1, 0)
-        await client.delete_job(name, keep_archived_runs=True)
-        await until(lambda: has_rows(group, "runs", 0))
-        assert await has_rows(group, "gone WHERE is_swept > 1", 0)  # 0.5.0 would not sweep these.
-        await tocsin(web, "access offboard red --keep-jobs --yes")
-        assert "repeat this command" in await tocsin(web, "access offboard red --yes")
-        await tocsin(web, "cluster upgrade finalize --yes")
-        await tocsin(web, "access offboard red --yes")
-        await until(lambda: has_rows(group, "definitions", 0))

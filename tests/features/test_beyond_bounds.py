@@ -1,6 +1,7 @@
 """Passing an internal bound does not change which handlers are called."""
 
 from collections import Counter
+from unittest import mock
 
 import pytest
 
@@ -9,6 +10,7 @@ from tocsin.testing import Cluster
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import repairs
 from tocsin_node.core.store import ledger
+from tocsin_node.leader.held_retries import HeldRetries
 
 RETRY_COUNT = 5
 
@@ -55,7 +57,7 @@ async def test_a_trigger_passes_any_number_of_held_retries(cluster, attempts, ov
 async def test_a_new_leader_finds_a_trigger_behind_held_retries(cluster, attempts, monkeypatch):
     await cluster.client.apply_job("send", handler="send", overlap="skip", args={"fixed": True})
     with monkeypatch.context() as patch:
-        patch.setattr("tocsin_node.core.schemas.PASSES_MANY_RETRIES", 1_000)
+        patch.setattr(HeldRetries, "_make_way", mock.AsyncMock())
         await cluster.client.trigger("send")
         await cluster.advance(5)
         assert attempts == []

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.support.deploys import HOURLY, shop  # noqa: F401
+from tests.support.old_schemas import leading_at
 from tocsin.calendar import Calendar
 from tocsin_node.embedded import cluster as embedded
 
@@ -238,17 +239,16 @@ async def test_a_run_is_named_and_kept_if_another_job_has_replaced_its_upstream(
 def held_schema(monkeypatch):
     config = embedded._config
     monkeypatch.setattr(embedded, "_config", lambda nodes: replace(config(nodes), held_schema=11))
+    with leading_at(11):
+        yield
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_only_reconcile_names_a_value_that_may_be_an_earlier_default(
-    held_schema, shop, is_upgraded
-):
+async def test_only_reconcile_names_a_value_that_may_be_an_earlier_default(held_schema, shop):
     shop.deploy("bad", remind=who("everyone"))
-    doubtful = await shop.client.trigger("shop/remind", delay="1h")
+    # Before schema 12, a trigger stored each default as if it had been given.
+    doubtful = await shop.client.trigger("shop/remind", params={"who": "everyone"}, delay="1h")
     await shop.client.trigger("shop/remind", params={"who": "ann"}, delay="1h")
-    if is_upgraded:
-        await shop.client.finalize_upgrade()
+    await shop.client.finalize_upgrade()
     shop.deploy("good", remind=who("nobody"))
     (job,) = (await shop.client.reconcile_runs("shop")).jobs
     assert (list(job.held), job.changed_count) == ([doubtful.name], 1)
@@ -264,17 +264,6 @@ async def test_only_reconcile_names_a_run_whose_upstream_end_is_unknown(held_sch
     shop.deploy("good", remind={"after": "shop/load"}, **jobs)
     assert "held the job, for 2 runs" in shop.tocsin(UNDO["reconcile"], code=1)
     assert "moved 2" in shop.tocsin(UNDO["move-runs"])
-
-
-async def test_until_the_upgrade_reconcile_holds_a_run_for_an_excluded_time(held_schema, shop):
-    await exclude_hours(shop, 1)
-    shop.deploy("bad", remind=EVERY_TIME)
-    shop.stop()
-    await shop.cluster.advance("1h")
-    shop.deploy("good", remind=EVERY_TIME | OFF)
-    assert "calendars exclude its time" in shop.tocsin(UNDO["reconcile"], code=1)
-    await shop.resume()
-    assert shop.seen() == []
 
 
 @pytest.mark.parametrize("keep_runs", [1, 9])

@@ -11,7 +11,6 @@ import pytest
 from tests.features.test_blocked_events import BLOCKED, UNBLOCKED, Site
 from tocsin import Cron, Job, RetryPolicy, Snooze, Worker
 from tocsin.testing import Cluster
-from tocsin_node.core import schemas
 from tocsin_node.leader import incidents
 from tocsin_node.leader.stalls import progress
 
@@ -206,13 +205,6 @@ async def test_a_failover_or_a_new_worker_repeats_no_event(shop, cause):
     await shop.serve()
     await shop.until(80)
     assert shop.kinds() == [BLOCKED]
-
-
-async def test_the_event_waits_until_every_leader_knows_the_rule(shop, monkeypatch):
-    monkeypatch.setattr(schemas, "HELD_UP_JOBS", 1_000)
-    await shop.open("snooze")
-    await shop.until(45)
-    assert (await shop.stalls(), shop.kinds()) == ([("held_up", shop.runs[0])], [])
 
 
 async def test_a_job_without_an_old_run_costs_no_search(shop, monkeypatch):

@@ -5,17 +5,16 @@ from contextlib import nullcontext
 from itertools import chain
 
 from msgspec import Struct, msgpack
-from msgspec.structs import replace
 
 from tests.fuzz import order
 from tests.fuzz.reach import Reach
 from tests.properties.world import held_in
+from tests.support.old_schemas import downgraded
 from tests.support.subscriptions import FIRST_EVENTS
 from tests.support.transfers import derived
 from tocsin_node.core import command as c
 from tocsin_node.core import machine, schemas
 from tocsin_node.core.batch import pack
-from tocsin_node.core.compat import for_schema, required_schema
 from tocsin_node.core.model import INCIDENT_EVENTS, EventKind, Overlap
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.snapshot import Captured, capture, restore_chunks
@@ -157,17 +156,6 @@ def _schema_of_values(spec):
     if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):
         return schemas.INCIDENTS
     return c.NOTIFY_SCHEMA if set(spec.notify.events) <= set(FIRST_EVENTS) else MORE_EVENTS_SCHEMA
-
-
-def downgraded(value, schema):
-    if schema == c.SCHEMA or required_schema(value) <= schema:
-        return value
-    if isinstance(value, tuple):
-        return tuple(downgraded(each, schema) for each in value)
-    if not isinstance(value, Struct):
-        return value
-    fields = {name: downgraded(getattr(value, name), schema) for name in value.__struct_fields__}
-    return for_schema(replace(value, **fields), schema)
 
 
 def brief(value):

@@ -2,11 +2,12 @@
 
 from msgspec.structs import replace
 
-from tests.fuzz.log import Log, downgraded, proposable
+from tests.fuzz.log import Log, proposable
 from tests.properties.tzif import OneChange
 from tests.properties.world import World
 from tests.release import mixed_history
 from tests.release.mixed_history import JOBS, MINUTE_MS, START_MS, seen
+from tests.support.old_schemas import downgraded
 from tests.support.subscriptions import FIRST_EVENTS
 from tests.support.successes import result_of
 from tocsin_node.core import command as c

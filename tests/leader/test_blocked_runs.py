@@ -1,7 +1,5 @@
 """One run or key stays undone while others succeed, and what its owner is told to do."""
 
-import re
-
 import pytest
 
 from tests.support.timeline import DAY, HOUR, Does, Timeline, ms
@@ -104,12 +102,3 @@ def test_a_first_wait_for_a_later_job_gets_advice_that_works(t, finish_within):
     t.until(4 * DAY)
     fix = f"schedule {B} after {A}, or set its finish_within if this wait is normal"
     assert [each.fix for each in t.incidents()] == ([] if finish_within else [fix])
-
-
-def test_until_schema_12_the_advice_for_a_hang_also_finishes_the_work():
-    t = Timeline(schema=11)
-    t.job(A, does=5 * HOUR)
-    run = t.send(A)
-    t.until(4.5 * HOUR)
-    (stall,) = t.stalls(A)
-    assert re.findall(r"tocsin run (\w+) ([^\s,]+)", stall.fix) == [("cancel", run), ("retry", run)]

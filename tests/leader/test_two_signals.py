@@ -57,9 +57,8 @@ def test_a_run_in_its_backoff_is_quiet_while_others_succeed(t, cron):
     assert (t.events(), rows(t)) == ([], [(run, "backoff")])
 
 
-@pytest.mark.parametrize("schema", [11, 12])
-def test_a_lone_run_that_keeps_failing_is_reported_as_before(schema):
-    t = Timeline(schema)
+def test_a_lone_run_that_keeps_failing_is_reported():
+    t = Timeline()
     special = deliveries(t, cron="")
     special[run := t.send(A)] = FAIL
     t.until(5 * HOUR)

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.runlogs.test_store import copy
+from tests.support.old_schemas import FolderStore
 from tests.support.stored_logs import keys_in, small_logs
 from tocsin import NotAllowed, Unavailable
 from tocsin_node.raft.storage.disk import DISK, Inodes
@@ -23,9 +24,7 @@ GIB, DAY_S = 1024**3, 86_400
 
 
 def opened(folder, limits=None):
-    store = Store(folder, 0, limits)
-    store.uses_database = True
-    return store
+    return Store(folder, 0, limits)
 
 
 def restarted(store):
@@ -70,7 +69,7 @@ def test_format_1_stays_readable(tmp_path):
     with contextlib.closing(sqlite3.connect(tmp_path / "small-1.db")) as sql, sql:
         sql.execute("CREATE TABLE logs (id INTEGER PRIMARY KEY, crc INTEGER, record BLOB)")
         sql.execute("INSERT INTO logs VALUES (7, ?, ?)", (zlib.crc32(record), record))
-    store = Store(tmp_path, 0)
+    store = FolderStore(tmp_path, 0)
     held = store.holding("a" * 64)
     assert (held.owner, held.namespace, held.job, held.failed) == ("by-1", "red", "ab", False)
     assert (store.read("a" * 64, 0), held.final_size) == (b"hi", 2)
@@ -86,14 +85,14 @@ def test_a_refused_chunk_leaves_the_rest_of_its_batch(tmp_path):
 def test_a_batch_of_folders_stops_at_the_inodes_of_raft(tmp_path, monkeypatch):
     monkeypatch.setattr(DISK, "inodes", lambda _: Inodes(999, 260 - len([*tmp_path.rglob("*")])))
     chunks = [Append(key(n), "worker", 0, b"x", True, "a/b") for n in range(3)]
-    errors = Store(tmp_path, 0).append_many(chunks)
+    errors = FolderStore(tmp_path, 0).append_many(chunks)
     assert [type(error) for error in errors] == [type(None), Unavailable, Unavailable]
 
 
 def test_a_lack_of_inodes_evicts_only_folders(tmp_path):
     write(store := opened(tmp_path), range(5))
-    store.uses_database = False
-    write(store, range(5, 8))
+    store.close()
+    write(store := FolderStore(tmp_path, 0), range(5, 8))
     store.fit(GIB, 0, 5)
     assert readable(store, 8) == [0, 1, 2, 3, 4, 7]
 
@@ -221,13 +220,16 @@ class Pair:
     def restart(self):
         for store in self.stores:
             store.close()
-        self.stores = [Store(folder, 0, self.limits) for folder in self.folders]
-        self.stores[1].uses_database = self.uses_database
+        kinds = FolderStore, Store if self.uses_database else FolderStore
+        self.stores = [
+            kind(folder, 0, self.limits) for kind, folder in zip(kinds, self.folders, strict=True)
+        ]
         for store in self.stores:
             store._clock = SimpleNamespace(wall_ms=lambda: self.now_s * 1000)
 
     def switch(self):
-        self.uses_database = self.stores[1].uses_database = True
+        self.uses_database = True
+        self.restart()
 
     def chunk(self, number):
         pick, end = self.chance.choice, self.stores[0].holding(key(number)).end

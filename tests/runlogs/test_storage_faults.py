@@ -55,9 +55,7 @@ class Faults:
 
 
 def opened(folder):
-    store = Store(folder, 0)
-    store.uses_database = True
-    return store
+    return Store(folder, 0)
 
 
 def key(number):

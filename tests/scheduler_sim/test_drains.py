@@ -9,7 +9,6 @@ import pytest
 from tests.scheduler_sim import faults, simulation
 from tests.scheduler_sim.simulation import play
 from tests.scheduler_sim.test_paces import call, create, fail_over, fleet, trigger
-from tocsin_node.core import schemas
 from tocsin_node.core.model import RunState
 
 
@@ -73,11 +72,6 @@ def test_a_kill_during_a_drain_is_a_drain_for_any_leader(leader_fails):
 
 def test_it_uses_an_attempt_without_uncounted_drains():
     assert ends(drain_and_kill, uncounted_drains=0) == (RunState.FAILED, ["draining"])
-
-
-def test_an_older_schema_gets_no_mark(monkeypatch):
-    monkeypatch.setattr(schemas, "EXPIRY_IS_DRAIN", schemas.EXPIRY_IS_DRAIN + 1_000)
-    assert ends(drain_and_kill) == (RunState.FAILED, [""])
 
 
 def test_a_kill_without_a_drain_is_a_crash():

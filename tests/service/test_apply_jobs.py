@@ -119,7 +119,7 @@ async def test_a_call_of_which_a_part_was_refused_does_not_say_that_nothing_was_
     assert said(await apply(one, jobs, "batch")) == ["created"] * len(jobs)
 
 
-async def test_before_every_member_understands_it_the_new_form_is_not_used(
+async def test_new_jobs_are_created_in_the_compact_form(
     three: ServerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = three.servers[await three.leader()]
@@ -135,11 +135,6 @@ async def test_before_every_member_understands_it_the_new_form_is_not_used(
     assert said(await apply(stubs, [job("a"), job("b")])) == ["created"] * 2
     assert CreateJobs in proposed
     assert ApplyJobs not in proposed
-    proposed.clear()
-    leader.group.replica.state.schema = CreateJobs.schema - 1
-    assert said(await apply(stubs, [job("c"), job("d")])) == ["created"] * 2
-    assert ApplyJobs in proposed
-    assert CreateJobs not in proposed
 
 
 async def test_each_job_is_judged_for_itself(one: Stubs) -> None:

@@ -87,7 +87,6 @@ async def test_a_token_from_before_the_records_may_be_in_use():
     m = Tokens(schema=7)
     ids = m.add("w", 90)
     assert (await m.on(80).due(), m.state.access.token_uses) == (ids, {})
-    assert not expiry.records_backups(m.state)
     m.done(c.UseSchema(c.SCHEMA))
     assert await m.due() == ids
 

@@ -17,9 +17,7 @@ from tocsin.errors import InvalidArgument
 from tocsin.v1 import run_pb2
 from tocsin_node.admission import Parent, RequestError, Violations
 from tocsin_node.core import command as c
-from tocsin_node.core import machine
 from tocsin_node.core.model import FINAL_STATES, RunState
-from tocsin_node.core.result import Applied
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.service import _export
 from tocsin_node.service._filters import run_filter
@@ -214,12 +212,6 @@ async def test_a_bad_namespace_is_told_the_rule_for_names():
             await export(cluster, "Billing")
         with pytest.raises(InvalidArgument, match="1 to 63 of a-z"):
             await cluster.client.get_usage("Billing")
-
-
-async def test_an_export_waits_for_schema_6(teams, monkeypatch):
-    monkeypatch.setitem(machine._HANDLERS, c.UseSchema, lambda state, command: Applied())
-    teams.server.group.replica.state.schema = 5
-    assert "needs schema 6" in (await teams.root.error("ExportRuns")).message
 
 
 async def test_the_command_resumes_from_its_cursor_file_and_reports_a_gap(tmp_path):

@@ -1,11 +1,6 @@
 """Timers of several shards, by due time."""
 
-import grpc
-import pytest
-
 from tests.support.spanning import fill, move, names, spread, user
-from tocsin_node.core import schemas
-from tocsin_node.core.command import SCHEMA
 
 
 async def test_pages_are_merged_and_outlast_a_move(tmp_path):
@@ -23,11 +18,3 @@ async def test_pages_are_merged_and_outlast_a_move(tmp_path):
         await move(cluster, "a", 2)
         rest = await names(caller, "ListRuns", "runs", token=first.next_page_token, **request)
         assert [run.name for run in first.runs] + rest == [run.name for run in runs]
-
-
-async def test_a_list_is_refused_while_an_older_node_could_merge_it(tmp_path, monkeypatch):
-    monkeypatch.setattr(schemas, "MERGES_TIMERS", SCHEMA + 1)
-    async with spread(tmp_path) as cluster:
-        await user(cluster).call("ListRuns", parent="a", filter="sort=due")
-        with pytest.raises(grpc.aio.AioRpcError, match="schema"):
-            await user(cluster).call("ListRuns", filter="sort=due")

@@ -8,7 +8,6 @@ from datetime import timedelta
 from tests.product_sim import definitions, site
 from tests.product_sim.actions.runs import trigger
 from tocsin.types import Job, Notify
-from tocsin_node.core import schemas
 
 EVENTS = ("DEAD_LETTER", "RECOVERED")
 
@@ -21,9 +20,8 @@ async def subscribe(sim, _):
             queue, notify = "notifications", Notify(EVENTS, all_namespaces=True)
         else:
             queue, notify = team, Notify(EVENTS, after_failures=sim.rng.choice((0, 1)))
-        if sim.replicas.state_of(site.TEAMS[0]).schema >= schemas.ROUTED_EVENTS:
-            labels = rng.choice(({}, {}, *definitions.OWNERS))
-            notify = replace(notify, labels=labels, include_labels=rng.random() < 0.5)
+        labels = rng.choice(({}, {}, *definitions.OWNERS))
+        notify = replace(notify, labels=labels, include_labels=rng.random() < 0.5)
         sim.subscriptions[name] = notify
         job = Job(name=name, handler="notify", queue=queue, notify=notify)
         await sim.users[team].client.create_job(job)

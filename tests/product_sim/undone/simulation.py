@@ -7,6 +7,7 @@ Only this harness looks into the nodes, to find that instant. The oracles never 
 import json
 import math
 import random
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import NamedTuple
@@ -20,11 +21,12 @@ from tests.scheduler_sim import simulation
 from tests.scheduler_sim.network import Endpoint
 from tests.scheduler_sim.process import Loop
 from tests.support.bounds import lowered
+from tests.support.old_schemas import leading_at
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.client import AsyncClient
 from tocsin.errors import NotFound
 from tocsin.types import Job, Notify
-from tocsin_node.core.command import SCHEMA
+from tocsin_node.core import schemas
 from tocsin_node.embedded.cluster import next_work_ms
 
 MINUTE_MS = 60_000
@@ -62,11 +64,14 @@ class Schedule(NamedTuple):
 HOURLY = Schedule("0 * * * *", HOUR_MS, 12)
 NIGHTLY = Schedule("0 1 * * *", 24 * HOUR_MS, 10)
 FOR_A_YEAR = Schedule("0 1 1,16 * *", 15 * 24 * HOUR_MS, 20)
+BEFORE_THE_LIST = schemas.UNDONE_WORK - 1  # Some histories begin with data of this schema.
 
 
 def play(seed, *, oracles=ORACLES, script=None, verbose=False):
     """Returns the finished simulation, or raises Violation."""
-    return Simulation(seed, oracles, verbose).play(script)
+    sim = Simulation(seed, oracles, verbose)
+    with nullcontext() if sim.model.is_upgraded else leading_at(BEFORE_THE_LIST):
+        return sim.play(script)
 
 
 class History:
@@ -127,7 +132,7 @@ class Simulation(simulation.Simulation):
         self._rows = []
 
     def _hold_upgrade(self):
-        self.config = replace(self.config, held_schema=SCHEMA - 1)
+        self.config = replace(self.config, held_schema=BEFORE_THE_LIST)
         self.model.is_upgraded = False
         for team, specs in self.files.items():
             self.files[team] = [replace(spec, latest_only=None) for spec in specs]

@@ -13,7 +13,6 @@ from tests.support.access import RPCS, teams  # noqa: F401
 from tests.support.api import until
 from tocsin.cli import cli
 from tocsin.v1 import run_pb2
-from tocsin_node.core import schemas
 from tocsin_node.core.model import RunState
 from tocsin_node.service.methods import METHODS, Effect
 
@@ -137,16 +136,6 @@ async def test_a_key_of_the_earlier_team_is_free(kept, keep):
     assert (await kept.new.call("CancelByKey", name=JOB, keys=["bob"])).cancelled_count == 1
     earlier = kept.state.runs[TIMER]
     assert (earlier.state, earlier.due_time_ms) == (RunState.PENDING, due_ms)
-
-
-async def test_older_rules_are_not_asked_to_replace_or_cancel_an_earlier_timer(kept, monkeypatch):
-    await kept.teams.server.group.upgrade.stop()  # or it would raise the schema again
-    monkeypatch.setattr(kept.state, "schema", schemas.EARLIER_RUNS - 1)
-    before = kept.state.runs[TIMER]
-    await kept.new.error("TriggerJob", name=JOB, key="bob")
-    await kept.new.error("CancelByKey", name=JOB, keys=["bob"])
-    assert kept.state.runs[TIMER] == before
-    assert (await kept.new.call("CancelByKey", name=JOB, keys=["eve"])).cancelled_count == 0
 
 
 async def test_an_earlier_run_starts_only_after_the_advised_release(kept):

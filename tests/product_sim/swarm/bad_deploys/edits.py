@@ -136,10 +136,9 @@ EDITS = (
     Edit("fan_out.jitter_ms", STEPS, {"jitter": "50m"}, HOSTS, **SCHEDULED),
     Edit("fan_out.min_parts", STEPS, {"min_parts": 9}, LISTS),
 )
-# These edits can drop scheduled times. Nothing lists those before schema 12, or if the edit has
-# made the job latest-only. Only the seeds with an upgrade leave `latest_only` unset.
+# These edits can drop scheduled times. Nothing lists those if the edit has made the job
+# latest-only. Only the seeds with an upgrade leave `latest_only` unset.
 DROP_TIMES = ("overlap", "start_deadline_ms")
-NEED_SCHEMA_12 = ("latest_only", "fan_out.min_parts")
 # The edits whose decisions a run keeps copies of. Half of all seeds draw from these.
 DECIDING = tuple(
     edit

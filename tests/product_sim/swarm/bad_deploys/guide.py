@@ -11,7 +11,6 @@ from tests.product_sim.swarm.bad_deploys.plan import JOB, LAST_HOUR, TEAM, at
 ROUNDS_MAX = 8  # of `reconcile`, which names only some of the held runs
 INCOMPLETE = (0, 10)  # the exit codes of a repair
 UNATTENDED = "--yes --no-wait"
-BY_POLICY = "start deadline passed", "a newer run of its job is due"
 
 
 class Undoing:
@@ -146,12 +145,10 @@ class Undoing:
             self._run(f"job repair {JOB} {period} {UNATTENDED}", INCOMPLETE)
 
     def _repair(self):
-        # A run from before the upgrade does not show which end of its upstream run started it.
-        is_unknown = self._plan.upgrades and self._plan.edit.field == "after"
-        # Nor does an evicted run show its definition, so the plan asks the team to decide.
+        # An evicted run does not show its definition, so the plan asks the team to decide.
         notes = self._client.repair_undone(JOB, validate_only=True).notes
         is_asked = any("no longer follows" in note for note in notes)
-        if is_unknown or is_asked or self._plan.edit.undo in (Undo.DISMISS, Undo.BY_HAND):
+        if is_asked or self._plan.edit.undo in (Undo.DISMISS, Undo.BY_HAND):
             self._dismiss_extra_times()
         is_refused = self._run(f"job repair {TEAM}/ --relist {UNATTENDED}", INCOMPLETE)
         self._sim.rest()
@@ -188,8 +185,6 @@ class Undoing:
             self._repair_unlisted_times()
         if undo is Undo.CANCELLED:
             self._repair_cancelled_triggers()
-        if undo is Undo.CANCELLED and self._plan.upgrades:
-            self._retry_unlisted_triggers()
 
     def _repair_unlisted_times(self):
         if self._plan.start == edits.CRON:
@@ -201,24 +196,6 @@ class Undoing:
         for row in self._rows(JOB):
             if row.kind == "skipped" and not row.from_time and row.run in self._kept():
                 self._run(f"job repair {JOB} --run {row.run} {UNATTENDED}")
-
-    def _retry_unlisted_triggers(self):
-        """Nothing is listed before the upgrade. The guide shows only the runs that are kept."""
-        kept = {_labels(run)[0] for run in self._client.list_runs(JOB)}
-        self.left.update((JOB, label) for label in self._exposed_triggers() - kept)
-        for run in self._client.list_runs(JOB, "state=CANCELLED"):
-            if run.nominal_time is None and run.state_reason in BY_POLICY:
-                self._run(f"run retry {run.name} --current")
-
-    def _exposed_triggers(self):
-        """A deadline cancels runs that have not started, and `cancel_running` those that have."""
-        triggers = self._plan.triggers
-        calls = [call for call in self._sim.calls if call.job == JOB]
-        if self._plan.edit.field == "overlap":
-            sent = {each["request_id"] for each in chain(triggers["good"], triggers["bad"])}
-            return sent & {call.labels[0] for call in calls if call.phase != "stopped"}
-        sent = {each["request_id"] for each in chain(triggers["bad"], triggers["stop"])}
-        return sent - {call.labels[0] for call in calls}
 
     def _kept(self):
         return {run.name for run in self._client.list_runs(JOB)}

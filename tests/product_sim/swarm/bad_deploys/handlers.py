@@ -98,7 +98,7 @@ class TeamWorker(WorkerProcess):
             return "succeed"
         fate = sim.plan.fate(call.job, call.labels[0], call.part)
         if call.job.endswith(("load", "spare")):
-            return "succeed" if fate == "succeed" or sim.plan.upgrades else "fail"
+            return "succeed" if fate == "succeed" else "fail"
         return "succeed" if ctx.part == LISTING and fate != "fail" else fate
 
 

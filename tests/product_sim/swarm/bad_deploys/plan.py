@@ -34,7 +34,7 @@ class Plan:
         turn = edits.EDITS[seed // 2 % len(edits.EDITS)]
         self.edit = turn if seed % 2 else rng.choice(edits.DECIDING)
         self.start = rng.choice(self.edit.starts)
-        self.upgrades = rng.random() < 0.12 and self.edit.field not in edits.NEED_SCHEMA_12
+        self.upgrades = rng.random() < 0.12
         self.good = _without_none(self._options() | self.edit.good)
         self.bad = _without_none(self.good | self.edit.bad)
         self.follower = self._follower()
@@ -46,7 +46,7 @@ class Plan:
         self.limits = {"runs_per_job": rng.choice((1, 2, 100, 100))}
         self.limits["finished_runs"] = rng.choice((12, 1_000, 1_000))
         self.disturbances = {step: rng.choice(("fail over", "move", *[""] * 8)) for step in STEPS}
-        self._fate_weights = (6, 2 * (not self.upgrades), *rng.choices((0, 1, 3), k=2), 0.5)
+        self._fate_weights = (6, 2, *rng.choices((0, 1, 3), k=2), 0.5)
         self.triggers = {period: self._triggers(period) for period in ("good", "bad", "stop")}
 
     def fate(self, *work):
