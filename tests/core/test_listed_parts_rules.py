@@ -25,7 +25,7 @@ LISTED = FanOut(1, (LISTING,))
 class Listing(Machine):
     """A started parent, whose listing is leased."""
 
-    def __init__(self, fan_out=LISTED, schema=schemas.LISTED_PARTS, **job):
+    def __init__(self, fan_out=LISTED, schema=11, **job):
         super().__init__()
         self.done(c.UseSchema(schema))
         self.create(every_s=0, fan_out=fan_out, **job)

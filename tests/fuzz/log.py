@@ -13,15 +13,13 @@ from tests.support.old_schemas import downgraded
 from tests.support.subscriptions import FIRST_EVENTS
 from tests.support.transfers import derived
 from tocsin_node.core import command as c
-from tocsin_node.core import machine, schemas
+from tocsin_node.core import machine
 from tocsin_node.core.batch import pack
 from tocsin_node.core.model import INCIDENT_EVENTS, EventKind, Overlap
 from tocsin_node.core.result import Applied, Reason
 from tocsin_node.core.snapshot import Captured, capture, restore_chunks
 from tocsin_node.replica import State, apply_payloads
 from tocsin_node.schedule import keep_rules
-
-MORE_EVENTS_SCHEMA = 6  # Before it, a subscription could name only `FIRST_EVENTS`.
 
 
 class Observer:
@@ -144,18 +142,18 @@ def _first_schema(command):
 def _schema_of_values(spec):
     """The schema that added a definition's values to fields that already existed."""
     if "{{" in spec.concurrency_key:  # `in_order` needs such a key.
-        return schemas.KEYS_BY_VALUE
+        return 12
     if spec.is_listed:
-        return schemas.LISTED_PARTS
+        return 11
     if spec.overlap is Overlap.PER_KEY:
-        return schemas.TURNS_BY_KEY
+        return 9
     if spec.notify is None:
         return 1
     if EventKind.SUCCEEDED in spec.notify.events:
-        return schemas.SUCCESS_EVENTS
+        return 9
     if not INCIDENT_EVENTS.isdisjoint(spec.notify.events):
-        return schemas.INCIDENTS
-    return c.NOTIFY_SCHEMA if set(spec.notify.events) <= set(FIRST_EVENTS) else MORE_EVENTS_SCHEMA
+        return 7
+    return 3 if set(spec.notify.events) <= set(FIRST_EVENTS) else 6
 
 
 def brief(value):

@@ -14,6 +14,8 @@ _TABLES_OF_SETS = attrgetter(
 )
 _OF_A_JOB = attrgetter("pending", "untriggered", "active")
 
+FIRST_WITH_TURNS = 9  # the schema that added `overlap: per_key`
+
 
 def oppose(live, other):
     """Released schemas let some rules read an order. Those indexes get the same order instead."""
@@ -33,7 +35,7 @@ def oppose(live, other):
             pairs += [(own.scheduled, twin.scheduled)] * twin.shuffled
             of_turns.append((own.keyless, twin.keyless))
     _arrange(pairs, reversed)
-    _arrange(of_turns, iter if live.schema == schemas.TURNS_BY_KEY else reversed)
+    _arrange(of_turns, iter if live.schema == FIRST_WITH_TURNS else reversed)
 
 
 def _common(live, other):

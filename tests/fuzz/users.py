@@ -157,7 +157,7 @@ def _trigger(s, job):
         only = tuple(sorted(s.some(parts or s.state.roster.by_queue.get(spec.queue, ()), 2)))
     payload = s.maybe(0.4, s.pick(*PAYLOADS), None)
     key = s.pick(*s.cluster.keys) if s.state.schema >= c.CancelKey.schema else ""
-    can_keep_unfinished = bool(key) and s.state.schema >= schemas.KEEPS_UNFINISHED
+    can_keep_unfinished = bool(key) and s.state.schema >= 12
     keep_unfinished = can_keep_unfinished and s.chance(0.2)
     return c.TriggerJob(
         s.key(),
