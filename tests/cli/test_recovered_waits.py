@@ -78,17 +78,6 @@ def test_a_restored_fixed_delay_keeps_its_due_time(site, tmp_path, state):
     assert "were due" not in output
 
 
-def test_an_older_schema_restores_a_fixed_delay_with_a_warning(site, tmp_path, monkeypatch):
-    monkeypatch.setattr("tocsin_node.replica.Replica.schema_holds", lambda _: {"n1": 9})
-    site.state.schema = 9
-    site.client.apply_job("alpha/poll", handler="work", fixed_delay="6h")
-    site.advance(1)
-    restore = back_up(site, tmp_path)
-    delete_all(site)
-    assert "runs at once" in site(restore).stderr
-    assert site.client.get_job("alpha/poll").held
-
-
 def test_runs_that_cannot_have_started_are_counted_and_come_back(site, tmp_path):
     client = site.client
     for job, until in ("held", None), ("released", at(2)):

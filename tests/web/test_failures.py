@@ -137,7 +137,8 @@ def test_late_runs_stay_listed_unless_a_stall_explains_them():
         (late[:1], 6, ([], False)),
         (late[:1], 7, ([], True)),
     ):
-        summary = overview_pb2.GetOverviewResponse(late_runs=examples, late_count=count)
+        jobs = [{"run": run, "run_count": 1} for run in examples]
+        summary = overview_pb2.GetOverviewResponse(late_jobs=jobs, late_count=count)
         found = attention.arrange(summary, stalls, {"x", "y"}, [])
         assert ([job.run for job in found.late_jobs], found.has_late_runs) == expected
 

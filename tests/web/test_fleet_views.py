@@ -12,7 +12,6 @@ from tocsin_node.leader.dispatch import paces
 from tocsin_node.service.workers import _listing
 from tocsin_node.shards.spanning import totals
 from tocsin_node.web.pages import cluster as page
-from tocsin_node.web.pages.view import View
 
 
 @pytest.fixture
@@ -42,15 +41,9 @@ async def test_a_refresh_fetches_one_page_of_workers(site, monkeypatch):
     assert "at most 256" in await site.page("/queues?q=" + "x" * 257, 400)
 
 
-async def test_workers_are_filtered_and_counted_for_an_older_leader(site, monkeypatch):
-    async def older(view, request):
-        if isinstance(request, worker_pb2.ListWorkersRequest):
-            request = worker_pb2.ListWorkersRequest(page_size=2, page_token=request.page_token)
-        return await call(view, request)
-
+async def test_workers_are_counted_if_their_queues_do_not_fit_in_a_response(site, monkeypatch):
+    monkeypatch.setattr("tocsin_node.service.workers._listing.QUEUES_COUNTED_MAX", 0)
     await serve(site)
-    call = View.call
-    monkeypatch.setattr(View, "call", older)
     assert "Nothing needs attention" in await site.page("/")
     text = await site.page("/queues?q=W4")
     assert ("All (1)" in text, ">w4<" in text, ">w3<" in text) == (True, True, False)

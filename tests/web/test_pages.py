@@ -11,8 +11,6 @@ import pytest
 from tests.support.api import DEADLINE_S
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Every, Job, Notify, Permanent, Worker
-from tocsin_node.service._filters import run_filter
-from tocsin_node.service.runs import reads
 from tocsin_node.web.pages import frame
 
 LISTS = (
@@ -161,14 +159,6 @@ async def test_a_subscription_shows_its_options_and_why_it_is_blocked(web):
     assert "no worker offers handler" in text
     assert "The cluster" in text
     assert "All of blue" not in text
-
-
-async def test_runs_are_listed_by_a_node_that_cannot_filter_deliveries(web, monkeypatch):
-    def old(text, faults, **options):
-        return run_filter(text.replace("delivery=", "unknown="), faults, **options)
-
-    monkeypatch.setattr(reads, "run_filter", old)
-    assert "red/report" in await text_of(web, "/runs")
 
 
 async def test_markup_and_escapes_stay_text(web):

@@ -11,12 +11,10 @@ import pytest
 from tests.web.test_failures import ONE, REPAIR, TWO, main_button, pipeline, repair, site
 from tests.web.test_forms import Fields
 from tocsin import Cron
-from tocsin.v1 import job_pb2
 from tocsin_node.admission import RequestError
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.needs import Judge
-from tocsin_node.web.pages import failed
 
 __all__ = ["site"]
 
@@ -60,13 +58,6 @@ async def test_a_blocking_job_offers_the_widest_repair(site, reworded):
     assert await main_button(site, "ingest") == REPAIR
     await site.client.dismiss_failures("ingest")
     assert await main_button(site, "ingest") == repair("Repair the failed times", ONE, TWO)
-
-
-def test_an_older_leader_gives_the_period_in_its_command():
-    stall = job_pb2.Stall(
-        message="a/b failed", fix=f"tocsin job repair a/b --from {ONE} --to {TWO}"
-    )
-    assert failed._period(stall) == (ONE, TWO, True)
 
 
 async def test_only_a_run_for_later_can_be_started_now(site, reworded):

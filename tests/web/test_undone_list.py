@@ -10,7 +10,7 @@ from tests.support.billing_site import CUSTOMERS, billing  # noqa: F401
 from tests.support.dashboard import Pages, dashboard
 from tests.web.test_failures import ONCE, site, text  # noqa: F401
 from tocsin import Cron, Worker
-from tocsin.errors import ApiError, Unavailable
+from tocsin.errors import Unavailable
 from tocsin.v1 import job_pb2
 from tocsin_node.embedded import cluster as embedded
 from tocsin_node.web.pages import undone
@@ -205,15 +205,6 @@ async def test_a_list_that_lacks_a_shard_is_not_called_empty(site, monkeypatch):
     page = await site.page("/")
     assert "some shards did not answer" in page
     assert ALL_CLEAR not in page
-
-
-async def test_with_an_older_leader_its_own_advice_is_shown(site, monkeypatch):
-    await site.create("ingest", **ONCE)
-    await trigger(site, 2)
-    (group,) = await site.client.list_stalls(undone=True)
-    fail_lists(monkeypatch, ApiError("unknown method"))
-    for path in "/", PAGE:
-        assert group.stall.fix in (await sections(site, path))[0]
 
 
 async def test_work_from_before_the_upgrade_keeps_its_advice_and_buttons(monkeypatch):

@@ -34,7 +34,6 @@ from tocsin_node.core.store.lines import Place
 from tocsin_node.shards.backup.namespace import SavedJob, SavedNamespace
 
 NAMES_SHOWN = 10
-_UNTIL_FINAL = "until the upgrade to 0.6.0 is final"
 TIMERS_AT_ONCE = 250
 _SENDING_TIME = timedelta(seconds=5)  # far longer than one request takes
 # These concern one item, so the others continue.
@@ -76,7 +75,6 @@ class Returning:
         self.cluster_id, self._now = status.cluster_id, status.cluster_time or datetime.now(UTC)
         with collecting(None):
             self.live = {job.name: job for job in client.list_jobs(saved.name)}
-        self._is_older = _is_too_new(partial(client.restore_timers, []))
         self.missing = [each for each in saved.jobs if each.job.name not in self.live]
         # A job that was never deleted still has its runs, and knows which were cancelled.
         self._deleted = [each for each in saved.jobs if not self._has_survived(each.job)]
@@ -93,10 +91,10 @@ class Returning:
         """The timers that cannot have run: all that still waited when the restore's hold began."""
         job, since = self.live.get(saved.job.name), self._now
         is_held = job and (job.held_for_restore or job.paused_by is PauseCause.RESTORE)
-        if job and is_held and not self._is_older:
+        if job and is_held:
             since = job.create_time or since
         until = saved.job.resume_time
-        held = () if self._is_older or (until and until <= since) else saved.held
+        held = () if until and until <= since else saved.held
         timers = saved.timers.items()
         return {name: one for name, one in timers if name in held or (one.at and one.at > since)}
 
@@ -120,32 +118,21 @@ class Returning:
         for each in self.missing:
             job = replace(each.job, etag=0, paused=self._was_paused(each.job))
             restore = partial(
-                client.restore_job, job, anchor_time=each.anchor_time, keep_pause=not self._is_older
+                client.restore_job, job, anchor_time=each.anchor_time, keep_pause=True
             )
             details = list(self._details(job, each))
             try:
                 restore(validate_only=True)
             except REFUSALS as error:
-                if error.reason == "SCHEMA_TOO_OLD":
-                    raise
                 if error.reason != "CALENDAR_NOT_FOUND":
                     plan.refused[job.name] = str(error)
                     continue
             if (start := each.delay_start_time) and job.fixed_delay and not job.finished:
-                if _is_too_new(partial(restore, delay_start_time=start, validate_only=True)):
-                    details.append("runs at once, because the upgrade to 0.7.0 is not final")
-                else:
-                    restore = partial(restore, delay_start_time=start)
-                    details.append(f"next due {shown_instant(start + job.fixed_delay)}")
+                restore = partial(restore, delay_start_time=start)
+                details.append(f"next due {shown_instant(start + job.fixed_delay)}")
             plan.changes.append(Change("restore", job.name, restore, "; ".join(details)))
         if plan.changes:
             self._warn_of_losses(plan, [each.job for each in self.missing])
-        if self._is_older:
-            paused = (each.job for each in self.missing if self._was_paused(each.job))
-            plan.warn(
-                f"{_UNTIL_FINAL}, these pauses come back as holds without an end",
-                (job.name for job in paused if job.resume_time or not job.held),
-            )
         plan.warn("paused by a prune or sync until --resume", (one.name for one in self._retired()))
         plan.warnings += self._lost_links()
         return plan
@@ -265,11 +252,6 @@ class Returning:
                 "backup and the deletion comes back as it was",
                 "timers keep their keys, but their run names and idempotency keys change",
             ]
-            if self._is_older:
-                plan.warnings.append(
-                    f"{_UNTIL_FINAL}, a timer starts when it is due even while its job is held, "
-                    "and a used or cancelled key is set again if it has no stored run"
-                )
         self._warn_of_runs(plan)
         return plan
 
@@ -294,8 +276,6 @@ class Returning:
                 self._places[id_] = saved.places[name]
             if not (each.key in used or name in keys or manual_run_name(job.name, id_) in keys):
                 found.append(replace(each, request_id=id_, keep_existing=each.key is not None))
-        if self._is_older:
-            return defaultdict(list, {"": found})
         by_reason = defaultdict(list)
         results = self._client.restore_timers(found, validate_only=True)
         for each, result in zip(found, results, strict=True):
@@ -306,7 +286,7 @@ class Returning:
 
     def _predate_handover(self, known: Sequence[Trigger]) -> bool:
         """Only a warning follows, because the restore may be undoing a mistaken offboarding."""
-        if self._is_older or not known:
+        if not known:
             return False
         at = self._saved.time
         (result,) = self._client.restore_timers(known[:1], backup_time=at, validate_only=True)
@@ -318,11 +298,8 @@ class Returning:
             part = triggers[at : at + TIMERS_AT_ONCE]
             if part[0].request_id in self._places:
                 part = self._with_rising_times(part)
-            if self._is_older:
-                refused += self._client.trigger_many(part).refused
-            else:
-                results = self._client.restore_timers(part, if_unknown=include_unknown)
-                refused += (each for each in results if each.reason not in ("", "KEY_USED"))
+            results = self._client.restore_timers(part, if_unknown=include_unknown)
+            refused += (each for each in results if each.reason not in ("", "KEY_USED"))
         if refused:
             message = f"{len(refused):,} of {len(triggers):,} timers were refused, the first with"
             raise FailedPrecondition(f"{message}: {refused[0].message}")
@@ -354,14 +331,3 @@ class Returning:
         if self._client.get_job(job.name).paused_by not in (None, job.paused_by):
             raise FailedPrecondition("it was paused again after the plan was made")
         self._client.resume_job(job.name)
-
-
-def _is_too_new(call: Callable[[], object]) -> bool:
-    """Whether the cluster's schema is too old for a call that changes nothing."""
-    try:
-        call()
-    except REFUSALS as error:
-        if error.reason not in ("SCHEMA_TOO_OLD", "CALENDAR_NOT_FOUND"):
-            raise
-        return error.reason == "SCHEMA_TOO_OLD"
-    return False

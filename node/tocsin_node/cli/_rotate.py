@@ -14,7 +14,7 @@ from tocsin.cli._health import ask_nodes
 from tocsin.cli._options import Settings
 from tocsin.client import Client
 from tocsin.diagnostics import NodeDiagnostics
-from tocsin.errors import ApiError, FailedPrecondition, Unavailable
+from tocsin.errors import FailedPrecondition, Unavailable
 from tocsin_node.security import provision
 from tocsin_node.security.rotation import NotLoaded, Rotation
 
@@ -89,12 +89,7 @@ def _members(settings: Settings) -> list[NodeDiagnostics]:
 
 def _other_shards(settings: Settings) -> list[int]:
     with settings.client() as client:
-        try:
-            return [shard.id for shard in client.list_shards() if shard.id]
-        except ApiError as error:
-            if type(error) is ApiError and not error.reason:  # a release without shards
-                return []
-            raise
+        return [shard.id for shard in client.list_shards() if shard.id]
 
 
 def _report(client: Client, address: str, node_id: str, shard_id: int) -> NodeDiagnostics:

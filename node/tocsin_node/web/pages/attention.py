@@ -42,7 +42,7 @@ def arrange(
         (blocked.get(group.stall.subject, others) if is_consequence else others).append(group)
     named = {*blocked, *(job for group in stalls for job in group.jobs)}
     alerts = [job for job in summary.alert_jobs if job not in named]
-    examples = _late_jobs(summary)
+    examples = summary.late_jobs
     late = [
         job
         for job in examples
@@ -83,15 +83,6 @@ def unheard(summary: Summary, groups: Sequence[Stalled], reported: Collection[st
         )
     ]
     return Unheard(unwatched & failing, others)
-
-
-def _late_jobs(summary: Summary) -> list[Summary.LateJob]:
-    if summary.late_jobs:
-        return list(summary.late_jobs)
-    jobs: dict[str, Summary.LateJob] = {}
-    for run in summary.late_runs:  # A node before release 0.9.0 lists only runs.
-        jobs.setdefault(_job_of(run.name), Summary.LateJob(run=run)).run_count += 1
-    return list(jobs.values())
 
 
 def _by_queue(stalls: Iterable[Stalled], served: Collection[str]) -> list[Stalled]:

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 
 from starlette.responses import Response
 
-from tocsin.errors import ApiError
 from tocsin.v1 import access_pb2, job_pb2, overview_pb2, queue_pb2, shard_pb2, worker_pb2
 from tocsin_node.service.workers.selection import STATES, Selection
 from tocsin_node.web.pages.view import View
@@ -91,7 +90,7 @@ async def list_workers(
     page: worker_pb2.ListWorkersResponse = await view.call(request)
     if page.HasField("counts"):
         return page
-    # An older leader neither filters nor counts.
+    # The counts of so many queues do not fit in a response.
     selection, found = Selection(request), worker_pb2.ListWorkersResponse(returning=page.returning)
     request = worker_pb2.ListWorkersRequest(with_lost=request.with_lost)
     while True:
@@ -106,19 +105,12 @@ async def list_workers(
 
 
 async def list_stalls(
-    view: View, namespace: str = "", *, notifications: bool = False, undone: bool = False
+    view: View, namespace: str = "", *, notifications: bool = False
 ) -> list[job_pb2.ListStallsResponse.Group]:
     if not (view.has("viewer") or view.has("monitor")):
         return []
-    try:
-        request = job_pb2.ListStallsRequest(
-            parent=namespace, notifications=notifications, undone=undone
-        )
-        return list((await view.get(request)).groups)
-    except ApiError as error:
-        if error.reason:
-            raise
-        return []  # The leader runs a release without this method.
+    request = job_pb2.ListStallsRequest(parent=namespace, notifications=notifications)
+    return list((await view.get(request)).groups)
 
 
 async def _list_queues(view: View) -> dict[str, queue_pb2.Queue]:

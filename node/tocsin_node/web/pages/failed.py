@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass
 
-from tocsin import _older_messages
 from tocsin.errors import NotFound
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.web.pages import undone, undone_buttons
@@ -28,7 +27,7 @@ class Failed:
 async def find(view: View, found: job_pb2.GetJobResponse, listing: undone.Listing) -> Failed:
     job = found.job
     run = None
-    if name := _failing_run(found):
+    if name := found.failures.failing_run:
         with contextlib.suppress(NotFound):  # It was evicted meanwhile.
             run = (await view.get(run_pb2.GetRunRequest(name=name))).run
     groups = await list_stalls(view) if found.dependants else []
@@ -40,17 +39,10 @@ async def find(view: View, found: job_pb2.GetJobResponse, listing: undone.Listin
     return Failed(bool(name), run, blocking, await _listed_upstream(view, job), button)
 
 
-def _failing_run(found: job_pb2.GetJobResponse) -> str:
-    if found.HasField("failures"):
-        return found.failures.failing_run
-    job = found.job  # of an older node
-    return job.last_run if job.last_run_state == run_pb2.RUN_STATE_FAILED else ""
-
-
 def _period(stall: job_pb2.Stall) -> tuple[str, str, bool] | None:
     """The first and last time to repair, and whether the first one failed."""
     if not stall.HasField("repair_from_time"):
-        return _older_messages.stall_repair(stall.fix, stall.message)
+        return None
     first, last = stall.repair_from_time, stall.repair_to_time
     return first.ToJsonString(), last.ToJsonString(), stall.repairs_failure
 

@@ -14,7 +14,7 @@ from starlette.responses import Response
 from tocsin._convert.params import from_param
 from tocsin._specs.job_params import describe
 from tocsin._transport.retry import new_request_id
-from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotFound
+from tocsin.errors import FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.web.pages import failed, history, trigger, undone
@@ -163,8 +163,8 @@ async def _preview(view: View, job: job_pb2.Job) -> Any:
 
 
 def _subscribers(found: job_pb2.GetJobResponse) -> list[tuple[Any, str]] | None:
-    """Each subscription with its events in words. None for a subscription, or on an older node."""
-    if not found.HasField("subscribers") or found.job.HasField("notify"):
+    """Each subscription with its events in words. None for a subscription."""
+    if found.job.HasField("notify"):
         return None
     return [
         (each, ", ".join(map(_event_name, each.events))) for each in found.subscribers.subscriptions
@@ -182,9 +182,6 @@ async def _recent_runs(view: View, job: job_pb2.Job) -> Any:
     )
     if job.deferred_run_count:
         request.filter = "started=true"
-        with contextlib.suppress(InvalidArgument):  # a node before release 0.8.0 lacks this term
-            return await view.get(request)
-        request.filter = ""
     return await view.get(request)
 
 
@@ -193,8 +190,7 @@ async def _timers(view: View, job: job_pb2.Job) -> Any:
         request = run_pb2.ListRunsRequest(
             parent=job.name, filter="sort=due", page_size=RUNS_SHOWN, with_small_payloads=True
         )
-        with contextlib.suppress(InvalidArgument):  # a node before release 0.6.0 lacks this term
-            return (await view.get(request)).runs
+        return (await view.get(request)).runs
     return []
 
 
@@ -212,10 +208,7 @@ async def _durations(view: View) -> Any:
         request.period.FromTimedelta(period)
     try:
         return await view.scan(request)
-    except ApiError as error:
-        # A follower may lack a new job, and an older node lacks this method.
-        if error.reason and not isinstance(error, NotFound):
-            raise
+    except NotFound:  # A follower may lack a new job.
         return overview_pb2.GetDurationsResponse()
 
 

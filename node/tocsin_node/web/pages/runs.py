@@ -8,7 +8,6 @@ from collections.abc import Iterable
 
 from starlette.responses import RedirectResponse, Response
 
-from tocsin import _older_messages
 from tocsin._convert.params import key_term
 from tocsin._specs.job_words import input_words
 from tocsin.errors import InvalidArgument, NotFound
@@ -53,8 +52,7 @@ async def _find(view: View, terms: list[str]) -> object:
         return await matching("delivery=true")
     is_chosen = any(term.startswith(("job=", "cause=", "delivery=")) for term in terms)
     if not is_chosen and not view.query("job"):
-        with contextlib.suppress(InvalidArgument):  # a node of release 0.2.0 lacks this term
-            return await matching("delivery=false")
+        return await matching("delivery=false")
     return await matching()
 
 
@@ -87,7 +85,6 @@ async def run(view: View) -> Response:
         new_time=new_time,
         problem=problem,
         run=found,
-        is_deferred=found.deferred or _older_messages.is_deferred(found.state_reason),
         key_term=key_term(found.key),
         job=job,
         has_dependants=has_dependants,

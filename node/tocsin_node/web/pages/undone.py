@@ -17,7 +17,6 @@ from tocsin.errors import ApiError, InvalidArgument, NotAllowed
 from tocsin.v1 import job_pb2
 from tocsin_node.web import guards, request_json
 from tocsin_node.web.pages import undone_buttons
-from tocsin_node.web.pages.cluster import list_stalls
 from tocsin_node.web.pages.undone_buttons import Buttons
 from tocsin_node.web.pages.view import View
 
@@ -58,18 +57,16 @@ class Listing:
 
     Attributes:
         problem: why the list, or some of it, could not be read.
-        older: what a leader before release 0.9.0 reports instead of the list.
     """
 
     loud: Section = Section()
     quiet: Section = Section()
     problem: str = ""
-    older: Sequence[job_pb2.Stall] = ()
 
     @property
     def has_any(self) -> bool | None:
         """None if that is not known."""
-        if self.loud or self.quiet or self.older:
+        if self.loud or self.quiet:
             return True
         return None if self.problem else False
 
@@ -86,9 +83,6 @@ async def read(view: View, parent: str) -> Listing:
     except (InvalidArgument, NotAllowed):
         raise
     except ApiError as error:
-        if type(error) is ApiError and not error.reason:  # The method is unknown.
-            older = await _older(view, parent)
-            return Listing(problem="the leader runs a release before 0.9.0", older=older)
         return Listing(problem=str(error))
     loud_section = _section(loud, bool(view.query(LOUD_PAGE)), others=Section())
     quiet_section = _section(quiet, bool(view.query(QUIET_PAGE)), others=loud_section)
@@ -166,9 +160,3 @@ def _why_incomplete(view: View) -> str:
     if view.missing_shards:
         return "some shards did not answer"
     return ""
-
-
-async def _older(view: View, parent: str) -> list[job_pb2.Stall]:
-    namespace, _, job = parent.partition("/")
-    groups = await list_stalls(view, namespace, undone=True)
-    return [group.stall for group in groups if not job or group.stall.subject == parent]

@@ -6,10 +6,6 @@ import { refresh } from "./live.js";
 const requestIds = new Map();
 
 export async function call(rpc, body) {
-  // An older leader would ignore these fields.
-  if (body.hold || body.skip || body.resumeTime || body.params || body.downstream || body.ignoreNeeds) await post("/v1/ClusterService/RequireSchema", { schema: 6 });
-  if (body.silent) await post("/v1/ClusterService/RequireSchema", { schema: 7 });
-  if (rpc === "JobService/DismissFailures" && (body.run || body.note)) await post("/v1/ClusterService/RequireSchema", { schema: 12 });
   const key = JSON.stringify([rpc, body]);
   if (!requestIds.has(key)) requestIds.set(key, crypto.randomUUID().replaceAll("-", "").slice(-20));
   const answer = await (await post(`/v1/${rpc}`, { requestId: requestIds.get(key), ...body })).json();
