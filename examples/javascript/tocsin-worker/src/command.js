@@ -58,7 +58,6 @@ async function parse(args) {
       'max-stuck': { type: 'string', default: '10000' },
       'drain-timeout': { type: 'string', default: process.env.TOCSIN_DRAIN_TIMEOUT ?? '' },
       'no-capture-output': { type: 'boolean' },
-      protos: { type: 'string' }, // ignored; releases up to 0.8.0 needed it
       version: { type: 'boolean' },
       help: { type: 'boolean' },
     },

@@ -57,7 +57,6 @@ class Connection {
     return new Promise((resolve, reject) => {
       this.#logs.LocateLog({ stale_ok: true }, this.#metadata(), timeLimit(), (error, response) => {
         if (response) resolve(Object.values(response.stores));
-        else if (error?.code === grpc.status.UNIMPLEMENTED) resolve([]);
         else reject(error);
       });
     });
