@@ -365,16 +365,14 @@ class ApplyAccessRequest(_message.Message):
     policy in that time gets back its history and runs, unless its tokens or bindings have changed.
     """
     prune_bindings: _builtins.bool
-    """With `prune`, also remove the bindings that are not listed. `prune` alone keeps them, because a
-    client of an earlier release cannot list any.
-    """
+    """With `prune`, also remove the bindings that are not listed. `prune` alone keeps them."""
     release_runs: _builtins.bool
     """Let the listed namespaces' waiting runs from before their offboarding start, on the workers that
     serve their queues now. Needs `merge`, and excludes `prune` and `reinstate`. Default: false.
     """
     offboard: _builtins.bool
     """The namespaces that are listed with an empty policy lose their teams for good: `reinstate` cannot
-    return their history. Ignored below schema 11. Default: false.
+    return their history. Default: false.
     """
     @_builtins.property
     def principals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Principal]:
@@ -429,9 +427,7 @@ class ApplyAccessResponse(_message.Message):
     CHANGES_FIELD_NUMBER: _builtins.int
     SUPPORTED_SCHEMA_FIELD_NUMBER: _builtins.int
     supported_schema: _builtins.int
-    """Set with `validate_only`: the newest log format that the leader knows. Below 6, the leader
-    ignores `reinstate`, `max_priority` and all quotas but `max_jobs` and `max_pending_runs`.
-    """
+    """Set with `validate_only`: the newest log format that the leader knows."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """A description of each change. Empty for a repeated request."""

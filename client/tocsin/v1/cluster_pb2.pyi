@@ -121,7 +121,7 @@ class RequireSchemaRequest(_message.Message):
 
     SCHEMA_FIELD_NUMBER: _builtins.int
     schema: _builtins.int
-    """Release 0.3.0 has schema 6. Default: 0, which every cluster supports."""
+    """Release 0.9.0 has schema 12. Default: 0, which every cluster supports."""
     def __init__(
         self,
         *,
@@ -257,7 +257,7 @@ class ListEndpointsResponse(_message.Message):
     membership_index: _builtins.int
     """Log index of the last membership change; 0 if there has been none."""
     ca_bundle: _builtins.str
-    """With `full`, the CA certificates that the node trusts, in PEM. Empty before 0.3.0."""
+    """With `full`, the CA certificates that the node trusts, in PEM."""
     @_builtins.property
     def api_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """`host:port` by node id."""
@@ -268,7 +268,7 @@ class ListEndpointsResponse(_message.Message):
 
     @_builtins.property
     def web_urls(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """With `full`, web URLs by node id. Empty before 0.3.0."""
+        """With `full`, web URLs by node id."""
 
     def __init__(
         self,
@@ -524,8 +524,8 @@ class GetStatusResponse(_message.Message):
     leader, term and indexes are those of the shard whose port was called.
     """
     standby_count: _builtins.int
-    """The standby streams that workers hold on the node, in all shards. Unset before 0.7.0, and for
-    a caller who may read only some namespaces.
+    """The standby streams that workers hold on the node, in all shards. Unset for a caller who may
+    read only some namespaces.
     """
     standby_coverage: _builtins.float
     """That number as a share of the highest among the voters, from 0 to 1, in the shard where the

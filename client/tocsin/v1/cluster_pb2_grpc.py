@@ -182,8 +182,7 @@ class ClusterServiceServicer(object):
 
     def RequireSchema(self, request, context):
         """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
-        Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
-        UNIMPLEMENTED.
+        Call it before sending a field that an older leader would ignore.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

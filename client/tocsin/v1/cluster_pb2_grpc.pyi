@@ -63,8 +63,7 @@ class ClusterServiceStub:
     """
     RequireSchema: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RequireSchemaRequest, _cluster_pb2.RequireSchemaResponse]
     """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
-    Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
-    UNIMPLEMENTED.
+    Call it before sending a field that an older leader would ignore.
     """
     FinalizeUpgrade: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.FinalizeUpgradeRequest, _cluster_pb2.FinalizeUpgradeResponse]
     """Switches the cluster to the leader's newest schema, although nodes hold an older one. Earlier
@@ -117,8 +116,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """
     RequireSchema: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RequireSchemaRequest, _cluster_pb2.RequireSchemaResponse]  # type: ignore[assignment]
     """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
-    Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
-    UNIMPLEMENTED.
+    Call it before sending a field that an older leader would ignore.
     """
     FinalizeUpgrade: _aio.UnaryUnaryMultiCallable[_cluster_pb2.FinalizeUpgradeRequest, _cluster_pb2.FinalizeUpgradeResponse]  # type: ignore[assignment]
     """Switches the cluster to the leader's newest schema, although nodes hold an older one. Earlier
@@ -228,8 +226,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RequireSchemaResponse, _abc.Awaitable[_cluster_pb2.RequireSchemaResponse]]:
         """Succeeds if every member supports a command schema, and fails with SCHEMA_TOO_OLD otherwise.
-        Call it before sending a field that an older leader would ignore. Nodes before 0.3.0 return
-        UNIMPLEMENTED.
+        Call it before sending a field that an older leader would ignore.
         """
 
     @_abc_1.abstractmethod

@@ -52,7 +52,7 @@ class _OverlapPolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Overlap
     OVERLAP_POLICY_IN_ORDER: _OverlapPolicy.ValueType  # 7
     """Start only the earliest unfinished run of each concurrency key, which must end in
     `{{param.NAME}}`. Different keys run concurrently. Occurrences wait as under QUEUE_ALL. Not with
-    `parts`, `each_host` or `needs`. Needs command schema 12.
+    `parts`, `each_host` or `needs`.
     """
 
 class OverlapPolicy(_OverlapPolicy, metaclass=_OverlapPolicyEnumTypeWrapper):
@@ -80,7 +80,7 @@ take turns, as under QUEUE_ALL. Not with `parts`, `each_host` or `needs`.
 OVERLAP_POLICY_IN_ORDER: OverlapPolicy.ValueType  # 7
 """Start only the earliest unfinished run of each concurrency key, which must end in
 `{{param.NAME}}`. Different keys run concurrently. Occurrences wait as under QUEUE_ALL. Not with
-`parts`, `each_host` or `needs`. Needs command schema 12.
+`parts`, `each_host` or `needs`.
 """
 Global___OverlapPolicy: _TypeAlias = OverlapPolicy  # noqa: Y015
 
@@ -514,8 +514,8 @@ class Job(_message.Message):
     """
     concurrency_key: _builtins.str
     """Jobs in a namespace that have the same key share the limit `max_concurrent_per_key`. Matches
-    `[A-Za-z0-9._:-]{1,63}`. From command schema 12, `{{param.NAME}}` or `{{part}}` may follow, which
-    makes one key for each value of a string or integer parameter, or for each part. Default: none.
+    `[A-Za-z0-9._:-]{1,63}`. `{{param.NAME}}` or `{{part}}` may follow, which makes one key for
+    each value of a string or integer parameter, or for each part. Default: none.
     """
     max_concurrent_per_key: _builtins.int
     """The most runs with this concurrency key that can be leased at once, 1 to 1,000,000. If jobs
@@ -578,16 +578,16 @@ class Job(_message.Message):
     """
     stop_on_failure: _builtins.bool
     """Start no more children of a run once more than `tolerate` have failed. Running attempts finish,
-    and the other children are cancelled. Needs command schema 7. Default: false.
+    and the other children are cancelled. Default: false.
     """
     min_parts: _builtins.int
     """With listed parts, the fewest distinct names that a list must have, up to 10,000. A shorter list
-    fails the listing's attempt as `parts-too-few`, which is retried, and starts no part. Needs
-    command schema 12. Default: 0, so an empty list succeeds.
+    fails the listing's attempt as `parts-too-few`, which is retried, and starts no part. Default:
+    0, so an empty list succeeds.
     """
     listing_warning_run: _builtins.str
     """Output only. The job's last success, if its list of parts was empty and the listing wrote to
-    standard error. Needs command schema 12.
+    standard error.
     """
     listing_warning: _builtins.str
     """Output only. That run's `Children.listing_warning`."""
@@ -600,10 +600,10 @@ class Job(_message.Message):
     latest_only: _builtins.bool
     """Whether a success makes up for the job's earlier times, so that ListUndone keeps only the newest
     one that failed. Default: true, unless the job has MISFIRE_POLICY_ALL, OVERLAP_POLICY_QUEUE_ALL or
-    listed parts, or is in a pipeline within its namespace. Needs command schema 12.
+    listed parts, or is in a pipeline within its namespace.
     """
     effective_latest_only: _builtins.bool
-    """Output only. `latest_only`, or its default for this job. Unset by nodes before 0.9.0."""
+    """Output only. `latest_only`, or its default for this job."""
     undone_count: _builtins.int
     """Output only. The number of items in ListUndone that are not quiet, without stuck runs."""
     quiet_undone_count: _builtins.int
@@ -615,8 +615,8 @@ class Job(_message.Message):
     GetJob and PauseJob set it. The field of this name in Queue counts leased runs instead.
     """
     skipped_run_count: _builtins.int
-    """Output only. The number of held runs that the request cancelled. Only ResumeJob with `skip` sets
-    it, from release 0.6.0.
+    """Output only. The number of held runs that the request cancelled. Only ResumeJob with `skip`
+    sets it.
     """
     skipped_timer_count: _builtins.int
     """Output only. How many of `skipped_run_count` were timers that had come due."""
@@ -635,7 +635,7 @@ class Job(_message.Message):
     silent: _builtins.bool
     """Output only. The job's own pause is silent; see `PauseJobRequest.silent`."""
     paused_by: _queue_pb2.PauseCause.ValueType
-    """Output only. Who or what paused the job. Unset if it is not paused, and by nodes before 0.5.0."""
+    """Output only. Who or what paused the job. Unset if it is not paused."""
     @_builtins.property
     def schedules(self) -> _containers.RepeatedCompositeFieldContainer[Global___Schedule]:
         """At most 16. A job without schedules runs only on demand. A time that several schedules name is
@@ -710,9 +710,7 @@ class Job(_message.Message):
 
     @_builtins.property
     def last_success_time(self) -> _timestamp_pb2.Timestamp:
-        """Output only. When a run last succeeded, if that is on record. A node before release 0.8.0 sets
-        it only for jobs with `must_succeed_within`.
-        """
+        """Output only. When a run last succeeded, if that is on record."""
 
     @_builtins.property
     def alert(self) -> Global___JobAlert:
@@ -844,7 +842,7 @@ class Job(_message.Message):
     def due_allowance(self) -> _duration_pb2.Duration:
         """Output only. The job is blocked once it has had due work for this long without a success or a
         dead letter. It is learned from the job's successes. Only GetJob sets it, for
-        `with_allowances` and from schema 11.
+        `with_allowances`.
         """
 
     @_builtins.property
@@ -1013,7 +1011,7 @@ class Param(_message.Message):
     today_zone: _builtins.str
     """If set, a date defaults to the day of the run's nominal time, or else of its due time, in this
     IANA time zone. Empty means the zone of the job's first schedule, or UTC. Not with `default` or
-    `choices`. Needs command schema 7.
+    `choices`.
     """
     @_builtins.property
     def choices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1067,8 +1065,7 @@ class Parts(_message.Message):
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 1,000 distinct names, each 1 to 63 characters from `[A-Za-z0-9._-]`. The single name
-        `_list` means that each run lists its own parts: see `Completions.Item.parts`. That needs
-        command schema 11.
+        `_list` means that each run lists its own parts: see `Completions.Item.parts`.
         """
 
     def __init__(
@@ -1327,43 +1324,41 @@ class ListStallsRequest(_message.Message):
     (failing jobs that no active subscription watches; the subject is their namespace),
     `delivery_failing` and `no_sender` (subscriptions; the subject is their queue), and
     `blocked_unwatched` (subscriptions to failures of jobs for which none sends `blocked`; the
-    subject is their namespace). An older leader ignores this field. Default: false.
+    subject is their namespace). Default: false.
     """
     undone: _builtins.bool
     """Instead of stalls, list failed work that is still undone, with a group for each job, which is the
     subject. The kinds are `unrepaired` (see `Job.unrepaired_count`), `failed_runs` (see
     `Job.failed_run_count`) and `dropped_runs` (see `Job.dropped_run_count`), and `run_count` is that
-    count. An older leader ignores this field. Default: false.
+    count. Default: false.
     """
     short_leases: _builtins.bool
     """Instead of stalls, list the jobs whose attempts a short outage of the cluster would stop: those
     with a lease under 5 minutes, and a kept attempt that lasted 5 minutes or more. The kind is
-    `short_lease`, and the subject is their namespace. An older leader ignores this field.
-    Default: false.
+    `short_lease`, and the subject is their namespace. Default: false.
     """
     ignored_shebangs: _builtins.bool
     """Instead of stalls, list the shell jobs whose `#!` line is ignored. The kind is
-    `ignored_shebang`, and the subject is their namespace. An older leader ignores this field.
-    Default: false.
+    `ignored_shebang`, and the subject is their namespace. Default: false.
     """
     script_warnings: _builtins.bool
     """As `ignored_shebangs`, but also list the kinds `unusable_shebang`, `bash_syntax`, `only_comments`
-    and `own_location`. A job is listed once. An older leader ignores this field. Default: false.
+    and `own_location`. A job is listed once. Default: false.
     """
     failing: _builtins.bool
     """Instead of stalls, list the jobs that are failing or late, with a group for each job, which is
     the subject. The kinds are `failing` (no success or dismissal since a run failed), `overdue`
-    (see `Job.finish_within`) and `alert` (see `Job.alert`). It needs the viewer role. An older
-    leader ignores this field. Default: false.
+    (see `Job.finish_within`) and `alert` (see `Job.alert`). It needs the viewer role. Default:
+    false.
     """
     undone_work: _builtins.bool
-    """With `undone`, from command schema 12: summarize ListUndone instead, without stuck runs. The kinds
-    are `undone` (see `Job.undone_count`) and `undone_earlier` (failures from before that schema, which
-    are quiet). An older leader ignores this field. Default: false.
+    """With `undone`, summarize ListUndone instead, without stuck runs. The kinds are `undone` (see
+    `Job.undone_count`) and `undone_earlier` (failures from before command schema 12, which are
+    quiet). Default: false.
     """
     single_host: _builtins.bool
     """Instead of stalls, list the jobs that have a `GetJobResponse.single_host`. The kind is
-    `single_host`, and the subject is the host. An older leader ignores this field. Default: false.
+    `single_host`, and the subject is the host. Default: false.
     """
     def __init__(
         self,
@@ -1657,7 +1652,7 @@ class MoveRunsRequest(_message.Message):
     current_definition: _builtins.bool
     """Instead, give the current definition to every waiting run that was never assigned to a worker,
     whatever has changed. Each keeps its time, input and key, and its deadlines still count from its
-    due time. Needs command schema 8.
+    due time.
     """
     def __init__(
         self,
@@ -2045,8 +2040,7 @@ class Need(_message.Message):
     """Fail the run as soon as a needed run fails or is cancelled. Default: wait for its retry."""
     same_day: _builtins.bool
     """Match by calendar day in the zone of the job's first schedule. The window is the run's whole
-    day, and any days since that of the previous nominal time. `offset` must be whole days. Needs
-    command schema 7.
+    day, and any days since that of the previous nominal time. `offset` must be whole days.
     """
     @_builtins.property
     def offset(self) -> _duration_pb2.Duration:
@@ -2242,7 +2236,7 @@ class CreateJobRequest(_message.Message):
     @_builtins.property
     def restored(self) -> Global___RestoredJob:
         """Continue a deleted job. It is created paused with a hold, its past `at` times do not run, and its
-        upstream jobs need not exist. Needs command schema 8. Default: a new job.
+        upstream jobs need not exist. Default: a new job.
         """
 
     def __init__(
@@ -2281,9 +2275,7 @@ class RestoredJob(_message.Message):
     pause_note: _builtins.str
     """The note of its pause, cut to 256 characters. Default: `restored from a backup`."""
     plain_pause: _builtins.bool
-    """Its own pause, which `ResumeJobRequest.end_restore` returns to, was no hold. Needs command
-    schema 9. Default: false.
-    """
+    """Its own pause, which `ResumeJobRequest.end_restore` returns to, was no hold. Default: false."""
     @_builtins.property
     def anchor_time(self) -> _timestamp_pb2.Timestamp:
         """Required. When it was first created, from which its intervals count. Not in the future. The
@@ -2292,12 +2284,12 @@ class RestoredJob(_message.Message):
 
     @_builtins.property
     def resume_time(self) -> _timestamp_pb2.Timestamp:
-        """When that pause ends. Needs command schema 9. Default: never."""
+        """When that pause ends. Default: never."""
 
     @_builtins.property
     def delay_start_time(self) -> _timestamp_pb2.Timestamp:
-        """From when its `fixed_delay` counts, from 1970 to 366 days ahead. Needs command schema 10.
-        Default: it runs as soon as it is resumed.
+        """From when its `fixed_delay` counts, from 1970 to 366 days ahead. Default: it runs as soon as it
+        is resumed.
         """
 
     def __init__(
@@ -2361,7 +2353,7 @@ class UpdateJobRequest(_message.Message):
     """Validate the request without changing anything. Default: false."""
     keep_paused_times: _builtins.bool
     """If the job is paused, leave the times that have come due to its resume, instead of skipping
-    them. If there are any, the schedules must not change. Default: false. Needs command schema 8.
+    them. If there are any, the schedules must not change. Default: false.
     """
     @_builtins.property
     def job(self) -> Global___Job:
@@ -2408,9 +2400,7 @@ class UpdateJobResponse(_message.Message):
     changed: _builtins.bool
     """The definition changed. If false, nothing was written."""
     returned: _builtins.bool
-    """The job is created, and the cluster remembers a deleted job of this name. Always false if the
-    leader is older than release 0.9.0.
-    """
+    """The job is created, and the cluster remembers a deleted job of this name."""
     @_builtins.property
     def job(self) -> Global___Job:
         """The current state of the job."""
@@ -2418,7 +2408,7 @@ class UpdateJobResponse(_message.Message):
     @_builtins.property
     def outlook(self) -> Global___Outlook:
         """What the job does next, or with `validate_only` would do. Unset if the leader cannot plan the
-        job, or is older than release 0.8.0.
+        job.
         """
 
     def __init__(
@@ -2524,7 +2514,7 @@ class GetJobRequest(_message.Message):
     with_subscribers: _builtins.bool
     """Set `GetJobResponse.subscribers`. Default: false."""
     with_allowances: _builtins.bool
-    """Set `Job.due_allowance` and the other allowances. An older node ignores this. Default: false."""
+    """Set `Job.due_allowance` and the other allowances. Default: false."""
     def __init__(
         self,
         *,
@@ -2566,11 +2556,11 @@ class GetJobResponse(_message.Message):
 
     @_builtins.property
     def failures(self) -> Global___Failures:
-        """Set for `with_failures`, unless the node is older than release 0.7.0."""
+        """Set for `with_failures`."""
 
     @_builtins.property
     def subscribers(self) -> Global___Subscribers:
-        """Set for `with_subscribers`, unless the node is older than release 0.8.0."""
+        """Set for `with_subscribers`."""
 
     def __init__(
         self,
@@ -2735,7 +2725,7 @@ class ListJobsRequest(_message.Message):
     `namespace=prod`, `label.team=pay`, `paused=true`, `finished=true`, `alert=true`,
     `result=FAILED` (of the last finished run),
     `dead_letters=true` or `key=eu` (the concurrency key). The namespace in a job name is optional.
-    From 0.5.0, `handler=shop.*` matches every handler with that prefix.
+    `handler=shop.*` matches every handler with that prefix.
     """
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
@@ -2840,7 +2830,7 @@ class ListJobChangesRequest(_message.Message):
     STALE_OK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`.
-    From release 0.8.0, `{namespace}/` lists the changes to all jobs of a namespace.
+    `{namespace}/` lists the changes to all jobs of a namespace.
     """
     page_size: _builtins.int
     """Maximum results per page, 1 to 1,000. Default: 100."""
@@ -2977,8 +2967,7 @@ class DeleteJobRequest(_message.Message):
     """
     keep_archived_runs: _builtins.bool
     """Keep the job's archived runs readable until they expire. A later call without this field erases
-    them, although the job no longer exists. A cluster below command schema 9 ignores the field
-    and erases them; CountLosses shows which applies.
+    them, although the job no longer exists.
     """
     def __init__(
         self,
@@ -3073,7 +3062,7 @@ class CountLossesRequest(_message.Message):
     parent: _builtins.str
     """Required. A namespace."""
     keep_archived_runs: _builtins.bool
-    """Count for a sync or a prune, which keeps archived runs from command schema 9. Default: false."""
+    """Count for a sync or a prune, which keeps archived runs. Default: false."""
     @_builtins.property
     def relative_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1,000 names within it: `{job}` for deleting a job, `{job}/{run}` for cancelling a run, or an
@@ -3207,20 +3196,18 @@ class PauseJobRequest(_message.Message):
     hold: _builtins.bool
     """Also keep waiting runs, retries and dependent runs from starting. Runs that are triggered during
     the hold are exempt. Once 100 runs wait, the newest covers further dependent runs. Only a resume
-    ends a hold. Needs command schema 6; see `ClusterService.RequireSchema`.
+    ends a hold.
     """
     silent: _builtins.bool
     """Notify no subscription of the job's problems during the pause. Those that remain after it are
-    reported once. Needs `resume_time` and command schema 7. Pausing again replaces it.
+    reported once. Needs `resume_time`. Pausing again replaces it.
     """
     paused_by: _queue_pb2.PauseCause.ValueType
-    """PERSON, SYNC or PRUNE. The last two leave an existing pause as it is. Default: PERSON, unless
-    `note` is exactly the one that a sync or prune writes.
-    """
+    """PERSON, SYNC or PRUNE. The last two leave an existing pause as it is. Default: PERSON."""
     @_builtins.property
     def resume_time(self) -> _timestamp_pb2.Timestamp:
         """When the job resumes by itself, in the next 366 days. Default: never, also if an earlier pause
-        had an end. Needs command schema 6.
+        had an end.
         """
 
     def __init__(
@@ -3280,12 +3267,11 @@ class ResumeJobRequest(_message.Message):
     """
     skip: _builtins.bool
     """Record the occurrences of the paused period as skipped, and cancel the held runs. A timer is
-    released instead if it is not yet due, was set during the hold, or was restored. Nodes before
-    0.3.0 ignore it.
+    released instead if it is not yet due, was set during the hold, or was restored.
     """
     end_restore: _builtins.bool
     """Instead of resuming, give a job that is `held_for_restore` its own pause back. Any other job is
-    left unchanged. Not with `skip`. Needs command schema 9. Default: false.
+    left unchanged. Not with `skip`. Default: false.
     """
     def __init__(
         self,
@@ -3401,14 +3387,13 @@ class TriggerJobRequest(_message.Message):
     key: _builtins.str
     """The application's name for this timer: any text of 1 to 256 characters. If the job has a run
     with this key that was never assigned and never ended, that run gets this trigger's time and
-    input and the job's current definition, and keeps its name. Needs command schema 8.
+    input and the job's current definition, and keeps its name.
     """
     keep_existing: _builtins.bool
     """Return such a run unchanged, instead of replacing it. Needs `key`. Default: false."""
     keep_unfinished: _builtins.bool
     """If the key has a run that is waiting, running or retrying, return it unchanged and drop this
-    trigger's time and input. Needs `key` and command schema 12. Not with `keep_existing`.
-    Default: false.
+    trigger's time and input. Needs `key`. Not with `keep_existing`. Default: false.
     """
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -3421,13 +3406,13 @@ class TriggerJobRequest(_message.Message):
     @_builtins.property
     def default_args(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The arguments in `payload_override` that are the job's, and not this trigger's own. A retry with
-        the current definition replaces them. At most 256 names. Ignored before command schema 7.
+        the current definition replaces them. At most 256 names.
         """
 
     @_builtins.property
     def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Run only these parts or hosts, at most 100. Such a partial run starts no `after` job, and does
-        not count as a success of the job. Needs command schema 7. Default: all.
+        not count as a success of the job. Default: all.
         """
 
     def __init__(
@@ -4351,7 +4336,7 @@ class ApplyJobsRequest(_message.Message):
 
     @_builtins.property
     def columns(self) -> Global___ApplyJobsRequest.Columns:
-        """An alternative to `jobs`. Use it only after a response has set `reads_columns`."""
+        """An alternative to `jobs`."""
 
     def __init__(
         self,
@@ -4411,7 +4396,7 @@ class ApplyJobsResponse(_message.Message):
     all_created: _builtins.bool
     """Every job was new and has been created. Set only for requests that use `columns`."""
     reads_columns: _builtins.bool
-    """This node accepts `columns`."""
+    """Always true: every node accepts `columns`."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ApplyJobsResponse.Result]:
         """One result per job, in request order. Empty if `all_created` is set."""
@@ -4647,11 +4632,11 @@ class TriggerJobsRequest(_message.Message):
 
         @_builtins.property
         def only(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-            """The parts or hosts to run, as in `TriggerJobRequest`. Needs command schema 8."""
+            """The parts or hosts to run, as in `TriggerJobRequest`."""
 
         @_builtins.property
         def restored(self) -> Global___TriggerJobsRequest.RestoredTimer:
-            """Set for a timer that comes back from a backup. Needs command schema 9."""
+            """Set for a timer that comes back from a backup."""
 
         def __init__(
             self,
@@ -5615,17 +5600,14 @@ class DismissFailuresRequest(_message.Message):
     """
     run: _builtins.str
     """Dismiss only the entry of this run, and stop the run if it is stuck. `RUN@PART` also sets
-    `part`. Needs command schema 12.
+    `part`.
     """
     part: _builtins.str
     """Dismiss only this part or host, in each selected entry that has it. It is stopped if it is
     stuck, and then counts as tolerated, so its run can succeed and start the jobs that follow it.
-    Needs command schema 12.
     """
     note: _builtins.str
-    """Why the work is written off, for the access log. At most 256 printable characters. Needs
-    command schema 12.
-    """
+    """Why the work is written off, for the access log. At most 256 printable characters."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest nominal time, inclusive. Default: no limit."""
@@ -5783,7 +5765,7 @@ class SkipHandledResponse(_message.Message):
     @_builtins.property
     def left_jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___HandledJob]:
         """The jobs that keep some of their work from before `until_time`, each with only `job` and
-        `left_reason`. Empty before 0.6.0.
+        `left_reason`.
         """
 
     def __init__(

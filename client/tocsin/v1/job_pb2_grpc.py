@@ -264,7 +264,7 @@ class JobServiceServicer(object):
 
     def CountLosses(self, request, context):
         """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
-        runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
+        runs were cancelled. Changes nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -272,7 +272,7 @@ class JobServiceServicer(object):
 
     def EraseHistory(self, request, context):
         """Erases what the archive holds of a namespace's deleted jobs: their definitions, and the runs that
-        were kept. Fails with JOB_EXISTS if the namespace has a job. Needs command schema 9.
+        were kept. Fails with JOB_EXISTS if the namespace has a job.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -303,7 +303,7 @@ class JobServiceServicer(object):
 
     def TriggerJobLater(self, request, context):
         """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
-        other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
+        other runs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -318,7 +318,7 @@ class JobServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CancelByKey(self, request, context):
-        """Cancels all unfinished runs of some keys of a job. Needs command schema 8.
+        """Cancels all unfinished runs of some keys of a job.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -402,8 +402,7 @@ class JobServiceServicer(object):
     def RepairJob(self, request, context):
         """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
         upstream first, and then what needs those times. The repair continues in the cluster, and
-        CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
-        command schema 7.
+        CancelBackfill stops it. Repeat the call with `validate_only` to follow it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -412,7 +411,7 @@ class JobServiceServicer(object):
     def RepairUndone(self, request, context):
         """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
         success and changes no idempotency key. The work continues in the cluster; repeat the call with
-        `validate_only` to follow it. Needs command schema 12.
+        `validate_only` to follow it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -429,7 +428,7 @@ class JobServiceServicer(object):
     def ListUndone(self, request, context):
         """Lists the work that is still undone, by job and then oldest first: runs that failed, were
         cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
-        dismissed. Before command schema 12, it lists only failures and stuck runs.
+        dismissed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -437,8 +436,8 @@ class JobServiceServicer(object):
 
     def MoveRuns(self, request, context):
         """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
-        is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
-        For any other change of the definition, see `MoveRunsRequest.current_definition`.
+        is restarted as by RetryRuns with `current_definition`. For any other change of the definition,
+        see `MoveRunsRequest.current_definition`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -447,7 +446,7 @@ class JobServiceServicer(object):
     def ReconcileRuns(self, request, context):
         """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
         for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
-        holds the removed jobs, and any job with a run that it cannot update. Needs command schema 11.
+        holds the removed jobs, and any job with a run that it cannot update.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -455,8 +454,8 @@ class JobServiceServicer(object):
 
     def DismissFailures(self, request, context):
         """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
-        do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
-        Without `from_time`, the runs that had failed by `to_time` also leave `Failures.run_count`.
+        do not change. Without a period, it also resets `Job.dropped_run_count`. Without `from_time`,
+        the runs that had failed by `to_time` also leave `Failures.run_count`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -464,7 +463,7 @@ class JobServiceServicer(object):
 
     def SkipHandled(self, request, context):
         """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
-        dependants, and affects only jobs whose queue the restore still pauses. Needs command schema 8.
+        dependants, and affects only jobs whose queue the restore still pauses.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

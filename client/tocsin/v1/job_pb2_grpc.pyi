@@ -61,11 +61,11 @@ class JobServiceStub:
     """
     CountLosses: _grpc.UnaryUnaryMultiCallable[_job_pb2.CountLossesRequest, _job_pb2.CountLossesResponse]
     """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
-    runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
+    runs were cancelled. Changes nothing.
     """
     EraseHistory: _grpc.UnaryUnaryMultiCallable[_job_pb2.EraseHistoryRequest, _job_pb2.EraseHistoryResponse]
     """Erases what the archive holds of a namespace's deleted jobs: their definitions, and the runs that
-    were kept. Fails with JOB_EXISTS if the namespace has a job. Needs command schema 9.
+    were kept. Fails with JOB_EXISTS if the namespace has a job.
     """
     PauseJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]
     """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
@@ -79,14 +79,14 @@ class JobServiceStub:
     """Creates a run now, regardless of the schedule."""
     TriggerJobLater: _grpc.UnaryUnaryMultiCallable[_job_pb2.TriggerJobLaterRequest, _job_pb2.TriggerJobLaterResponse]
     """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
-    other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
+    other runs.
     """
     GetByKey: _grpc.UnaryUnaryMultiCallable[_job_pb2.GetByKeyRequest, _job_pb2.GetByKeyResponse]
     """Returns the newest run of a job and key, with its payload. Fails with NOT_FOUND (RUN_NOT_FOUND)
     if there was none, or it is no longer kept. Needs the operator role.
     """
     CancelByKey: _grpc.UnaryUnaryMultiCallable[_job_pb2.CancelByKeyRequest, _job_pb2.CancelByKeyResponse]
-    """Cancels all unfinished runs of some keys of a job. Needs command schema 8."""
+    """Cancels all unfinished runs of some keys of a job."""
     TriggerJobs: _grpc.UnaryUnaryMultiCallable[_job_pb2.TriggerJobsRequest, _job_pb2.TriggerJobsResponse]
     """Triggers many runs. A rejected trigger does not affect the others. Triggers with the same job
     and key take effect in order.
@@ -119,13 +119,12 @@ class JobServiceStub:
     RepairJob: _grpc.UnaryUnaryMultiCallable[_job_pb2.RepairJobRequest, _job_pb2.RepairJobResponse]
     """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
     upstream first, and then what needs those times. The repair continues in the cluster, and
-    CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
-    command schema 7.
+    CancelBackfill stops it. Repeat the call with `validate_only` to follow it.
     """
     RepairUndone: _grpc.UnaryUnaryMultiCallable[_job_pb2.RepairUndoneRequest, _job_pb2.RepairUndoneResponse]
     """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
     success and changes no idempotency key. The work continues in the cluster; repeat the call with
-    `validate_only` to follow it. Needs command schema 12.
+    `validate_only` to follow it.
     """
     ListStalls: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
@@ -134,26 +133,26 @@ class JobServiceStub:
     ListUndone: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListUndoneRequest, _job_pb2.ListUndoneResponse]
     """Lists the work that is still undone, by job and then oldest first: runs that failed, were
     cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
-    dismissed. Before command schema 12, it lists only failures and stuck runs.
+    dismissed.
     """
     MoveRuns: _grpc.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
-    is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
-    For any other change of the definition, see `MoveRunsRequest.current_definition`.
+    is restarted as by RetryRuns with `current_definition`. For any other change of the definition,
+    see `MoveRunsRequest.current_definition`.
     """
     ReconcileRuns: _grpc.UnaryUnaryMultiCallable[_job_pb2.ReconcileRunsRequest, _job_pb2.ReconcileRunsResponse]
     """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
     for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
-    holds the removed jobs, and any job with a run that it cannot update. Needs command schema 11.
+    holds the removed jobs, and any job with a run that it cannot update.
     """
     DismissFailures: _grpc.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
-    do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
-    Without `from_time`, the runs that had failed by `to_time` also leave `Failures.run_count`.
+    do not change. Without a period, it also resets `Job.dropped_run_count`. Without `from_time`,
+    the runs that had failed by `to_time` also leave `Failures.run_count`.
     """
     SkipHandled: _grpc.UnaryUnaryMultiCallable[_job_pb2.SkipHandledRequest, _job_pb2.SkipHandledResponse]
     """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
-    dependants, and affects only jobs whose queue the restore still pauses. Needs command schema 8.
+    dependants, and affects only jobs whose queue the restore still pauses.
     """
 
 @_typing.type_check_only
@@ -189,11 +188,11 @@ class JobServiceAsyncStub(JobServiceStub):
     """
     CountLosses: _aio.UnaryUnaryMultiCallable[_job_pb2.CountLossesRequest, _job_pb2.CountLossesResponse]  # type: ignore[assignment]
     """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
-    runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
+    runs were cancelled. Changes nothing.
     """
     EraseHistory: _aio.UnaryUnaryMultiCallable[_job_pb2.EraseHistoryRequest, _job_pb2.EraseHistoryResponse]  # type: ignore[assignment]
     """Erases what the archive holds of a namespace's deleted jobs: their definitions, and the runs that
-    were kept. Fails with JOB_EXISTS if the namespace has a job. Needs command schema 9.
+    were kept. Fails with JOB_EXISTS if the namespace has a job.
     """
     PauseJob: _aio.UnaryUnaryMultiCallable[_job_pb2.PauseJobRequest, _job_pb2.PauseJobResponse]  # type: ignore[assignment]
     """Stops scheduling a job until ResumeJob. Triggers still work. Existing runs continue, unless
@@ -207,14 +206,14 @@ class JobServiceAsyncStub(JobServiceStub):
     """Creates a run now, regardless of the schedule."""
     TriggerJobLater: _aio.UnaryUnaryMultiCallable[_job_pb2.TriggerJobLaterRequest, _job_pb2.TriggerJobLaterResponse]  # type: ignore[assignment]
     """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
-    other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
+    other runs.
     """
     GetByKey: _aio.UnaryUnaryMultiCallable[_job_pb2.GetByKeyRequest, _job_pb2.GetByKeyResponse]  # type: ignore[assignment]
     """Returns the newest run of a job and key, with its payload. Fails with NOT_FOUND (RUN_NOT_FOUND)
     if there was none, or it is no longer kept. Needs the operator role.
     """
     CancelByKey: _aio.UnaryUnaryMultiCallable[_job_pb2.CancelByKeyRequest, _job_pb2.CancelByKeyResponse]  # type: ignore[assignment]
-    """Cancels all unfinished runs of some keys of a job. Needs command schema 8."""
+    """Cancels all unfinished runs of some keys of a job."""
     TriggerJobs: _aio.UnaryUnaryMultiCallable[_job_pb2.TriggerJobsRequest, _job_pb2.TriggerJobsResponse]  # type: ignore[assignment]
     """Triggers many runs. A rejected trigger does not affect the others. Triggers with the same job
     and key take effect in order.
@@ -247,13 +246,12 @@ class JobServiceAsyncStub(JobServiceStub):
     RepairJob: _aio.UnaryUnaryMultiCallable[_job_pb2.RepairJobRequest, _job_pb2.RepairJobResponse]  # type: ignore[assignment]
     """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
     upstream first, and then what needs those times. The repair continues in the cluster, and
-    CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
-    command schema 7.
+    CancelBackfill stops it. Repeat the call with `validate_only` to follow it.
     """
     RepairUndone: _aio.UnaryUnaryMultiCallable[_job_pb2.RepairUndoneRequest, _job_pb2.RepairUndoneResponse]  # type: ignore[assignment]
     """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
     success and changes no idempotency key. The work continues in the cluster; repeat the call with
-    `validate_only` to follow it. Needs command schema 12.
+    `validate_only` to follow it.
     """
     ListStalls: _aio.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]  # type: ignore[assignment]
     """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
@@ -262,26 +260,26 @@ class JobServiceAsyncStub(JobServiceStub):
     ListUndone: _aio.UnaryUnaryMultiCallable[_job_pb2.ListUndoneRequest, _job_pb2.ListUndoneResponse]  # type: ignore[assignment]
     """Lists the work that is still undone, by job and then oldest first: runs that failed, were
     cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
-    dismissed. Before command schema 12, it lists only failures and stuck runs.
+    dismissed.
     """
     MoveRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]  # type: ignore[assignment]
     """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
-    is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
-    For any other change of the definition, see `MoveRunsRequest.current_definition`.
+    is restarted as by RetryRuns with `current_definition`. For any other change of the definition,
+    see `MoveRunsRequest.current_definition`.
     """
     ReconcileRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.ReconcileRunsRequest, _job_pb2.ReconcileRunsResponse]  # type: ignore[assignment]
     """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
     for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
-    holds the removed jobs, and any job with a run that it cannot update. Needs command schema 11.
+    holds the removed jobs, and any job with a run that it cannot update.
     """
     DismissFailures: _aio.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]  # type: ignore[assignment]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
-    do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
-    Without `from_time`, the runs that had failed by `to_time` also leave `Failures.run_count`.
+    do not change. Without a period, it also resets `Job.dropped_run_count`. Without `from_time`,
+    the runs that had failed by `to_time` also leave `Failures.run_count`.
     """
     SkipHandled: _aio.UnaryUnaryMultiCallable[_job_pb2.SkipHandledRequest, _job_pb2.SkipHandledResponse]  # type: ignore[assignment]
     """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
-    dependants, and affects only jobs whose queue the restore still pauses. Needs command schema 8.
+    dependants, and affects only jobs whose queue the restore still pauses.
     """
 
 class JobServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -362,7 +360,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.CountLossesResponse, _abc.Awaitable[_job_pb2.CountLossesResponse]]:
         """Counts the future timers, failed runs and archived runs that would go if jobs were deleted or
-        runs were cancelled. Changes nothing. Nodes before 0.6.0 do not have it.
+        runs were cancelled. Changes nothing.
         """
 
     @_abc_1.abstractmethod
@@ -372,7 +370,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.EraseHistoryResponse, _abc.Awaitable[_job_pb2.EraseHistoryResponse]]:
         """Erases what the archive holds of a namespace's deleted jobs: their definitions, and the runs that
-        were kept. Fails with JOB_EXISTS if the namespace has a job. Needs command schema 9.
+        were kept. Fails with JOB_EXISTS if the namespace has a job.
         """
 
     @_abc_1.abstractmethod
@@ -410,7 +408,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.TriggerJobLaterResponse, _abc.Awaitable[_job_pb2.TriggerJobLaterResponse]]:
         """Creates a run that stays PENDING until a later time. Until then it has no effect on the job's
-        other runs. Nodes before 0.3.0 return UNIMPLEMENTED.
+        other runs.
         """
 
     @_abc_1.abstractmethod
@@ -429,7 +427,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.CancelByKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.CancelByKeyResponse, _abc.Awaitable[_job_pb2.CancelByKeyResponse]]:
-        """Cancels all unfinished runs of some keys of a job. Needs command schema 8."""
+        """Cancels all unfinished runs of some keys of a job."""
 
     @_abc_1.abstractmethod
     def TriggerJobs(
@@ -528,8 +526,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.RepairJobResponse, _abc.Awaitable[_job_pb2.RepairJobResponse]]:
         """Runs a pipeline's failed, cancelled, skipped and missed times with the current definitions,
         upstream first, and then what needs those times. The repair continues in the cluster, and
-        CancelBackfill stops it. Repeat the call with `validate_only` to follow it. Starting one needs
-        command schema 7.
+        CancelBackfill stops it. Repeat the call with `validate_only` to follow it.
         """
 
     @_abc_1.abstractmethod
@@ -540,7 +537,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.RepairUndoneResponse, _abc.Awaitable[_job_pb2.RepairUndoneResponse]]:
         """Finishes the undone work of a job or namespace, with the current definitions. It repeats no
         success and changes no idempotency key. The work continues in the cluster; repeat the call with
-        `validate_only` to follow it. Needs command schema 12.
+        `validate_only` to follow it.
         """
 
     @_abc_1.abstractmethod
@@ -561,7 +558,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.ListUndoneResponse, _abc.Awaitable[_job_pb2.ListUndoneResponse]]:
         """Lists the work that is still undone, by job and then oldest first: runs that failed, were
         cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
-        dismissed. Before command schema 12, it lists only failures and stuck runs.
+        dismissed.
         """
 
     @_abc_1.abstractmethod
@@ -571,8 +568,8 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.MoveRunsResponse, _abc.Awaitable[_job_pb2.MoveRunsResponse]]:
         """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
-        is restarted as by RetryRuns with `current_definition`. Needs command schema 6.
-        For any other change of the definition, see `MoveRunsRequest.current_definition`.
+        is restarted as by RetryRuns with `current_definition`. For any other change of the definition,
+        see `MoveRunsRequest.current_definition`.
         """
 
     @_abc_1.abstractmethod
@@ -583,7 +580,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_job_pb2.ReconcileRunsResponse, _abc.Awaitable[_job_pb2.ReconcileRunsResponse]]:
         """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
         for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
-        holds the removed jobs, and any job with a run that it cannot update. Needs command schema 11.
+        holds the removed jobs, and any job with a run that it cannot update.
         """
 
     @_abc_1.abstractmethod
@@ -593,8 +590,8 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.DismissFailuresResponse, _abc.Awaitable[_job_pb2.DismissFailuresResponse]]:
         """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
-        do not change. Without a period, it also resets `Job.dropped_run_count`. Needs command schema 8.
-        Without `from_time`, the runs that had failed by `to_time` also leave `Failures.run_count`.
+        do not change. Without a period, it also resets `Job.dropped_run_count`. Without `from_time`,
+        the runs that had failed by `to_time` also leave `Failures.run_count`.
         """
 
     @_abc_1.abstractmethod
@@ -604,7 +601,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.SkipHandledResponse, _abc.Awaitable[_job_pb2.SkipHandledResponse]]:
         """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
-        dependants, and affects only jobs whose queue the restore still pauses. Needs command schema 8.
+        dependants, and affects only jobs whose queue the restore still pauses.
         """
 
 def add_JobServiceServicer_to_server(servicer: JobServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -91,7 +91,7 @@ class AppendLogsResponse(_message.Message):
     @_builtins.property
     def stored(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bool]:
         """For each chunk, whether all of its copies were made. Send the others to a web port, which
-        stores them or explains why not. Nothing is stored below command schema 10.
+        stores them or explains why not.
         """
 
     def __init__(

@@ -61,7 +61,7 @@ class LogServiceServicer(object):
 
     def AppendLogs(self, request, context):
         """Stores small chunks, so that a worker needs no connection to a web port for them. Any node of
-        the attempts' shard answers from its own state. Safe to retry. Since 0.7.0.
+        the attempts' shard answers from its own state. Safe to retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

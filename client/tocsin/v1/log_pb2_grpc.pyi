@@ -39,7 +39,7 @@ class LogServiceStub:
     """
     AppendLogs: _grpc.UnaryUnaryMultiCallable[_log_pb2.AppendLogsRequest, _log_pb2.AppendLogsResponse]
     """Stores small chunks, so that a worker needs no connection to a web port for them. Any node of
-    the attempts' shard answers from its own state. Safe to retry. Since 0.7.0.
+    the attempts' shard answers from its own state. Safe to retry.
     """
 
 @_typing.type_check_only
@@ -53,7 +53,7 @@ class LogServiceAsyncStub(LogServiceStub):
     """
     AppendLogs: _aio.UnaryUnaryMultiCallable[_log_pb2.AppendLogsRequest, _log_pb2.AppendLogsResponse]  # type: ignore[assignment]
     """Stores small chunks, so that a worker needs no connection to a web port for them. Any node of
-    the attempts' shard answers from its own state. Safe to retry. Since 0.7.0.
+    the attempts' shard answers from its own state. Safe to retry.
     """
 
 class LogServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -76,7 +76,7 @@ class LogServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_log_pb2.AppendLogsResponse, _abc.Awaitable[_log_pb2.AppendLogsResponse]]:
         """Stores small chunks, so that a worker needs no connection to a web port for them. Any node of
-        the attempts' shard answers from its own state. Safe to retry. Since 0.7.0.
+        the attempts' shard answers from its own state. Safe to retry.
         """
 
 def add_LogServiceServicer_to_server(servicer: LogServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -369,7 +369,7 @@ class GetOverviewResponse(_message.Message):
 
     @_builtins.property
     def late_jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___GetOverviewResponse.LateJob]:
-        """The 5 jobs whose late runs have waited longest. Nodes before release 0.9.0 leave it empty."""
+        """The 5 jobs whose late runs have waited longest."""
 
     def __init__(
         self,
@@ -555,7 +555,7 @@ class SearchJobsRequest(_message.Message):
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
     blocked: _builtins.bool
-    """Only jobs that have `stalls`. An older node ignores this field. Default: false."""
+    """Only jobs that have `stalls`. Default: false."""
     def __init__(
         self,
         *,

@@ -136,7 +136,7 @@ class Queue(_message.Message):
     silent: _builtins.bool
     """Output only. The pause is silent; see `PauseQueueRequest.silent`."""
     paused_by: Global___PauseCause.ValueType
-    """Output only. PERSON or RESTORE. Unset if it is not paused, and by nodes before 0.5.0."""
+    """Output only. PERSON or RESTORE. Unset if it is not paused."""
     earlier_pause_note: _builtins.str
     """Output only. The note of the pause that the restore replaced."""
     @_builtins.property
@@ -153,7 +153,7 @@ class Queue(_message.Message):
 
     @_builtins.property
     def admin_pause(self) -> Global___NamespacePause:
-        """Output only. The admin's pause of a namespace. Nodes before 0.7.0 leave it unset."""
+        """Output only. The admin's pause of a namespace."""
 
     @_builtins.property
     def team_pause(self) -> Global___NamespacePause:
@@ -444,15 +444,13 @@ class PauseQueueRequest(_message.Message):
     """
     silent: _builtins.bool
     """Notify no subscription of its jobs' problems during the pause. Those that remain after it are
-    reported once. Needs `resume_time` and command schema 7. Pausing again replaces it.
+    reported once. Needs `resume_time`. Pausing again replaces it.
     """
     team: _builtins.bool
-    """Set the team's pause of a namespace, not the admin's. Implied unless the caller is an admin.
-    Needs command schema 10.
-    """
+    """Set the team's pause of a namespace, not the admin's. Implied unless the caller is an admin."""
     @_builtins.property
     def resume_time(self) -> _timestamp_pb2.Timestamp:
-        """When the pause ends by itself, in the next 366 days. Default: never. Needs command schema 6."""
+        """When the pause ends by itself, in the next 366 days. Default: never."""
 
     def __init__(
         self,
@@ -512,9 +510,7 @@ class ResumeQueueRequest(_message.Message):
     same ID has no further effect.
     """
     team: _builtins.bool
-    """End the team's pause of a namespace, not the admin's. Implied unless the caller is an admin.
-    Needs command schema 10.
-    """
+    """End the team's pause of a namespace, not the admin's. Implied unless the caller is an admin."""
     def __init__(
         self,
         *,

@@ -1018,7 +1018,7 @@ Global___Attempt: _TypeAlias = Attempt  # noqa: Y015
 
 @_typing.final
 class AttemptDetails(_message.Message):
-    """What a worker observed of an attempt. Stored once every node supports command schema 5."""
+    """What a worker observed of an attempt. Not stored before command schema 5."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1298,8 +1298,8 @@ class ExportRunsRequest(_message.Message):
     page_size: _builtins.int
     """Maximum results per page, 1 to 1,000. Default: 100."""
     with_archived: _builtins.bool
-    """Export from the archive. Such an export has its own cursors, and needs command schema 8. Fails
-    with FAILED_PRECONDITION (ARCHIVE_OFF, ARCHIVE_UNAVAILABLE). Default: false.
+    """Export from the archive. Such an export has its own cursors. Fails with FAILED_PRECONDITION
+    (ARCHIVE_OFF, ARCHIVE_UNAVAILABLE). Default: false.
     """
     def __init__(
         self,
@@ -1429,7 +1429,7 @@ class CancelRunsResponse(_message.Message):
     """
     timer_count: _builtins.int
     """For a filter, how many of the matching runs were triggered for a time that had not come. Unset
-    if that is unknown: before 0.6.0, and after a leader change or a move during the request.
+    if that is unknown, as after a leader change or a move during the request.
     """
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemResult]:

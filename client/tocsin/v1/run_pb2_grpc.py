@@ -114,8 +114,7 @@ class RunServiceServicer(object):
     def RescheduleRun(self, request, context):
         """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
         and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
-        or RUN_NOT_TRIGGERED. Needs command schema 7. From schema 8, a `delay` of 0 also ends the backoff
-        of any run that waits for a retry.
+        or RUN_NOT_TRIGGERED. A `delay` of 0 also ends the backoff of any run that waits for a retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -130,7 +129,7 @@ class RunServiceServicer(object):
 
     def ExportRuns(self, request, context):
         """Returns finished runs in the order in which they ended, one page after a cursor. A cursor does
-        not expire and is valid under any leader. Needs command schema 6.
+        not expire and is valid under any leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -59,14 +59,13 @@ class RunServiceStub:
     RescheduleRun: _grpc.UnaryUnaryMultiCallable[_run_pb2.RescheduleRunRequest, _run_pb2.RescheduleRunResponse]
     """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
     and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
-    or RUN_NOT_TRIGGERED. Needs command schema 7. From schema 8, a `delay` of 0 also ends the backoff
-    of any run that waits for a retry.
+    or RUN_NOT_TRIGGERED. A `delay` of 0 also ends the backoff of any run that waits for a retry.
     """
     WatchRuns: _grpc.UnaryStreamMultiCallable[_run_pb2.WatchRunsRequest, _run_pb2.WatchRunsResponse]
     """Streams matching runs as they change. A watch can resume from a revision."""
     ExportRuns: _grpc.UnaryUnaryMultiCallable[_run_pb2.ExportRunsRequest, _run_pb2.ExportRunsResponse]
     """Returns finished runs in the order in which they ended, one page after a cursor. A cursor does
-    not expire and is valid under any leader. Needs command schema 6.
+    not expire and is valid under any leader.
     """
 
 @_typing.type_check_only
@@ -95,14 +94,13 @@ class RunServiceAsyncStub(RunServiceStub):
     RescheduleRun: _aio.UnaryUnaryMultiCallable[_run_pb2.RescheduleRunRequest, _run_pb2.RescheduleRunResponse]  # type: ignore[assignment]
     """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
     and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
-    or RUN_NOT_TRIGGERED. Needs command schema 7. From schema 8, a `delay` of 0 also ends the backoff
-    of any run that waits for a retry.
+    or RUN_NOT_TRIGGERED. A `delay` of 0 also ends the backoff of any run that waits for a retry.
     """
     WatchRuns: _aio.UnaryStreamMultiCallable[_run_pb2.WatchRunsRequest, _run_pb2.WatchRunsResponse]  # type: ignore[assignment]
     """Streams matching runs as they change. A watch can resume from a revision."""
     ExportRuns: _aio.UnaryUnaryMultiCallable[_run_pb2.ExportRunsRequest, _run_pb2.ExportRunsResponse]  # type: ignore[assignment]
     """Returns finished runs in the order in which they ended, one page after a cursor. A cursor does
-    not expire and is valid under any leader. Needs command schema 6.
+    not expire and is valid under any leader.
     """
 
 class RunServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -158,8 +156,7 @@ class RunServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_run_pb2.RescheduleRunResponse, _abc.Awaitable[_run_pb2.RescheduleRunResponse]]:
         """Changes when a triggered run is due, and keeps its name. Its deadlines count from the new time,
         and a hold on its job still applies. Fails with FAILED_PRECONDITION: RUN_STARTED, RUN_FINISHED
-        or RUN_NOT_TRIGGERED. Needs command schema 7. From schema 8, a `delay` of 0 also ends the backoff
-        of any run that waits for a retry.
+        or RUN_NOT_TRIGGERED. A `delay` of 0 also ends the backoff of any run that waits for a retry.
         """
 
     @_abc_1.abstractmethod
@@ -177,7 +174,7 @@ class RunServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_run_pb2.ExportRunsResponse, _abc.Awaitable[_run_pb2.ExportRunsResponse]]:
         """Returns finished runs in the order in which they ended, one page after a cursor. A cursor does
-        not expire and is valid under any leader. Needs command schema 6.
+        not expire and is valid under any leader.
         """
 
 def add_RunServiceServicer_to_server(servicer: RunServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

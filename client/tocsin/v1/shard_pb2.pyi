@@ -442,7 +442,7 @@ class MoveNamespacesRequest(_message.Message):
     force: _builtins.bool
     """End the attempts that would otherwise hold up the move, as a drain deadline does."""
     allow_older_workers: _builtins.bool
-    """Move them from home although older workers, which serve only home, have served their queues."""
+    """Move them from home although workers that serve only home have served their queues."""
     validate_only: _builtins.bool
     """Only check the request and return the plan."""
     @_builtins.property
@@ -591,7 +591,7 @@ class PlanBalanceRequest(_message.Message):
     EMPTY_SHARDS_FIELD_NUMBER: _builtins.int
     ALLOW_OLDER_WORKERS_FIELD_NUMBER: _builtins.int
     allow_older_workers: _builtins.bool
-    """Also plan moves of namespaces whose queues older workers have served."""
+    """Also plan moves of namespaces whose queues had workers that serve only home."""
     @_builtins.property
     def empty_shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Shards to move everything away from, before they are removed."""

@@ -1048,7 +1048,7 @@ class Assignments(_message.Message):
         retried_after_drain: _builtins.bool
         """Whether another attempt follows if this one fails with the retryable kind `draining`."""
         snooze_count: _builtins.int
-        """The run's `snooze_count`. Leaders before 0.7.0 leave it at 0."""
+        """The run's `snooze_count`."""
         @_builtins.property
         def lease(self) -> Global___Lease:
             """The attempt's lease."""
@@ -1496,8 +1496,7 @@ class Completions(_message.Message):
         @_builtins.property
         def snooze(self) -> _duration_pb2.Duration:
             """For `error`: the run waits this long instead of failing, and uses no attempt. It is kept within
-            1 second to 31 days. Before command schema 9 this is ignored, so `error` should say that the
-            cluster cannot snooze.
+            1 second to 31 days.
             """
 
         def __init__(
@@ -2215,18 +2214,15 @@ class ListWorkersRequest(_message.Message):
     page_token: _builtins.str
     """The `next_page_token` of the previous page. Empty for the first page."""
     queue: _builtins.str
-    """Only the connected workers of this queue. Default: every queue that the caller may see.
-    Releases before 0.5.0 ignore it.
-    """
+    """Only the connected workers of this queue. Default: every queue that the caller may see."""
     query: _builtins.str
     """Only workers with this text in their ID, host, SDK, queues, handlers or labels (as `key=value`),
-    in any case. At most 256 characters. Releases before 0.5.0 ignore it.
+    in any case. At most 256 characters.
     """
     state: _builtins.str
-    """Only workers that are `busy`, `draining`, `stuck` or `lost`, in any shard. Default: all.
-    Releases before 0.5.0 ignore it.
-    From release 0.8.0, `gone` instead lists the last 10 workers of each queue that left this leader
-    within 7 days, and whose ID has not connected since.
+    """Only workers that are `busy`, `draining`, `stuck` or `lost`, in any shard. Default: all. `gone`
+    instead lists the last 10 workers of each queue that left this leader within 7 days, and whose
+    ID has not connected since.
     """
     with_counts: _builtins.bool
     """Also return `counts`. Default: false."""

@@ -85,7 +85,7 @@ class WorkerServiceServicer(object):
 
     def Standby(self, request, context):
         """Keeps a silent stream to this node, on which it calls the worker if it becomes the leader. It
-        carries no runs and renews no leases. Since 0.7.0. Reasons: OVERLOADED.
+        carries no runs and renews no leases. Reasons: OVERLOADED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -93,7 +93,7 @@ class WorkerServiceServicer(object):
 
     def Park(self, request_iterator, context):
         """Like Standby, but the worker answers a call on the same stream, which then carries its session.
-        An error of that session ends the stream. Since 0.9.0. Reasons: OVERLOADED, ACCESS_CHANGED.
+        An error of that session ends the stream. Reasons: OVERLOADED, ACCESS_CHANGED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -49,11 +49,11 @@ class WorkerServiceStub:
     """Opens a worker session. Only the leader serves one; other nodes respond with Redirect."""
     Standby: _grpc.UnaryStreamMultiCallable[_worker_pb2.StandbyRequest, _worker_pb2.StandbyResponse]
     """Keeps a silent stream to this node, on which it calls the worker if it becomes the leader. It
-    carries no runs and renews no leases. Since 0.7.0. Reasons: OVERLOADED.
+    carries no runs and renews no leases. Reasons: OVERLOADED.
     """
     Park: _grpc.StreamStreamMultiCallable[_worker_pb2.ParkRequest, _worker_pb2.ParkResponse]
     """Like Standby, but the worker answers a call on the same stream, which then carries its session.
-    An error of that session ends the stream. Since 0.9.0. Reasons: OVERLOADED, ACCESS_CHANGED.
+    An error of that session ends the stream. Reasons: OVERLOADED, ACCESS_CHANGED.
     """
     ListWorkers: _grpc.UnaryUnaryMultiCallable[_worker_pb2.ListWorkersRequest, _worker_pb2.ListWorkersResponse]
     """Lists the workers that are connected to the leader."""
@@ -78,11 +78,11 @@ class WorkerServiceAsyncStub(WorkerServiceStub):
     """Opens a worker session. Only the leader serves one; other nodes respond with Redirect."""
     Standby: _aio.UnaryStreamMultiCallable[_worker_pb2.StandbyRequest, _worker_pb2.StandbyResponse]  # type: ignore[assignment]
     """Keeps a silent stream to this node, on which it calls the worker if it becomes the leader. It
-    carries no runs and renews no leases. Since 0.7.0. Reasons: OVERLOADED.
+    carries no runs and renews no leases. Reasons: OVERLOADED.
     """
     Park: _aio.StreamStreamMultiCallable[_worker_pb2.ParkRequest, _worker_pb2.ParkResponse]  # type: ignore[assignment]
     """Like Standby, but the worker answers a call on the same stream, which then carries its session.
-    An error of that session ends the stream. Since 0.9.0. Reasons: OVERLOADED, ACCESS_CHANGED.
+    An error of that session ends the stream. Reasons: OVERLOADED, ACCESS_CHANGED.
     """
     ListWorkers: _aio.UnaryUnaryMultiCallable[_worker_pb2.ListWorkersRequest, _worker_pb2.ListWorkersResponse]  # type: ignore[assignment]
     """Lists the workers that are connected to the leader."""
@@ -116,7 +116,7 @@ class WorkerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_worker_pb2.StandbyResponse], _abc.AsyncIterator[_worker_pb2.StandbyResponse]]:
         """Keeps a silent stream to this node, on which it calls the worker if it becomes the leader. It
-        carries no runs and renews no leases. Since 0.7.0. Reasons: OVERLOADED.
+        carries no runs and renews no leases. Reasons: OVERLOADED.
         """
 
     @_abc_1.abstractmethod
@@ -126,7 +126,7 @@ class WorkerServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_worker_pb2.ParkResponse], _abc.AsyncIterator[_worker_pb2.ParkResponse]]:
         """Like Standby, but the worker answers a call on the same stream, which then carries its session.
-        An error of that session ends the stream. Since 0.9.0. Reasons: OVERLOADED, ACCESS_CHANGED.
+        An error of that session ends the stream. Reasons: OVERLOADED, ACCESS_CHANGED.
         """
 
     @_abc_1.abstractmethod
