@@ -1,53 +1,38 @@
-"""What older workers reject in an HTTP job's payload. Clients and the leader share this."""
+"""The worker features that an HTTP job's payload requires."""
 
-import json
 import re
 from collections.abc import Iterator
 from typing import Any
 
 HANDLER = "http"
-# By the schema from which every leader keeps such runs from workers that lack the feature.
-FEATURES = {8: "http-services", 9: "http-services-2", 10: "http-services-3"}
-_SCHEMAS = {"oauth2": 8, "expect_text": 8, "expect_json": 8, "poll_until": 8}
-_SCHEMAS |= {"poll_url": 9, "poll_url_header": 9, "trusted_origins": 9}
+# By level. Each feature includes those below it.
+FEATURES = {1: "http-services", 2: "http-services-2", 3: "http-services-3"}
+_KEY_LEVELS = {"oauth2": 1, "expect_text": 1, "expect_json": 1, "poll_until": 1}
+_KEY_LEVELS |= {"poll_url": 2, "poll_url_header": 2, "trusted_origins": 2}
 _CONDITIONS = ("expect_json", "poll_until", "poll_fail")
-EXAMINED_KEYS = {"url", *_SCHEMAS, *_CONDITIONS}
-# Saves decoding most payloads.
-_MAY_BE_NEWER = re.compile(rb"oauth2|expect_|poll_|trusted_origins|secret\.|\\u00[2-7]")
+EXAMINED_KEYS = {"url", *_KEY_LEVELS, *_CONDITIONS}
 _URL_SECRET = re.compile(r"\{\{\s*secret\.")
 _RAW_SECRET = re.compile(r"\{\{\s*secret\.[^{}\s]*\|")
 _STATUSES = re.compile(r"\d+ *\|[\d |]+")
-_OAUTH2_KEYS_AT_8 = {"token_url", "client_id", "secret_name", "scope", "audience", "auth"}
-
-
-def newer_key(payload: bytes) -> tuple[int, str] | None:
-    """What a payload has that needs the newest schema, after that schema."""
-    try:
-        found = json.loads(payload) if _MAY_BE_NEWER.search(payload) else None
-    except (ValueError, RecursionError):
-        return None
-    newer = _newer(found) if isinstance(found, dict) else ()
-    return max(newer, key=lambda each: each[0], default=None)
+_OAUTH2_KEYS_AT_LEVEL_1 = {"token_url", "client_id", "secret_name", "scope", "audience", "auth"}
 
 
 def features(members: dict[str, Any]) -> tuple[str, ...]:
-    """The worker features that a payload's `EXAMINED_KEYS` require. Each includes the earlier."""
-    newest = max(_newer(members), default=None)
-    return (FEATURES[newest[0]],) if newest else ()
+    """The worker features that a payload's `EXAMINED_KEYS` require."""
+    level = max(_levels(members), default=0)
+    return (FEATURES[level],) if level else ()
 
 
-def _newer(found: dict[str, Any]) -> Iterator[tuple[int, str]]:
-    yield from ((schema, key) for key, schema in _SCHEMAS.items() if key in found)
-    oauth2 = found["oauth2"] if isinstance(found.get("oauth2"), dict) else {}
-    for url in (found.get("url"), oauth2.get("token_url"), found.get("poll_url")):
+def _levels(members: dict[str, Any]) -> Iterator[int]:
+    yield from (level for key, level in _KEY_LEVELS.items() if key in members)
+    oauth2 = members["oauth2"] if isinstance(members.get("oauth2"), dict) else {}
+    for url in (members.get("url"), oauth2.get("token_url"), members.get("poll_url")):
         if isinstance(url, str) and _URL_SECRET.search(url):
-            yield 9, "url with a secret"
-            if _RAW_SECRET.search(url):
-                yield 10, "url with a raw secret"
-    if oauth2.keys() - _OAUTH2_KEYS_AT_8 or oauth2.get("auth") == "basic-raw":
-        yield 9, "oauth2 with resource, form fields or basic-raw"
+            yield 3 if _RAW_SECRET.search(url) else 2
+    if oauth2.keys() - _OAUTH2_KEYS_AT_LEVEL_1 or oauth2.get("auth") == "basic-raw":
+        yield 2
     for key in _CONDITIONS:
-        if isinstance(text := found.get(key), str) and "=" not in text and " is " in text:
-            yield 9, f"{key} with a test for presence"
+        if isinstance(text := members.get(key), str) and "=" not in text and " is " in text:
+            yield 2  # a test for presence
         elif isinstance(text, str) and _STATUSES.fullmatch(text):
-            yield 10, f"{key} with several statuses"
+            yield 3

@@ -11,7 +11,6 @@ from uuid import UUID
 LISTING = "_list"  # the reserved part, whose run lists the others
 LISTED = (LISTING,)  # the `parts` of a job whose runs list their own
 FEATURE = "listed-parts"  # what a worker must support to get any child of such a job
-SCHEMA = 11
 INVALID = "parts-invalid"  # the kind of the error
 PAYLOAD_KEYS = {"shell": "parts_command", "http": "parts_url"}  # by built-in handler
 

@@ -18,10 +18,6 @@ DEFAULT_SHELL = "/bin/sh"
 LINE_IGNORED = False
 LINE_PLAIN = True
 LINE_EXTENDED = 2  # the line may have a comment, or a path that starts with a dot
-# By the value of `shebang`: the schema from which every leader keeps such runs from older workers,
-# and its release.
-SCHEMAS = {LINE_PLAIN: 9, LINE_EXTENDED: 10}
-RELEASES = {LINE_PLAIN: "0.6.0", LINE_EXTENDED: "0.7.0"}
 LINE_CHARS_MAX = 4096  # of a `#!` line, and of `shell`
 
 BLANKS = "\ufeff \t\r\n"  # ignored before a `#!` line
@@ -31,8 +27,6 @@ SHELLS = re.compile(r"(a|ba|da|k|mk|z)?sh")
 _ERREXIT = re.compile(r"(?<!\S)(-[a-zA-Z]*e[a-zA-Z]*|errexit)(?!\S)")
 _SET = re.compile(r"(?<![\w-])set[ \t]+[-+][-+\w \t]{1,80}")
 EXAMINED_KEYS = {"shebang", "snooze_s", "shell"}
-# Saves decoding most payloads.
-_MAY_BE_NEWER = re.compile(rb'"shebang"|"snooze_s"|"shell"\s*:\s*"[^" \\]*[ \\]|\\u00[5-7]')
 EXAMINED_CHARS_MAX = 16 * 1024  # of a command, for warnings
 
 
@@ -67,10 +61,6 @@ def shebang_for(command: str) -> int:
 def is_shebang(value: object) -> TypeGuard[int]:
     """Whether this is one of the three values. The numbers 0, 1 and 2.0 only equal them."""
     return isinstance(value, bool) or (isinstance(value, int) and value == LINE_EXTENDED)
-
-
-def schema_for(command: str) -> int:
-    return SCHEMAS[shebang_for(command) or LINE_PLAIN]
 
 
 def has_options(shell: str) -> bool:
@@ -111,29 +101,19 @@ def wanted_shebang(members: dict[str, Any], *, is_edit: bool) -> int:
     return given if interpreter(members["command"], given) else LINE_IGNORED
 
 
-def newer_key(payload: bytes) -> tuple[int, str] | None:
-    """What a payload has that older workers cannot run, after the schema that it needs."""
-    members = read(payload) if _MAY_BE_NEWER.search(payload) else None
-    return next(iter(_newer(members or {}).values()), None)
-
-
 def features(members: dict[str, Any]) -> tuple[str, ...]:
     """The worker features that a payload's `EXAMINED_KEYS` require."""
-    return tuple(sorted(_newer(members))) if isinstance(members.get("shell", ""), str) else ()
-
-
-def _newer(members: dict[str, Any]) -> dict[str, tuple[int, str]]:
-    """For each worker feature, newest first: its schema, and what requires it."""
-    found = {}
+    shell = members.get("shell", "")
+    if not isinstance(shell, str):
+        return ()
+    required = []
     if members.get("shebang") == LINE_EXTENDED:
-        found["scripts-2"] = 10, "shebang"
-    elif "shebang" in members:
-        found["scripts"] = 9, "shebang"
+        required.append("scripts-2")
+    elif "shebang" in members or has_options(shell):
+        required.append("scripts")
     if "snooze_s" in members:
-        found["shell-snooze"] = 9, "snooze"
-    if "shebang" not in members and has_options(members.get("shell", "")):
-        found["scripts"] = 9, "shell with options"
-    return found
+        required.append("shell-snooze")
+    return tuple(required)
 
 
 def encode(members: dict[str, Any]) -> bytes:

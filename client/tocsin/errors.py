@@ -296,8 +296,7 @@ class RetryLater(AttemptFailed):
 class Snooze(TocsinError):
     """Raise this in a handler to be called again later, without failing or using an attempt.
 
-    The run keeps its checkpoint and idempotency key. Until a cluster's upgrade to 0.6.0 is
-    complete, the attempt fails instead, with the kind `snooze-unsupported`.
+    The run keeps its checkpoint and idempotency key.
 
     Args:
         delay: A timedelta, seconds, or text such as `10m`. It is kept within 1 second to 31 days.

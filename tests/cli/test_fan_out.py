@@ -6,12 +6,8 @@ import pytest
 
 from tests.cli.test_job_fields import from_options
 from tests.support.cli import NOON, make_run
-from tocsin import Children, Host, Job
-from tocsin._convert import to_job
+from tocsin import Children, Host
 from tocsin._specs.job_documents import BadDocuments, read_documents
-from tocsin.v1 import job_pb2
-from tocsin_node.admission import RequestError
-from tocsin_node.service import newer_fields
 
 
 def read(line):
@@ -38,13 +34,6 @@ def test_a_file_and_the_options_mean_the_same(line, options, fields):
 def test_a_wrong_value_is_refused(line):
     with pytest.raises(BadDocuments, match=line.partition(":")[0]):
         read(line)
-
-
-@pytest.mark.parametrize("fields", [{"parts": 2}, {"each_host": True}])
-def test_a_job_with_children_never_reaches_a_leader_that_would_ignore_them(fields):
-    job = Job(name="a", handler="h", **fields)
-    with pytest.raises(RequestError, match="too old"):
-        newer_fields.refuse(job_pb2.CreateJobRequest(job=to_job(job)), 5)
 
 
 def test_the_logs_of_a_parent_point_to_a_failed_child(tocsin, client):
@@ -95,19 +84,6 @@ async def test_a_job_stops_at_a_failure_and_one_part_is_tried(team):
     assert "only 0, 2" in team.tocsin("run get a/manual-some").stdout
     assert json.loads(team.tocsin("run get a/manual-some -o json").stdout)["only"] == ["0", "2"]
     assert "partial" in team.tocsin("run list a").stdout
-
-
-@pytest.mark.parametrize(
-    "message",
-    [
-        job_pb2.CreateJobRequest(job={"stop_on_failure": True}),
-        job_pb2.TriggerJobRequest(only=["a"]),
-        job_pb2.TriggerJobLaterRequest(only=["a"]),
-    ],
-)
-def test_a_stop_or_a_choice_never_reaches_a_leader_that_would_ignore_it(message):
-    with pytest.raises(RequestError, match="too old"):
-        newer_fields.refuse(message, 6)
 
 
 def test_hosts_are_listed_and_removed(tocsin, client):

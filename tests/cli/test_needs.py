@@ -7,9 +7,6 @@ import pytest
 from tocsin import Need
 from tocsin._specs.errors import SpecError
 from tocsin._specs.values import NEED
-from tocsin.v1 import job_pb2, run_pb2
-from tocsin_node.admission import RequestError
-from tocsin_node.service import newer_fields
 
 
 @pytest.mark.parametrize(
@@ -106,22 +103,6 @@ async def test_unmet_needs_do_not_pause_a_job(team):
     await team.cluster.advance(3_605)
     assert (await team.client.get_run("b/20270101T070000Z")).state == "FAILED"
     assert not (await team.client.get_job("b")).paused
-
-
-@pytest.mark.parametrize(
-    "message",
-    [
-        job_pb2.CreateJobRequest(job={"needs": [{"job": "a"}]}),
-        job_pb2.UpdateJobRequest(job={"needs_timeout": {"seconds": 60}}),
-        job_pb2.BackfillJobRequest(downstream=True),
-        run_pb2.RetryRunsRequest(downstream=True),
-        run_pb2.RetryRunsRequest(ignore_needs=True),
-    ],
-)
-def test_a_request_about_needs_is_not_forwarded_to_an_older_leader(message):
-    newer_fields.refuse(message, 6)
-    with pytest.raises(RequestError, match="too old"):
-        newer_fields.refuse(message, 5)
 
 
 async def test_deleting_a_needed_job_says_what_happens_to_the_other(team):

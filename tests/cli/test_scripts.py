@@ -193,12 +193,12 @@ async def test_a_command_that_reads_the_date_in_another_zone(team):
 async def test_a_line_that_release_0_6_misread_counts_once_it_is_applied_again(team, line, mark):
     keys = {"command": f"#!{line}\n[[ a ]]", "cwd": "/bin"}
     stored = await store_as_an_older_client(team.client, Job.json(**keys, **mark))
-    assert "0.7.0" in stored.job.warnings[0]
+    assert ("comment on its #! line" if mark else "is ignored") in stored.job.warnings[0]
     team.tocsin("job update a --env A=1")
     assert await counts(team) is bool(mark)
     assert await team.client.list_stalls(script_warnings=True)
     result = team.tocsin("job apply -f -", json.dumps({"job": "a", **keys}))
-    assert ["a worker of 0.7.0" in each for each in warnings(result)] == [True]
+    assert ["now chooses the interpreter" in each for each in warnings(result)] == [True]
     team.tocsin("job diff -f -", team.tocsin("job export").stdout)
     assert await outcome(team) == "SUCCEEDED"
 

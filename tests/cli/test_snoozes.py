@@ -4,8 +4,6 @@ import json
 
 import pytest
 
-from tests.leader.test_http_feature import requests
-from tocsin._newer_fields import newest_field
 from tocsin.workers.shell import create_shell_worker
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 from tocsin_node.leader.dispatch import features
@@ -54,7 +52,6 @@ def test_bad_settings_are_refused(delay, code):
         ShellPayload("true", snooze_s=delay, snooze_exit_code=code)
 
 
-def test_older_workers_and_leaders_get_no_such_command():
+def test_older_workers_get_no_such_command():
     payload = ShellPayload("true", snooze_s=1).to_json_bytes()
     assert features.of_payload("shell", payload) == ("shell-snooze",)
-    assert {newest_field(each, 8) for each in requests("shell", payload)} == {(9, "snooze")}

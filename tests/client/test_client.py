@@ -506,8 +506,8 @@ async def test_many_jobs_travel_in_batches_and_answer_in_order(
 
     async def store(request: Any, context: Any) -> job_pb2.ApplyJobsResponse:
         results = [
-            job_pb2.ApplyJobsResponse.Result(name=job.name, created=True, changed=True)
-            for job in request.jobs
+            job_pb2.ApplyJobsResponse.Result(name=name, created=True, changed=True)
+            for name in request.columns.names
         ]
         return job_pb2.ApplyJobsResponse(results=results)
 
@@ -518,28 +518,14 @@ async def test_many_jobs_travel_in_batches_and_answer_in_order(
     assert [result.name for result in results] == [job.name for job in jobs]
     assert all(result.ok and result.created for result in results)
     assert sorted(call.request_id for call in node.calls) == [f"load-{n}" for n in range(5)]
-    assert max(len(call.jobs) for call in node.calls) == 2
+    assert max(len(call.columns.names) for call in node.calls) == 2
 
 
-async def test_many_jobs_travel_by_column_to_nodes_that_read_them_so(
-    kit: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_jobs, "BATCH_JOBS", 2)
-    monkeypatch.setattr(_jobs, "BATCHES_MAX", 1)
+async def test_many_jobs_travel_by_column(kit: Any) -> None:
     node = await kit.node("n1")
 
     async def store(request: Any, context: Any) -> job_pb2.ApplyJobsResponse:
-        if len(node.calls) == 4:  # an older node leads by now, which does not know this field
-            assert request.columns.names
-            invalid = grpc.StatusCode.INVALID_ARGUMENT
-            return await kit.refuse(context, invalid, "FIELD_INVALID", field="jobs")
-        if request.columns.names:
-            return job_pb2.ApplyJobsResponse(all_created=True, reads_columns=True)
-        results = [
-            job_pb2.ApplyJobsResponse.Result(name=job.name, created=True, changed=True)
-            for job in request.jobs
-        ]
-        return job_pb2.ApplyJobsResponse(results=results, reads_columns=len(node.calls) < 4)
+        return job_pb2.ApplyJobsResponse(all_created=True, reads_columns=True)
 
     node.answer = store
     jobs = [
@@ -556,16 +542,10 @@ async def test_many_jobs_travel_by_column_to_nodes_that_read_them_so(
         results = await caller.apply_jobs(jobs, request_id="load")
     assert [each.name.removeprefix("default/") for each in results] == [job.name for job in jobs]
     assert all(result.ok and result.created for result in results)
-    asked = [(call.request_id, bool(call.columns.names)) for call in node.calls]
-    assert asked == [
-        ("load-0", False),
-        ("load-1", True),
-        ("load-2", True),
-        ("load-3", True),
-        ("load-3", False),
-        ("load-4", False),
-    ]
-    last = node.calls[-1].jobs[0]
+    (call,) = node.calls
+    assert len(call.columns.definitions) == 2
+    last = job_pb2.Job.FromString(call.columns.definitions[call.columns.places[-1]])
+    last.name, last.payload = call.columns.names[-1], call.columns.payloads[-1]
     assert last == _convert.to_job(jobs[-1])
 
 

@@ -5,6 +5,8 @@ import asyncio
 import grpc
 import pytest
 
+from tests.support.client import refuse
+from tests.support.newer_fields import make_newer
 from tocsin import AsyncClient, FailedPrecondition, Trigger
 from tocsin._transport import schemas
 from tocsin.v1 import cluster_pb2, cluster_pb2_grpc, job_pb2, job_pb2_grpc
@@ -19,7 +21,7 @@ class Node(job_pb2_grpc.JobServiceServicer, cluster_pb2_grpc.ClusterServiceServi
     async def RequireSchema(self, request, context):  # noqa: N802
         self.probes += 1
         if self.is_old:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED)
+            await refuse(context, grpc.StatusCode.FAILED_PRECONDITION, "SCHEMA_TOO_OLD")
         return cluster_pb2.RequireSchemaResponse()
 
     async def TriggerJob(self, request, context):  # noqa: N802
@@ -45,7 +47,10 @@ class Node(job_pb2_grpc.JobServiceServicer, cluster_pb2_grpc.ClusterServiceServi
 
 
 @pytest.fixture
-async def served():
+async def served(monkeypatch):
+    messages = "TriggerJobRequest", "TriggerJobLaterRequest", "TriggerJobsRequest.Trigger"
+    keys = (f"{message}.key" for message in messages)
+    make_newer(monkeypatch, 13, *keys, "TriggerJobsRequest.Trigger.delay")
     node, server = Node(), grpc.aio.server()
     job_pb2_grpc.add_JobServiceServicer_to_server(node, server)
     cluster_pb2_grpc.add_ClusterServiceServicer_to_server(node, server)
@@ -60,7 +65,7 @@ async def concurrently(client, **options):
     await asyncio.gather(*(client.trigger("a", **options) for _ in range(10)))
 
 
-@pytest.mark.parametrize(
+each_newer_call = pytest.mark.parametrize(
     "call",
     [
         lambda client: client.trigger("a", key="k"),
@@ -69,6 +74,9 @@ async def concurrently(client, **options):
     ],
     ids=["key", "timer", "batch"],
 )
+
+
+@each_newer_call
 async def test_an_older_node_gets_no_key_and_no_batched_time(served, monkeypatch, call):
     node, client = served
     monkeypatch.setattr(schemas, "TRUSTED_S", 0)
@@ -105,3 +113,14 @@ async def test_a_confirmation_serves_many_calls_and_plain_ones_need_none(served,
 
     assert node.probes <= 2  # the client's, and the open stream's
     assert node.received.count("streamed") >= 50
+
+
+@each_newer_call
+async def test_a_newer_field_is_not_sent_to_a_cluster_that_never_had_its_schema(served, call):
+    node, client = served
+    node.is_old = True
+
+    with pytest.raises(FailedPrecondition, match="a node is too old for the field"):
+        await call(client)
+
+    assert node.received == []

@@ -207,15 +207,6 @@ async def test_one_that_is_refused_for_now_is_repeated_as_the_node_says(kit: Any
     assert script.calls == ["first", "b"]
 
 
-async def test_a_node_that_does_not_know_the_stream_is_asked_call_by_call(kit: Any) -> None:
-    node = await kit.node()
-    script = Script(node)
-    node.triggers = None
-    async with tocsin.AsyncClient([node.address]) as client:
-        assert await together(client, script, ["a", "b"]) == ["a", "b"]
-    assert sorted(script.calls) == ["a", "b", "first"]
-
-
 async def test_a_silent_stream_is_given_up(kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     node = await kit.node()
     script = Script(node)

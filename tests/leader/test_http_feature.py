@@ -6,8 +6,6 @@ import json
 import pytest
 
 from tests.support.leader import JOB, Node, virtual
-from tocsin._newer_fields import newest_field
-from tocsin.v1 import job_pb2
 from tocsin.workers.http_payload import HttpPayload
 from tocsin_node.leader.dispatch import features
 
@@ -24,23 +22,10 @@ PLAIN = HttpPayload(
 CHECKED = HttpPayload(url=URL, expect_text="ok").to_json_bytes()
 
 
-def requests(handler, payload):
-    job = {"handler": handler, "payload": payload}
-    definitions = [job_pb2.Job(handler=each).SerializeToString() for each in (handler, "other")]
-    columns = {"definitions": definitions, "places": [1, 0, 9], "payloads": [CHECKED, payload]}
-    return [
-        job_pb2.CreateJobRequest(job=job),
-        job_pb2.UpdateJobRequest(job=job),
-        job_pb2.ApplyJobsRequest(jobs=[{}, job]),
-        job_pb2.ApplyJobsRequest(columns=columns),
-    ]
-
-
 @pytest.mark.parametrize("key", OPTIONS)
-def test_each_option_needs_the_feature_and_schema_8(key):
+def test_each_option_needs_the_feature(key):
     payload = HttpPayload(url=URL, **{key: OPTIONS[key]}).to_json_bytes()
     assert features.of_payload("http", payload) == ("http-services",)
-    assert {newest_field(each, 7) for each in requests("http", payload)} == {(8, key)}
 
 
 @pytest.mark.parametrize(
@@ -53,9 +38,8 @@ def test_each_option_needs_the_feature_and_schema_8(key):
         pytest.param("http", b'{"oauth2":' * 20_000, id="nested"),
     ],
 )
-def test_other_payloads_need_neither(handler, payload):
+def test_other_payloads_need_none(handler, payload):
     assert features.of_payload(handler, payload) == ()
-    assert {newest_field(each, 7) for each in requests(handler, payload)} == {None}
 
 
 @pytest.mark.parametrize(("stored", "override"), [(CHECKED, None), (PLAIN, CHECKED)])
@@ -96,18 +80,16 @@ async def test_a_run_waits_for_a_worker_with_the_feature(stored, override):
     ],
     ids=str,
 )
-def test_each_later_setting_needs_the_second_feature_and_schema_9(keys):
+def test_each_later_setting_needs_the_second_feature(keys):
     plain = json.dumps({"url": URL, **keys}).encode()
     for payload in (plain, plain.replace(b"e", rb"\u0065")):
         assert features.of_payload("http", payload) == ("http-services-2",)
-        assert {newest_field(each, 8).schema for each in requests("http", payload)} == {9}
 
 
 def test_text_that_resembles_a_later_setting_needs_only_the_first_feature():
     keys = {"body": "{{secret.key}}", "poll_until": "note=it is present", "poll_url_json": "a"}
     payload = HttpPayload(url=URL, method="POST", **keys).to_json_bytes()
     assert features.of_payload("http", payload) == ("http-services",)
-    assert {newest_field(each, 8) for each in requests("http", payload)} == {None}
 
 
 @pytest.mark.parametrize(
@@ -121,7 +103,6 @@ def test_text_that_resembles_a_later_setting_needs_only_the_first_feature():
     ],
     ids=str,
 )
-def test_raw_secrets_and_several_statuses_need_the_third_feature_and_schema_10(keys):
+def test_raw_secrets_and_several_statuses_need_the_third_feature(keys):
     payload = json.dumps({"url": URL, **keys}).encode()
     assert features.of_payload("http", payload) == ("http-services-3",)
-    assert {newest_field(each, 9).schema for each in requests("http", payload)} == {10}

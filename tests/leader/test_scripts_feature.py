@@ -4,9 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.leader.test_http_feature import requests
 from tests.support.leader import JOB, Node, virtual
-from tocsin._newer_fields import newest_field
 from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.leader.dispatch import features
 
@@ -25,10 +23,9 @@ SCRIPT = "#!/bin/bash\ntrue"
         ({"command": "true", "shell": "/my tools/sh", "env": {"shebang": "1"}}, False),
     ],
 )
-def test_which_payloads_need_the_feature_and_schema_9(keys, is_newer):
+def test_which_payloads_need_the_feature(keys, is_newer):
     payload = ShellPayload(**keys).to_json_bytes()
     assert features.of_payload("shell", payload) == ("scripts",) * is_newer
-    assert {bool(newest_field(each, 8)) for each in requests("shell", payload)} == {is_newer}
 
 
 @virtual
@@ -60,8 +57,6 @@ async def test_a_script_waits_for_a_worker_with_the_feature():
         ("~/bin/bash", ()),
     ],
 )
-def test_only_a_line_that_release_0_6_cannot_run_needs_schema_10(line, required):
+def test_only_a_line_that_release_0_6_cannot_run_needs_the_second_feature(line, required):
     payload = ShellPayload(f'#!{line}\necho "$0"').to_json_bytes()
     assert features.of_payload("shell", payload) == required
-    is_newer = {bool(newest_field(each, 9)) for each in requests("shell", payload)}
-    assert is_newer == {"scripts-2" in required}

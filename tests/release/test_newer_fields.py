@@ -1,84 +1,18 @@
-"""No request field that a release lacks can reach its leader unnoticed."""
+"""No request field that the previous release lacks can reach its leader unnoticed."""
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from tests.protos.test_rules import files
-from tests.support.released import each_release
+from tests.support.newer_fields import make_newer
+from tests.support.released import RELEASES
 from tocsin._newer_fields import FIELDS, newest_field
 from tocsin.v1 import access_pb2, job_pb2, queue_pb2
 from tocsin_node.admission import RequestError
 from tocsin_node.service import newer_fields
 
 # Fields that an older leader may ignore, by the reason.
-EXEMPT = {
-    "output only": """
-        Job.paused_by Job.skipped_from_time Job.skipped_to_time Queue.paused_by
-        Queue.earlier_resume_time Queue.earlier_pause_note Queue.admin_pause Queue.team_pause
-        Stall.repair_from_time Stall.repair_to_time Stall.repairs_failure
-        Stall.blocked_by Job.skipped_run_count Job.skipped_timer_count Job.held_for_restore
-        Job.held_for_removal Job.effective_latest_only Job.undone_count Job.quiet_undone_count
-        Job.dropped_run_count Job.last_dropped_run_time Job.unrepaired_count
-        Job.first_unrepaired_time Job.last_unrepaired_time
-        Job.failed_run_count Job.first_failed_run_time Job.failed_runs_outdated
-        Job.deferred_run_count Job.next_deferred_time Job.only_deferred Queue.deferred_run_count
-        Job.stalls Job.last_run Job.last_run_state Job.last_run_time Job.payload_hidden Job.held
-        Job.resume_time Job.held_run_count Job.catchup_count Queue.resume_time
-        Job.due_allowance Job.run_allowance Job.idle_allowance GetJobRequest.with_allowances
-        Token.reinstate_until_time Job.catchup_run_count Job.warnings Job.silent Queue.silent
-        Job.listing_warning Job.listing_warning_run
-    """,
-    "it only shapes the answer to a read": """
-        GetStatusRequest.own_shard_only GetRunRequest.with_payload ListWorkersRequest.page_size
-        ListWorkersRequest.page_token ListAccessRequest.parent ListEndpointsRequest.full
-        GetDiagnosticsRequest.compare_states UpdateJobRequest.related SearchJobsRequest.blocked
-        LocateLogRequest.others LocateLogRequest.Other.run LocateLogRequest.Other.fencing_token
-        ListStallsRequest.notifications ListStallsRequest.undone ListStallsRequest.ignored_shebangs
-        ListStallsRequest.failing ListStallsRequest.undone_work ListStallsRequest.single_host
-        ListStallsRequest.script_warnings GetJobRequest.with_failures GetJobRequest.with_subscribers
-        ListStallsRequest.short_leases ListWorkersRequest.queue ListWorkersRequest.query
-        ListWorkersRequest.state ListWorkersRequest.with_counts ListRunsRequest.with_small_payloads
-    """,
-    "an older node has no archive, and answers as one whose archive is off": """
-        GetRunRequest.with_archived ListRunsRequest.with_archived GetJobGridRequest.with_archived
-        GetChildGridRequest.with_archived GetDurationsRequest.with_archived
-    """,
-    "it does not change what runs": """
-        Job.description TriggerJobRequest.traceparent TriggerJobRequest.tracestate
-        TriggerJobsRequest.Trigger.traceparent TriggerJobsRequest.Trigger.tracestate
-        Completions.Item.details Heartbeat.stopping Heartbeat.stuck AttemptDetails.signalled_by
-        Hello.machine
-    """,
-    "it offers a feature, or is sent only after the leader has offered one": """
-        Hello.reads_groups Hello.reads_columns Hello.reads_confirmations Hello.forgotten_token
-        Hello.reads_pace Hello.fleet_return Hello.prefetches Credit.prefetch
-        Credit.prefetch_handlers Hello.reads_standbys Hello.reads_ready_in
-        Hello.features Hello.host Hello.reads_shards Completions.successes Completions.credit
-        Completions.Item.withdrawn ApplyJobsRequest.columns Completions.logs Completions.Item.parts
-        Hello.listing_handlers
-    """,
-    "only a retry at schema 7 reads it": """
-        TriggerJobRequest.default_args TriggerJobsRequest.Trigger.default_args
-        TriggerJobLaterRequest.default_args
-    """,
-    "the same report has the failure that an older cluster records instead": """
-        Completions.Item.snooze Completions.Item.snooze_message
-    """,
-    "an older cluster has no job with in_order": "TriggerJobsRequest.may_overtake",
-    "an older cluster counts every expired lease anyway": "Heartbeat.Stopping.interrupted",
-    "without it, a sign-in gets only the roles of its ID token": "SignInRequest.access_token",
-    "an older cluster keeps the cause in the note": "PauseJobRequest.paused_by",
-    "a prune works on an older cluster, and its plan counts the runs that it erases": """
-        DeleteJobRequest.keep_archived_runs
-    """,
-    "an older cluster restores those timers anyway": "TriggerJobsRequest.RestoredTimer.backup_time",
-    "an older cluster retries those runs anyway": "RetryRunsRequest.include_cancelled_keys",
-    "an older cluster reinstates no team that has lost its roles": "ApplyAccessRequest.offboard",
-    "an older cluster has no bindings to prune": "ApplyAccessRequest.prune_bindings",
-    "0.2.0 has it, but cannot be asked for its schema; the upgrade page warns of 0.1.0": """
-        RetryRunsRequest.current_definition Drain.deadline DrainWorkerRequest.deadline
-    """,
-}
+EXEMPT: dict[str, str] = {}
 
 
 def short(descriptor):
@@ -123,9 +57,9 @@ def exempt():
     return {name for names in EXEMPT.values() for name in names.split()}
 
 
-@each_release
-def test_every_added_request_field_is_listed_or_exempt(release):
-    missing = set(added_fields(release)) - listed(release.schema) - exempt()
+def test_every_added_request_field_is_listed_or_exempt():
+    previous = RELEASES[-1]
+    missing = set(added_fields(previous)) - listed(previous.schema) - exempt()
     assert not missing, "add these to tocsin/_newer_fields.py, or to EXEMPT with a reason"
 
 
@@ -133,6 +67,13 @@ def test_both_tables_name_only_fields_that_exist():
     pool = job_pb2.DESCRIPTOR.pool
     assert all(pool.FindFieldByName(f"tocsin.v1.{name}") for name in listed() | exempt())
     assert not listed() & exempt()
+
+
+@pytest.fixture
+def _made_up_rows(monkeypatch):
+    names = "Job.finish_within Job.each_host Job.keep_runs Notify.after_failures"
+    others = "PauseQueueRequest.resume_time NamespacePolicy.max_priority"
+    make_newer(monkeypatch, 13, *names.split(), *others.split())
 
 
 def in_columns(**job):
@@ -152,19 +93,21 @@ def in_columns(**job):
         ("max_priority", access_pb2.ApplyAccessRequest(namespaces=[{"max_priority": 0}])),
     ],
 )
+@pytest.mark.usefixtures("_made_up_rows")
 def test_a_node_forwards_a_newer_field_only_at_its_schema(name, message):
-    newer_fields.refuse(message, 6)
+    newer_fields.refuse(message, 13)
     with pytest.raises(RequestError, match=f"too old for the field {name}"):
-        newer_fields.refuse(message, 5)
+        newer_fields.refuse(message, 12)
 
 
 @pytest.mark.parametrize(
     "message",
     [
-        job_pb2.CreateJobRequest(job={"labels": {"a": "b"}, "notify": {}, "finish_within": {}}),
+        job_pb2.CreateJobRequest(job={"labels": {"a": "b"}, "notify": {}}),
         in_columns(handler="h"),
         job_pb2.ApplyJobsRequest(columns={"definitions": [b"\xff"]}),  # The leader rejects it.
     ],
 )
+@pytest.mark.usefixtures("_made_up_rows")
 def test_a_request_without_newer_fields_needs_no_schema(message):
     assert newest_field(message, 0) is None

@@ -1,4 +1,4 @@
-"""Scripts over HTTP, under a held schema, and in `tocsin doctor`."""
+"""Scripts over HTTP, and in `tocsin doctor`."""
 
 import base64
 import json
@@ -8,7 +8,6 @@ import pytest
 
 from tests.cli.test_login import run
 from tests.cli.test_scripts import OLD, RAW, SCRIPT, store_as_an_older_client
-from tests.support import api
 from tests.support import web_cluster as support
 from tests.web.test_job_json import call
 from tocsin._specs.job_words import document_of
@@ -25,21 +24,6 @@ async def test_the_line_counts_over_http(tmp_path):
         await call(site, "ApplyJobs", {"jobs": [MESSAGE | {"name": "c"}]})
         found = [json.loads(job.payload)["shebang"] async for job in site.client.list_jobs()]
         assert found == [True] * 3
-
-
-async def test_a_held_schema_stores_the_earlier_form_and_says_so(tmp_path, monkeypatch):
-    parse = support.parse
-    monkeypatch.setattr(support, "parse", lambda *a, **k: replace(parse(*a, **k), held_schema=8))
-    monkeypatch.setattr(api.ServerCluster, "upgraded", api.ServerCluster.leader)
-    async with support.web_cluster(tmp_path) as site:
-        job = (await site.client.apply_job("a", command=SCRIPT)).job
-        other = (await call(site, "CreateJob", {"job": MESSAGE}))["job"]
-        assert (job.payload, other["payload"]) == (OLD, MESSAGE["payload"])
-        for found in job.warnings, other["warnings"]:
-            assert ["upgrade to 0.6.0 is not complete" in each for each in found] == [True]
-        await site.client.finalize_upgrade()
-        applied = await site.client.apply_job("a", command=SCRIPT)
-        assert json.loads(applied.job.payload)["shebang"]
 
 
 async def test_doctor_names_the_jobs_whose_line_is_ignored(tmp_path):

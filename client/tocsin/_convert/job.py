@@ -10,7 +10,6 @@ from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 
-from tocsin import _older_messages
 from tocsin._convert.common import (
     from_duration,
     from_enum,
@@ -365,7 +364,7 @@ def _to_retry_policy(policy: RetryPolicy) -> job_pb2.RetryPolicy:
 def _pause_cause(message: job_pb2.Job) -> PauseCause | None:
     if message.paused_by:
         return from_enum(queue_pb2.PauseCause, message.paused_by, PauseCause)
-    return _older_messages.job_pause_cause(message.pause_note) if message.paused else None
+    return PauseCause.PERSON if message.paused else None  # A past definition has no cause.
 
 
 def from_update(message: job_pb2.UpdateJobResponse) -> Applied:

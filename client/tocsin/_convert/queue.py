@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
-from tocsin import _older_messages
 from tocsin._convert.common import (
     to_enum,
     wire_duration,
@@ -37,7 +35,4 @@ def to_queue(queue: Queue) -> queue_pb2.Queue:
 
 
 def from_queue(message: queue_pb2.Queue) -> Queue:
-    queue = read(Queue, message)
-    if queue.paused and queue.paused_by is None:
-        return replace(queue, **_older_messages.queue_pause(queue.pause_note)._asdict())
-    return queue
+    return read(Queue, message)

@@ -14,7 +14,7 @@ from tocsin._signature import misfit, signature_of
 from tocsin._specs.job_code import Declaration, check_arguments, starts_by_itself
 from tocsin._specs.job_waiting import NAMES_MAX, WaitingRuns
 from tocsin._specs.payload import json_object
-from tocsin.errors import ApiError, InvalidArgument
+from tocsin.errors import ApiError
 from tocsin.types import Job
 
 if TYPE_CHECKING:
@@ -75,14 +75,11 @@ class OtherJobs:
             yield f"the waiting runs of only {BUSY_MAX} of {len(busy)} other jobs were checked"
 
     def _candidates(self, client: Client) -> Iterator[Job]:
-        prefix, names = f"{self._app}.", sorted(self._known)
-        try:
-            yield from client.list_jobs(filter=f"handler={prefix}*")
-            names = [name for name in names if not name.startswith(prefix)]
-        except InvalidArgument:
-            pass  # Nodes before 0.5.0 match only whole names.
-        for name in names:
-            yield from client.list_jobs(filter=f"handler={name}")
+        prefix = f"{self._app}."
+        yield from client.list_jobs(filter=f"handler={prefix}*")
+        for name in sorted(self._known):
+            if not name.startswith(prefix):
+                yield from client.list_jobs(filter=f"handler={name}")
 
     def _is_ours(self, job: Job) -> bool:
         """Whether this application's workers would get a future run of an undeclared job."""

@@ -21,10 +21,7 @@ if TYPE_CHECKING:
 
 NEXT_RUNS_MAX = 50  # changed jobs whose next run is reported; each costs a call
 
-_UNKNOWN = (
-    "the cluster cannot say whether it will run; that needs a leader of release 0.8.0 or later "
-    "that can plan the job"
-)
+_UNKNOWN = "the cluster cannot say whether it will run, because the leader cannot plan the job"
 
 
 class Outlooks:

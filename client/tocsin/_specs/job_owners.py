@@ -13,7 +13,6 @@ from tocsin.types import Job, PauseCause
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-# Nodes and clients before 0.5.0 have only the note, so `_older_messages` must know these.
 NOTES = {
     PauseCause.SYNC: "removed from the application's code; a later sync deletes it",
     PauseCause.PRUNE: "removed from the job files; a later prune deletes it",

@@ -26,12 +26,11 @@ def of_jobs(client: Client, jobs: Iterable[Job | str], *, keep: bool = False) ->
 
 
 def without_count(job: Job | str) -> Losses:
-    """What the job itself shows. Nodes before 0.5.0 report no timers, even if it has some."""
+    """What the job itself shows."""
     unknown = partial(Losses, archived_run_count=None, waiting_run_count=None)
     if isinstance(job, str):
         return unknown(timer_count=None, failed_run_count=None)
-    timer_count = (job.deferred_run_count or None) if job.active_run_count else 0
-    return unknown(timer_count=timer_count, failed_run_count=job.dead_letter_count)
+    return unknown(timer_count=job.deferred_run_count, failed_run_count=job.dead_letter_count)
 
 
 def of_cancelling(

@@ -23,8 +23,8 @@ class Current:
     Attributes:
         endpoints: advertised API address by member.
         removed: the ids of former members.
-        web: the members' web URLs; also empty if the node is too old to send them.
-        ca: the trusted CAs in PEM; empty from such a node.
+        web: the members' web URLs.
+        ca: the trusted CAs in PEM; empty if the node has no certificate.
         shards: API addresses by shard and member; empty for a cluster without shards.
     """
 

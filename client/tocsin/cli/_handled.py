@@ -91,7 +91,7 @@ def missed_warnings(client: Client) -> Iterator[str]:
     """Names the jobs whose policies have dropped times that the lost cluster may have run."""
     try:
         jobs = skip(client, None, dry_run=True)
-    except ApiError:  # An older cluster cannot tell, and only an admin may ask.
+    except ApiError:  # Only an admin may ask.
         return
     if names := [each.job for each in jobs if each.missed_count]:
         more = f" and {len(names) - MISSED_SHOWN:,} more" * (len(names) > MISSED_SHOWN)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from tocsin.errors import ApiError, InvalidArgument
+from tocsin.errors import ApiError
 from tocsin.types import Run
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ def warnings(
         return [
             f"{run.name} is on its last attempt ({run.attempt_count} of {run.max_attempts})"
             f"{ending(run)}"
-            for run in _leased_runs(client)
+            for run in client.list_runs(filter="state=LEASED child=any")
             if run.attempts
             and is_affected(run)
             and run.attempt_count >= run.max_attempts
@@ -28,10 +28,3 @@ def warnings(
         ]
     except ApiError as error:
         return [f"cannot list the runs that are on their last attempt: {error.message}"]
-
-
-def _leased_runs(client: Client) -> list[Run]:
-    try:
-        return list(client.list_runs(filter="state=LEASED child=any"))
-    except InvalidArgument:  # a leader before 0.3.0
-        return list(client.list_runs(filter="state=LEASED"))

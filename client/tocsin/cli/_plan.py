@@ -63,10 +63,8 @@ def require_kept_history(client: Client, lost: Mapping[str, Losses]) -> None:
         return
     reaches: list[ArchiveReach] = []  # A node without an archive reports none.
     next(iter(client.list_runs(min(lost), with_archived=True, on_reach=reaches.append)), None)
-    if not reaches or any(each.archived_run_count != 0 for each in lost.values()):
-        raise click.ClickException(
-            "--keep-history needs the archive, and release 0.6.0 on every node; nothing was deleted"
-        )
+    if not reaches:
+        raise click.ClickException("--keep-history needs the archive; nothing was deleted")
 
 
 def deleted_json(lost: Mapping[str, Losses], *, dry_run: bool) -> dict[str, object]:

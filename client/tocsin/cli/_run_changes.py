@@ -121,7 +121,7 @@ def sweep(
 
 def _warn_of_fixed_delays(client: Client, terms: str, parent: str) -> None:
     terms = "cause=FIXED_DELAY state=PENDING " + ("" if terms.strip() == "*" else terms)
-    with suppress(InvalidArgument):  # The terms conflict, or the cluster has no fixed delays.
+    with suppress(InvalidArgument):  # The terms conflict.
         for count, run in enumerate(client.list_runs(parent, filter=terms)):
             if count == POSTPONED_MAX:
                 _output.note("warning: this postpones more jobs with a fixed delay")

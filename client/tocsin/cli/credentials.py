@@ -101,8 +101,6 @@ def _refreshed(settings: Settings, path: Path, old: Credentials) -> Credentials:
     except (Unavailable, DeadlineExceeded) as error:
         error.hint = f"{error.hint}; if the file's nodes were replaced, pass a current one with -e"
         raise
-    if not current.ca:
-        _output.note("warning: nodes before 0.3.0 do not send their CAs; use tocsin certs trust")
     new = current.with_ca(current.with_members(old, keep_addresses=False))
     if given and not current.lists_nodes(old):
         new = replace(new, endpoints=given)

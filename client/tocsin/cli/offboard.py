@@ -128,7 +128,7 @@ def _make_plan(client: Client, team: str, *, keep_jobs: bool) -> Plan:
     _plan_principals(plan, client, access, policy, own_queues)
     _plan_jobs(plan, client, team, keep=keep_jobs)
     if not keep_jobs:
-        _plan_history(plan, client, team, has_policy=policy != empty)
+        _plan_history(plan, client, team)
         for calendar in client.list_calendars(team):
             plan.steps[f"delete calendar {calendar.name}"] = partial(
                 client.delete_calendar, calendar.name
@@ -230,28 +230,13 @@ def _plan_jobs(plan: Plan, client: Client, team: str, *, keep: bool) -> None:
 
 def _pause(client: Client, job: Job, *, hold: bool) -> None:
     """Pausing again removes the end of an earlier pause, and keeps its hold."""
-    note = job.pause_note or "offboarded"
-    try:
-        client.pause_job(job.name, note, hold=hold)
-    except FailedPrecondition as error:
-        if error.reason != "SCHEMA_TOO_OLD":
-            raise
-        client.pause_job(job.name, note)
+    client.pause_job(job.name, job.pause_note or "offboarded", hold=hold)
 
 
-def _plan_history(plan: Plan, client: Client, team: str, *, has_policy: bool) -> None:
-    try:
-        if client.erase_history(team, validate_only=True):
-            text = f"erase the archived runs and definitions of namespace {team}"
-            plan.steps[text] = partial(client.erase_history, team)
-    except FailedPrecondition as error:
-        if error.reason not in ("SCHEMA_TOO_OLD", "SCHEMA_UNCONFIRMED"):
-            raise
-        if plan.steps and not has_policy:  # An older cluster erases them with the policy.
-            plan.warnings.append(
-                "an archive keeps the deleted jobs' definitions; to erase them, repeat this "
-                "command after the upgrade to 0.6.0 is final"
-            )
+def _plan_history(plan: Plan, client: Client, team: str) -> None:
+    if client.erase_history(team, validate_only=True):
+        text = f"erase the archived runs and definitions of namespace {team}"
+        plan.steps[text] = partial(client.erase_history, team)
 
 
 def _limited_or_paused(client: Client, kind: QueueKind) -> Iterator[str]:

@@ -40,8 +40,8 @@ _force_option = click.option(
 _older_workers_option = click.option(
     "--allow-older-workers",
     is_flag=True,
-    help="Also move namespaces whose queues had workers that serve only shard 0: "
-    "JavaScript workers, and those before 0.3.0.",
+    help="Also move namespaces whose queues had workers that serve only shard 0, "
+    "such as JavaScript workers.",
 )
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Only print the plan.")
 

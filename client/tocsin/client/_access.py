@@ -78,7 +78,7 @@ class AccessCalls(ServiceCalls):
             release_runs: Let the namespaces' waiting runs from before their offboarding start.
                 Needs `merge`.
             offboard: Keep `reinstate` from returning the history of the namespaces that are listed
-                with an empty policy. Ignored below schema 11.
+                with an empty policy.
 
         Returns:
             A description of each change.

@@ -83,9 +83,7 @@ class AsyncClient(
             endpoints if isinstance(endpoints, Router) else Router(resolve(endpoints, credentials))
         )
         self.timeout = timeout
-        self._triggers = Triggers(self._pool, self._has_schema)
-        self._schema_probes = {}
-        self._by_column = False  # whether the last known leader accepts jobs by column
+        self._triggers = Triggers(self._pool)
 
     async def __aenter__(self) -> Self:
         return self

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -25,9 +22,6 @@ _Req = TypeVar("_Req")
 _Page = TypeVar("_Page")
 
 PAGE_SIZE = 1000
-SHARDS_SCHEMA = 6  # every sharded cluster has at least this one
-PROBE_WITHIN_S = 2.0
-PROBE_EVERY_S = 10.0  # how long a cluster that lacked a schema is not probed again
 
 
 class ServiceCalls:
@@ -35,8 +29,6 @@ class ServiceCalls:
 
     _pool: Router
     timeout: float
-    # By schema: when it was last probed, and an event that is set once that probe has ended.
-    _schema_probes: dict[int, tuple[float, asyncio.Event]]
 
     @property
     def _schema(self) -> int:
@@ -76,35 +68,15 @@ class ServiceCalls:
         if (field := newest_field(request, self._schema)) is not None:
             await self._require_schema(field.schema, f"the field {field.name}")
 
-    async def _has_schema(self, schema: int) -> bool:
-        """Whether the cluster is known to use a schema. Concurrent callers share one short call."""
-        if schema <= self._schema:
-            return True
-        probe = self._schema_probes.get(schema)
-        if probe is not None and time.monotonic() < probe[0] + PROBE_EVERY_S:
-            await probe[1].wait()
-            return schema <= self._schema
-        ended = asyncio.Event()
-        self._schema_probes[schema] = time.monotonic(), ended
-        try:
-            with contextlib.suppress(ApiError):
-                await self._require_schema(schema, "", min(PROBE_WITHIN_S, self.timeout / 4))
-        finally:
-            ended.set()
-        return schema <= self._schema
-
-    async def _require_schema(self, schema: int, feature: str, within: float = 0) -> None:
+    async def _require_schema(self, schema: int, feature: str) -> None:
         """Raises FailedPrecondition if a node is so old that it would ignore a feature."""
-        if schema <= self._schema or (schema <= SHARDS_SCHEMA and self._pool.is_sharded):
+        if schema <= self._schema:
             return
         request = cluster_pb2.RequireSchemaRequest(schema=schema)
         try:
-            await self._pool.call(
-                lambda s: s.cluster.RequireSchema, request, within=within or self.timeout
-            )
+            await self._pool.call(lambda s: s.cluster.RequireSchema, request, within=self.timeout)
         except ApiError as error:
-            lacks_method = type(error) is ApiError and not error.reason
-            if not lacks_method and error.reason != "SCHEMA_TOO_OLD":
+            if error.reason != "SCHEMA_TOO_OLD":
                 raise
             if "held_by" in error.metadata:
                 raise FailedPrecondition(

@@ -12,7 +12,6 @@ from pathlib import Path
 from tocsin import _convert
 from tocsin.client import _backup
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
-from tocsin.client._later import needing_release
 from tocsin.diagnostics import NodeDiagnostics
 from tocsin.errors import ApiError
 from tocsin.types import Backup, ClusterStatus, Member, TzdataApplied, TzdataPlan, TzdataStatus
@@ -173,10 +172,9 @@ class ClusterCalls(ServiceCalls):
             FailedPrecondition: A member is down, or runs an older release.
         """
         request = cluster_pb2.FinalizeUpgradeRequest()
-        with needing_release("0.5.0", "finalize an upgrade", ""):
-            response = await self._pool.call(
-                lambda s: s.cluster.FinalizeUpgrade, request, within=self.timeout
-            )
+        response = await self._pool.call(
+            lambda s: s.cluster.FinalizeUpgrade, request, within=self.timeout
+        )
         return response.schema
 
     async def trust_clock(self, node_id: str) -> datetime:

@@ -13,7 +13,6 @@ from tocsin._convert.reader import read, read_optional
 from tocsin._items import items
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE, ServiceCalls
-from tocsin.client._later import needing_release
 from tocsin.client._names import to_name
 from tocsin.types import ArchiveReach, Job, JobChange, Losses
 from tocsin.v1 import job_pb2
@@ -32,7 +31,7 @@ class HistoryCalls(ServiceCalls):
         """Iterates over the changes to a job's definition, newest first, also if it was deleted.
 
         Args:
-            name: A job, or `namespace/` for all jobs of a namespace, which needs release 0.8.0.
+            name: A job, or `namespace/` for all jobs of a namespace.
             on_reach: As for `list_runs`.
 
         Raises:
@@ -40,11 +39,10 @@ class HistoryCalls(ServiceCalls):
             FailedPrecondition: The `reason` is `ARCHIVE_OFF` or `ARCHIVE_UNAVAILABLE`.
         """
         request = job_pb2.ListJobChangesRequest(name=to_name(name), stale_ok=stale_ok)
-        with needing_release("0.5.0", "show a job's history", ""):
-            async for page in self._pages(lambda s: s.jobs.ListJobChanges, request):
-                report_reach(page, on_reach)
-                for change in page.changes:
-                    yield from_job_change(change)
+        async for page in self._pages(lambda s: s.jobs.ListJobChanges, request):
+            report_reach(page, on_reach)
+            for change in page.changes:
+                yield from_job_change(change)
 
     async def jobs_as_of(self, parent: str, time: datetime) -> list[Job]:
         """Returns the definitions of the jobs that existed at a past time, sorted by name.
@@ -59,9 +57,8 @@ class HistoryCalls(ServiceCalls):
         request = job_pb2.ListJobsAsOfRequest(
             parent=to_name(parent), time=_convert.timestamp(time), page_size=PAGE_SIZE
         )
-        with needing_release("0.5.0", "read past definitions", ""):
-            pages = self._pages(lambda s: s.jobs.ListJobsAsOf, request)
-            return [_convert.from_job(job) async for page in pages for job in page.jobs]
+        pages = self._pages(lambda s: s.jobs.ListJobsAsOf, request)
+        return [_convert.from_job(job) async for page in pages for job in page.jobs]
 
     async def erase_history(
         self, namespace: str, *, validate_only: bool = False, request_id: str | None = None
@@ -73,7 +70,6 @@ class HistoryCalls(ServiceCalls):
 
         Raises:
             AlreadyExists: The namespace has a job.
-            FailedPrecondition: The `reason` is `SCHEMA_TOO_OLD` before command schema 9.
 
         Example:
             >>> client.erase_history("billing")
@@ -82,10 +78,9 @@ class HistoryCalls(ServiceCalls):
         request = job_pb2.EraseHistoryRequest(
             parent=namespace, validate_only=validate_only, request_id=request_id_or_new(request_id)
         )
-        with needing_release("0.6.0", "erase a namespace's history", request.request_id):
-            response = await self._pool.call(
-                lambda s: s.jobs.EraseHistory, request, within=self.timeout
-            )
+        response = await self._pool.call(
+            lambda s: s.jobs.EraseHistory, request, within=self.timeout
+        )
         return bool(response.has_history)
 
     async def count_losses(
@@ -103,9 +98,6 @@ class HistoryCalls(ServiceCalls):
             runs: Runs to cancel.
             keys: Count what `cancel_by_key` would cancel in the one job, instead of deleting it.
             keep_archived_runs: As for `delete_job`.
-
-        Raises:
-            FailedPrecondition: The `reason` is `SCHEMA_TOO_OLD` for a node before 0.6.0.
 
         Example:
             >>> run = client.trigger("report", delay="2h")
@@ -132,10 +124,9 @@ class HistoryCalls(ServiceCalls):
                     keys=items(keys),
                     keep_archived_runs=keep_archived_runs,
                 )
-                with needing_release("0.6.0", "count what would be lost", ""):
-                    response = await self._pool.call(
-                        lambda s: s.jobs.CountLosses, request, within=self.timeout
-                    )
+                response = await self._pool.call(
+                    lambda s: s.jobs.CountLosses, request, within=self.timeout
+                )
                 for own, losses in zip(request.relative_names, response.losses, strict=True):
                     found |= dict.fromkeys(given[own], read(Losses, losses))
         return found

@@ -16,7 +16,6 @@ from tocsin import _convert
 from tocsin._convert.common import to_enum
 from tocsin._convert.params import default_args, put_input, put_key, to_only
 from tocsin._items import items
-from tocsin._newer_fields import newest_field
 from tocsin._owner_labels import owned
 from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
@@ -27,14 +26,9 @@ from tocsin.client._later import later_request, pause_end
 from tocsin.client._names import to_name
 from tocsin.client._runs import RunCalls
 from tocsin.client._script_requests import settle
-from tocsin.client._trigger_stream import (
-    INPUT_SCHEMA,
-    KEEP_UNFINISHED_SCHEMA,
-    TIMERS_SCHEMA,
-    Triggers,
-)
-from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, is_timer, trigger_all
-from tocsin.errors import Conflict, InvalidArgument, SyncError
+from tocsin.client._trigger_stream import Triggers
+from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
+from tocsin.errors import Conflict, SyncError
 from tocsin.schedule import Cron, Schedule
 from tocsin.types import (
     Applied,
@@ -61,7 +55,6 @@ class JobCalls(RunCalls):
     """
 
     _triggers: Triggers
-    _by_column: bool
 
     async def create_job(
         self, job: Job, *, request_id: str | None = None, validate_only: bool = False
@@ -82,9 +75,8 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
         )
-        warnings = await self._prepare(request)
+        await self._prepare(request)
         response = await self._pool.call(lambda s: s.jobs.CreateJob, request, within=self.timeout)
-        response.job.warnings.extend(warnings)
         return _convert.from_job(response.job)
 
     async def apply_job(
@@ -140,9 +132,8 @@ class JobCalls(RunCalls):
             related=map(_convert.to_job, related),
             keep_paused_times=keep_paused_times,
         )
-        warnings = await self._prepare(request)
+        await self._prepare(request)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
-        response.job.warnings.extend(warnings)
         if wanted is not job:
             response.job.warnings.extend(wanted.warnings)
         return _convert.from_update(response)
@@ -253,8 +244,7 @@ class JobCalls(RunCalls):
         try:
             for number, batch in enumerate(_batches(map(owned, jobs))):
                 batch.keep_paused_times = keep_paused_times
-                if (warnings := await self._prepare(batch)) and check is not False:
-                    log.warning("a job is a script: %s", *warnings)
+                await self._prepare(batch)
                 batch.request_id = f"{request_id}-{number}"
                 calls.append(asyncio.create_task(self._apply_batch(batch)))
                 if len(calls) >= BATCHES_MAX:
@@ -274,26 +264,13 @@ class JobCalls(RunCalls):
             )
         return results
 
-    async def _prepare(self, request: Message) -> list[str]:
-        """Fits a request that stores jobs to the cluster's schema. Returns warnings."""
-        warnings = await settle(request, lambda schema: self._require_schema(schema, "a #! line"))
+    async def _prepare(self, request: Message) -> None:
+        """Marks the scripts in a request that stores jobs, and checks the cluster's schema."""
+        settle(request)
         await self._require_fields(request)
-        return warnings
 
     async def _apply_batch(self, batch: job_pb2.ApplyJobsRequest) -> list[JobResult]:
-        """Sends a batch by column if the leader supports that, and else as one message per job."""
-        by_column = self._by_column
-        request = batch if by_column else _in_messages(batch)
-        try:
-            response = await self._pool.call(
-                lambda s: s.jobs.ApplyJobs, request, within=self.timeout
-            )
-        except InvalidArgument as error:
-            if not by_column or error.field != "jobs":
-                raise
-            self._by_column = False  # an older leader ignored the columns
-            return await self._apply_batch(batch)
-        self._by_column = response.reads_columns
+        response = await self._pool.call(lambda s: s.jobs.ApplyJobs, batch, within=self.timeout)
         return _convert.from_job_results(response, batch.columns.names)
 
     async def get_job(self, name: str, *, stale_ok: bool = False) -> Job:
@@ -355,7 +332,7 @@ class JobCalls(RunCalls):
         Args:
             cancel_active_runs: Cancel its unfinished runs, including future timers.
             keep_archived_runs: Keep its archived runs until they expire, as a sync does. A later
-                call without it erases them. Clusters before 0.6.0 always erase them.
+                call without it erases them.
             etag: If not 0, delete the job only if this is its current etag.
 
         Raises:
@@ -476,15 +453,13 @@ class JobCalls(RunCalls):
             args: Handler arguments to merge into the payload, which keeps its others.
             env: Variables to add to those of a job that runs a command.
             only: Run only these parts or hosts, at most 100. Such a partial run starts no `after`
-                job, and does not count as a success of the job. Needs release 0.4.0 on every node.
+                job, and does not count as a success of the job.
             key: Your name for this timer: any text of 1 to 256 characters. If the key has a run
                 that was never assigned and never ended, that run gets this call's time and input
-                and the job's current definition. It is returned with `replaced` set. Needs
-                release 0.5.0 on every node.
+                and the job's current definition. It is returned with `replaced` set.
             keep_existing: Return such a run unchanged instead, with `kept` set.
             keep_unfinished: If the key has a run that is waiting, running or retrying, return it
-                unchanged, with `kept` set. This call's time and input are then dropped. Needs
-                release 0.9.0 on every node.
+                unchanged, with `kept` set. This call's time and input are then dropped.
 
         Raises:
             NotFound: The job does not exist. If `reason` is `RUN_NOT_FOUND`, the request ID has
@@ -495,9 +470,7 @@ class JobCalls(RunCalls):
             NotAllowed: The token is invalid or lacks the operator role, or the editor role if
                 `payload`, `args` or `env` is given.
             Overloaded: The cluster is overloaded, its disk is full, or a quota is reached.
-            FailedPrecondition: The cluster's state does not allow the call; see `reason`. `at`,
-                `delay`, `params`, `args` and `env` need every node
-                to run 0.3.0 or later (`SCHEMA_TOO_OLD`).
+            FailedPrecondition: The cluster's state does not allow the call; see `reason`.
             Unavailable: No node was reachable within the timeout.
             NoLeader: The cluster had no leader within the timeout.
             DeadlineExceeded: No response arrived within the timeout. The run may exist, so repeat
@@ -533,10 +506,7 @@ class JobCalls(RunCalls):
             request.only.extend(to_only(only))
         put_key(request, key, keep_existing=keep_existing, keep_unfinished=keep_unfinished)
         timed = request if at is None and delay is None else later_request(request, at, delay)
-        if (field := newest_field(request, self._schema)) and not await self._has_schema(
-            field.schema
-        ):
-            await self._require_fields(request)
+        await self._require_fields(timed)
         run = await self._triggers.trigger(timed, within=self.timeout)
         if not request_id:
             run.repeated = False  # Only this call's own retry can have repeated a random ID.
@@ -577,15 +547,9 @@ class JobCalls(RunCalls):
                     "Trigger, or the result of a declared function's prepare(...)"
                 )
         own_ids = {request_id_or_new(each.request_id) for each in wanted if each.request_id}
-        # Check before the first batch, so that a refusal creates no run.
-        if any(each.keep_unfinished for each in wanted):
-            await self._require_schema(KEEP_UNFINISHED_SCHEMA, "the field keep_unfinished")
-        elif any(map(is_timer, wanted)):
-            await self._require_schema(TIMERS_SCHEMA, "the time, key or only of a batched trigger")
-        elif any(each.params or each.args or each.env for each in wanted):
-            await self._require_schema(INPUT_SCHEMA, "the params, args or env of a trigger")
 
         async def send(batch: job_pb2.TriggerJobsRequest) -> job_pb2.TriggerJobsResponse:
+            await self._require_fields(batch)
             done = await self._pool.call(lambda s: s.jobs.TriggerJobs, batch, within=self.timeout)
             for at, result in enumerate(() if request_id else done.results):
                 # Only this call's own retry can have repeated a random ID.
@@ -632,18 +596,6 @@ def _batches(jobs: Iterable[Job]) -> Iterator[job_pb2.ApplyJobsRequest]:
         size_bytes += more_bytes
     if names:
         yield request()
-
-
-def _in_messages(batch: job_pb2.ApplyJobsRequest) -> job_pb2.ApplyJobsRequest:
-    """The same request with a message for each job."""
-    request, columns = job_pb2.ApplyJobsRequest(request_id=batch.request_id), batch.columns
-    request.keep_paused_times = batch.keep_paused_times
-    definitions = list(columns.definitions)
-    for name, place, payload in zip(columns.names, columns.places, columns.payloads, strict=True):
-        message = request.jobs.add()
-        message.MergeFromString(definitions[place])
-        message.name, message.payload = name, payload
-    return request
 
 
 def _refuse_function(name: object) -> None:

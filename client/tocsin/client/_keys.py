@@ -8,7 +8,6 @@ from tocsin import _convert
 from tocsin._convert.params import to_key
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
-from tocsin.client._later import needing_release
 from tocsin.client._names import to_name
 from tocsin.types import Run
 from tocsin.v1 import job_pb2
@@ -35,8 +34,7 @@ class KeyCalls(ServiceCalls):
         request = job_pb2.GetByKeyRequest(
             name=to_name(job), key=to_key(key), stale_ok=stale_ok, with_archived=with_archived
         )
-        with needing_release("0.5.0", "find a run by its key", ""):
-            found = await self._pool.call(lambda s: s.jobs.GetByKey, request, within=self.timeout)
+        found = await self._pool.call(lambda s: s.jobs.GetByKey, request, within=self.timeout)
         return _convert.from_run(found.run)
 
     async def cancel_by_key(
@@ -69,6 +67,5 @@ class KeyCalls(ServiceCalls):
         )
         if not request.keys:
             return 0
-        with needing_release("0.5.0", "cancel a run by its key", request.request_id):
-            done = await self._pool.call(lambda s: s.jobs.CancelByKey, request, within=self.timeout)
+        done = await self._pool.call(lambda s: s.jobs.CancelByKey, request, within=self.timeout)
         return done.cancelled_count

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin import _convert
-from tocsin.errors import ApiError, FailedPrecondition
 from tocsin.schedule import duration
 from tocsin.v1 import job_pb2, run_pb2
 
@@ -27,26 +24,8 @@ async def reschedule(
     if at is None and delay is None:
         raise ValueError("give at or delay; delay=0 starts the run now")
     put_due(request, at, delay)
-    with needing_release("0.4.0", "reschedule a run", request.request_id):
-        response = await pool.call(lambda s: s.runs.RescheduleRun, request, within=within)
+    response = await pool.call(lambda s: s.runs.RescheduleRun, request, within=within)
     return response.run
-
-
-@contextlib.contextmanager
-def needing_release(release: str, action: str, request_id: str) -> Iterator[None]:
-    """Reports a node that lacks the method as SCHEMA_TOO_OLD."""
-    try:
-        yield
-    except ApiError as error:
-        lacks_method = type(error) is ApiError and not error.reason
-        if not lacks_method or error.may_have_taken_effect:
-            raise
-        raise FailedPrecondition(
-            f"a node is too old to {action}",
-            reason="SCHEMA_TOO_OLD",
-            hint=f"upgrade every node to {release} or later",
-            request_id=request_id,
-        ) from error
 
 
 def later_request(

@@ -14,7 +14,7 @@ from tocsin._log_chunk import LogChunk
 from tocsin._transport.addresses import join_address, split_address
 from tocsin._transport.channel import Router
 from tocsin.client._base import ServiceCalls
-from tocsin.errors import ApiError, NotFound, Unavailable
+from tocsin.errors import NotFound, Unavailable
 from tocsin.v1 import log_pb2, run_pb2
 from tocsin.v1.log_pb2_grpc import LogServiceStub
 
@@ -149,14 +149,7 @@ class LogCalls(ServiceCalls):
 async def log_urls(pool: Router, within: float, run: str = "", token: int = 0) -> list[str]:
     """The web addresses to use for logs; none if the cluster stores no logs."""
     request = log_pb2.LocateLogRequest(run=run, fencing_token=token, stale_ok=not run)
-    try:
-        found = await pool.call(
-            lambda s: LogServiceStub(s.channel).LocateLog, request, within=within
-        )
-    except ApiError as error:
-        if type(error) is ApiError and not error.reason:  # an older node lacks the method
-            return []
-        raise
+    found = await pool.call(lambda s: LogServiceStub(s.channel).LocateLog, request, within=within)
     if not found.stores:
         return []
     from tocsin._transport.web import given_urls  # noqa: PLC0415 - few programs read logs

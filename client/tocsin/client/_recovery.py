@@ -15,9 +15,6 @@ from tocsin.client._triggered import batches
 from tocsin.types import HandledJob, ItemResult, Job, PauseCause, Trigger
 from tocsin.v1 import job_pb2, queue_pb2
 
-RECOVERY_SCHEMA = 8
-RESTORED_TIMERS_SCHEMA = 9
-
 
 class RecoveryCalls(ServiceCalls):
     async def restore_job(
@@ -30,7 +27,7 @@ class RecoveryCalls(ServiceCalls):
         request_id: str | None = None,
         validate_only: bool = False,
     ) -> Job:
-        """Creates a deleted job again, paused with a hold. Needs release 0.5.0 on every node.
+        """Creates a deleted job again, paused with a hold.
 
         Its past `at` times do not run, and its upstream jobs need not exist.
 
@@ -39,8 +36,7 @@ class RecoveryCalls(ServiceCalls):
                 its pause, if it had one.
             anchor_time: When it was first created. Its intervals count from then.
             keep_pause: Remember whether its pause was a hold, and when it ends, for `end_restore`.
-                Needs release 0.6.0.
-            delay_start_time: From when its `fixed_delay` counts. Needs release 0.7.0.
+            delay_start_time: From when its `fixed_delay` counts.
 
         Raises:
             AlreadyExists: The name is taken.
@@ -69,7 +65,6 @@ class RecoveryCalls(ServiceCalls):
             request.restored.plain_pause = not job.held
             if job.resume_time is not None:
                 request.restored.resume_time.CopyFrom(_convert.timestamp(job.resume_time))
-        await self._require_schema(RECOVERY_SCHEMA, "restoring a job")
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.jobs.CreateJob, request, within=self.timeout)
         return _convert.from_job(response.job)
@@ -99,7 +94,7 @@ class RecoveryCalls(ServiceCalls):
         backup_time: datetime | None = None,
         validate_only: bool = False,
     ) -> list[ItemResult]:
-        """Sets timers from a backup, and returns a result for each. Needs release 0.6.0.
+        """Sets timers from a backup, and returns a result for each.
 
         A timer is refused as `KEY_USED` if its job has used or cancelled its key, and as
         `KEY_UNKNOWN` if the job no longer knows that. One without a key needs a `request_id`.
@@ -115,7 +110,6 @@ class RecoveryCalls(ServiceCalls):
             >>> client.restore_timers([Trigger("report", key="order-7", delay="1h")])[0].reason
             'KEY_USED'
         """
-        await self._require_schema(RESTORED_TIMERS_SCHEMA, "restoring timers")
         results: list[ItemResult] = []
         for batch in batches(timers, new_request_id()):
             for each in batch.triggers:
@@ -139,7 +133,7 @@ class RecoveryCalls(ServiceCalls):
         """After `tocsin restore --paused`, skips a namespace's work that was due until a time.
 
         It affects only jobs whose queue the restore still pauses, and is safe to repeat. A job with
-        many runs can be listed in several parts. Needs an admin, and release 0.5.0 on every node.
+        many runs can be listed in several parts. Needs an admin.
 
         Args:
             until: With `validate_only`, None means the time of the restore.
@@ -152,7 +146,6 @@ class RecoveryCalls(ServiceCalls):
             >>> client.skip_handled("default", None, validate_only=True)
             []
         """
-        await self._require_schema(RECOVERY_SCHEMA, "skipping handled work")
         request = job_pb2.SkipHandledRequest(
             parent=namespace,
             until_time=None if until is None else _convert.timestamp(until),

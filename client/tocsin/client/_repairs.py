@@ -30,7 +30,7 @@ class RepairCalls(ServiceCalls):
         attempt is stopped and then retried, and may already have had its effect.
 
         The work continues in the cluster. To follow it, call this with `validate_only` until
-        `in_progress` is false. Needs release 0.9.0 on every node.
+        `in_progress` is false.
 
         Args:
             parent: A job, or `NAMESPACE/`.
@@ -119,8 +119,7 @@ class RepairCalls(ServiceCalls):
     ) -> Dismissed:
         """Writes off a job's undone work, so that it is no longer listed.
 
-        Work that fails again is listed again. `run`, `part` and `note` need release 0.9.0 on every
-        node.
+        Work that fails again is listed again.
 
         Args:
             run: Dismiss only this run, and stop it if it is stuck.
@@ -161,7 +160,7 @@ class RepairCalls(ServiceCalls):
         """Stops listing a job's failed times as unrepaired, and returns the job.
 
         The times stay failed, and one that fails again is listed again. Without a period, this also
-        resets `failed_run_count` and `dropped_run_count`. Needs release 0.5.0 on every node.
+        resets `failed_run_count` and `dropped_run_count`.
 
         Args:
             from_time, to_time: Nominal times, both inclusive. Default: all up to now.

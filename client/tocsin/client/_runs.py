@@ -87,8 +87,7 @@ class RunCalls(WorkerCalls):
             with_archived: Also list the runs that only the archive has.
             on_reach: Called for each page with how much history it covers, unless the archive is
                 off. `Client` calls it on its background thread.
-            sort: With `due`, list only the timers that have not started, the next one first. A
-                leader before 0.6.0 refuses that with `InvalidArgument`.
+            sort: With `due`, list only the timers that have not started, the next one first.
 
         Example:
             >>> run = client.trigger("report", request_id="1").wait(timeout=60)
@@ -365,8 +364,8 @@ class RunCalls(WorkerCalls):
             request_id: Makes the call safe to repeat. It must differ from the trigger's.
 
         Raises:
-            FailedPrecondition: The `reason` is `RUN_STARTED`, `RUN_FINISHED`, `RUN_NOT_TRIGGERED`,
-                or `SCHEMA_TOO_OLD` until every node runs 0.4.0 or later.
+            FailedPrecondition: The `reason` is `RUN_STARTED`, `RUN_FINISHED` or
+                `RUN_NOT_TRIGGERED`.
             NotFound: The run does not exist or is no longer retained.
 
         Example:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from tocsin import _convert, _older_messages
+from tocsin import _convert
 from tocsin.client._base import ServiceCalls
 from tocsin.errors import (
     DeadlineExceeded,
@@ -21,7 +21,6 @@ from tocsin.v1 import shard_pb2
 
 POLL_S = 0.25
 DIRECTORY_PAGE_SIZE = 1000
-_SCHEMA = 6
 
 
 class ShardCalls(ServiceCalls):
@@ -57,9 +56,8 @@ class ShardCalls(ServiceCalls):
             wait_s: How long to wait. Afterwards the shard is returned, although it is founding.
 
         Raises:
-            FailedPrecondition: A port is in use, or a member is too old or unreachable.
+            FailedPrecondition: A port is in use, or a member is unreachable.
         """
-        await self._require_schema(_SCHEMA, "shards")
         request = shard_pb2.AddShardRequest(port_offset=port_offset)
         # A retry names the shard, so that it adds no second one if only the response was lost.
         ids = iter((0, await self._next_shard_id()))
@@ -76,10 +74,7 @@ class ShardCalls(ServiceCalls):
             try:
                 added = await self._pool.call(each_try, request, within=within)
             except FailedPrecondition as error:
-                is_removed = "removed_shard" in error.metadata or _older_messages.is_shard_removed(
-                    error.message, request.id
-                )
-                if is_recorded or not is_removed:
+                if is_recorded or "removed_shard" not in error.metadata:
                     raise
                 request.id += 1  # removed shards are not listed, and keep their IDs
                 continue

@@ -13,16 +13,6 @@ from tocsin.errors import Unavailable
 from tocsin.types import Reconciliation, RunUpdate, UndoneWork
 from tocsin.v1 import job_pb2
 
-UNHEARD_KINDS = ("unwatched", "delivery_failing", "no_sender", "blocked_unwatched")
-UNDONE_KINDS = ("unrepaired", "failed_runs", "dropped_runs", "undone", "undone_earlier")
-FAILING_KINDS = ("failing", "overdue", "alert")
-SCRIPT_KINDS = (
-    "ignored_shebang",
-    "unusable_shebang",
-    "bash_syntax",
-    "own_location",
-    "only_comments",
-)
 UNDONE_PAGE_SIZE = 1_000
 SCAN_TRIES = 30  # the node waits two seconds for its scan in each
 
@@ -93,7 +83,7 @@ class StallCalls(ServiceCalls):
             failing: Instead, list the jobs that have an overdue run or an alert, or that have
                 failed with no success or dismissal since.
             undone_work: Instead, list the jobs with an `undone_count`, and those with failures
-                from before 0.9.0. Until every node runs that release, it is the same as `undone`.
+                from before 0.9.0.
             single_host: Instead, list the scheduled jobs whose workers are all on one host, with a
                 group for each host.
 
@@ -102,12 +92,11 @@ class StallCalls(ServiceCalls):
             >>> [group.stall.message for group in client.list_stalls()]
             ['queue default is paused']
         """
-        undone = undone or undone_work
         request = job_pb2.ListStallsRequest(
             parent=parent,
             stale_ok=stale_ok,
             notifications=notifications,
-            undone=undone,
+            undone=undone or undone_work,
             short_leases=short_leases,
             ignored_shebangs=ignored_shebangs or script_warnings,
             script_warnings=script_warnings,
@@ -118,17 +107,7 @@ class StallCalls(ServiceCalls):
         for tries_left in reversed(range(SCAN_TRIES)):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)
             if found.HasField("scan_time") and not (found.outdated and tries_left):
-                # An older leader ignores these options, and returns its stalls.
-                kinds: tuple[str, ...] = (
-                    UNDONE_KINDS if undone else UNHEARD_KINDS if notifications else ()
-                )
-                kinds = FAILING_KINDS if failing else kinds
-                kinds = ("single_host",) if single_host else kinds
-                kinds = ("ignored_shebang",) if ignored_shebangs else kinds
-                kinds = SCRIPT_KINDS if script_warnings else kinds
-                kinds = ("short_lease",) if short_leases else kinds
-                own = (g for g in found.groups if not kinds or g.stall.kind in kinds)
-                return [_convert.read(StallGroup, group) for group in own]
+                return [_convert.read(StallGroup, group) for group in found.groups]
         raise Unavailable("the node is still looking for stalled jobs; try again")
 
     async def move_runs(self, name: str) -> int:
@@ -175,7 +154,6 @@ class StallCalls(ServiceCalls):
 
         Raises:
             NotFound: The job does not exist.
-            FailedPrecondition: `SCHEMA_TOO_OLD`, until every node runs 0.5.0 or later.
 
         Example:
             >>> client.update_runs("report").refused
@@ -214,7 +192,6 @@ class StallCalls(ServiceCalls):
 
         Raises:
             NotFound: The job does not exist.
-            FailedPrecondition: `SCHEMA_TOO_OLD`, until every node runs 0.8.0 or later.
 
         Example:
             >>> client.reconcile_runs("default").jobs

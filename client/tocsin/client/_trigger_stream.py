@@ -10,13 +10,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from tocsin._transport import retry
 from tocsin._transport.channel import StreamBroken, open_triggers
 from tocsin._transport.retry import Failure, Retry
-from tocsin.client._later import needing_release
 from tocsin.v1 import job_pb2, run_pb2
 
 if TYPE_CHECKING:
@@ -28,9 +26,6 @@ SHARE_MIN = 100
 MESSAGE_BYTES = 1024 * 1024  # approximate maximum size of one message
 UNANSWERED_MAX = 4  # maximum messages in flight
 LARGE_BYTES = 256 * 1024  # a larger payload goes in a single call, which gives a clearer error
-INPUT_SCHEMA = 6  # an older leader would ignore the params, args or env of a trigger
-TIMERS_SCHEMA = 8  # an older leader would ignore the time, key or `only` of a batched trigger
-KEEP_UNFINISHED_SCHEMA = 12  # an older leader would replace the key's run, or add a second
 
 # The outcome of a trigger: its run, its failure, or None if it needs a single call.
 Outcome = run_pb2.Run | Failure | None
@@ -41,12 +36,10 @@ _Pending = tuple[Request, "asyncio.Future[Outcome]"]
 class Triggers:
     """Sends a lone trigger as a single call, and concurrent ones on the stream."""
 
-    def __init__(self, router: Router, has_schema: Callable[[int], Awaitable[bool]]) -> None:
-        self._has_schema = has_schema
+    def __init__(self, router: Router) -> None:
         self._router = router
         self._in_flight = 0
         self._batchers: dict[Pool, _Batcher] = {}
-        self._is_supported = True  # False once a node turns out not to support the stream
 
     async def trigger(self, request: Request, *, within: float) -> run_pb2.Run:
         """Triggers a job and returns its run. Raises the errors of `Router.call`."""
@@ -54,7 +47,7 @@ class Triggers:
         outcome: Outcome = None
         self._in_flight += 1
         try:
-            if self._in_flight > 1 and await self._may_stream(request):
+            if self._in_flight > 1 and self._may_stream(request):
                 await self._router.locate(request, within)
                 pool = self._router.for_request(request)
                 batcher = self._batcher_for(pool, asyncio.get_running_loop())
@@ -62,14 +55,13 @@ class Triggers:
             if isinstance(outcome, run_pb2.Run):
                 return outcome
             if isinstance(request, job_pb2.TriggerJobLaterRequest):
-                with needing_release("0.3.0", "trigger a run for later", request.request_id):
-                    later = await self._router.call(
-                        lambda s: s.jobs.TriggerJobLater,
-                        request,
-                        within=within,
-                        since=since,
-                        failed=outcome,
-                    )
+                later = await self._router.call(
+                    lambda s: s.jobs.TriggerJobLater,
+                    request,
+                    within=within,
+                    since=since,
+                    failed=outcome,
+                )
                 return later.run
             response = await self._router.call(
                 lambda s: s.jobs.TriggerJob, request, within=within, since=since, failed=outcome
@@ -85,41 +77,25 @@ class Triggers:
             if batcher.loop is asyncio.get_running_loop():
                 await batcher.close()
 
-    async def _may_stream(self, request: Request) -> bool:
+    def _may_stream(self, request: Request) -> bool:
         """A repeated request ID needs a single call, which carries its first send time."""
-        is_newer = isinstance(request, job_pb2.TriggerJobLaterRequest) or request.only
-        return (
-            self._is_supported
-            and request.ByteSize() <= LARGE_BYTES
-            and (not is_newer or await self._has_schema(TIMERS_SCHEMA))
-            and self._router.caller.begins(request.request_id)
-        )
+        return request.ByteSize() <= LARGE_BYTES and self._router.caller.begins(request.request_id)
 
     def _batcher_for(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Batcher:
         batcher = self._batchers.get(pool)
         if batcher is None or batcher.over or batcher.loop is not loop:
-            batcher = self._batchers[pool] = _Batcher(self._router, pool, loop, self._on_old_node)
+            batcher = self._batchers[pool] = _Batcher(self._router, pool, loop)
         return batcher
-
-    def _on_old_node(self) -> None:
-        self._is_supported = False
 
 
 class _Batcher:
     """The trigger stream to one shard's leader. It reconnects as needed, and ends when idle."""
 
-    def __init__(
-        self,
-        router: Router,
-        pool: Pool,
-        loop: asyncio.AbstractEventLoop,
-        on_old_node: Callable[[], None],
-    ) -> None:
+    def __init__(self, router: Router, pool: Pool, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.over = False
         self._router = router
         self._pool = pool
-        self._on_old_node = on_old_node
         self._queue: deque[_Pending] = deque()
         self._sent: dict[int, list[_Pending]] = {}  # by message number
         self._seq = 0
@@ -157,8 +133,6 @@ class _Batcher:
                 failure = await self._serve(await self._pool.choose(avoid))
                 if failure is None:
                     return
-                if failure.code == "UNIMPLEMENTED":
-                    self._on_old_node()
                 if failure.reason == "OVERLOADED":
                     return  # the node is overloaded, but may still accept single calls
                 again = self._retry.next(failure)
@@ -244,7 +218,7 @@ class _Batcher:
             size_bytes += trigger.MergeFromString(request.SerializeToString())
             if stream.may_carry(trigger):
                 asked.append((request, answer))
-            else:  # A single call may need an older schema, and is checked too.
+            else:  # A single call reports which field the node lacks.
                 del message.triggers[-1]
                 _settle(answer, None)
         if not asked:

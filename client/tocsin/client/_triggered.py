@@ -305,7 +305,7 @@ def batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.Tr
     for number, each in enumerate(triggers):
         payload = None if each.payload is None else _convert.to_payload(each.payload)
         own_bytes, given = len(payload or b""), None
-        if each.params or each.args or each.env or is_timer(each):
+        if _has_options(each):
             given = _options(each)
             own_bytes += given.ByteSize()
         if batch.triggers and (
@@ -329,8 +329,9 @@ def batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.Tr
         yield batch
 
 
-def is_timer(trigger: Trigger) -> bool:
-    """Whether a trigger has an option that a batch can carry only from `TIMERS_SCHEMA`."""
+def _has_options(trigger: Trigger) -> bool:
+    if trigger.params or trigger.args or trigger.env:
+        return True
     options = trigger.at, trigger.delay, trigger.key, trigger.only
     return options != (None, None, None, None) or trigger.keep_existing or trigger.keep_unfinished
 

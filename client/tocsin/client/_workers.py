@@ -24,7 +24,7 @@ class WorkerCalls(ServiceCalls):
             with_lost: Include disconnected workers that still hold leases.
             queue: Only the workers of this queue. The queues of a lost worker are not known.
             gone: Instead, return the last 10 workers of each queue that have left the present
-                leader within 7 days. Needs release 0.8.0.
+                leader within 7 days.
 
         Example:
             >>> [worker.handlers for worker in client.list_workers()]
@@ -43,9 +43,7 @@ class WorkerCalls(ServiceCalls):
         async for page in self._pages(lambda s: s.workers.ListWorkers, request):
             workers.extend(_convert.read(WorkerInfo, each) for each in page.workers)
             returning |= page.returning
-        # An older leader ignores the queue and the state.
-        workers = [each for each in workers if each.gone == gone]
-        return [each for each in workers if not queue or queue in each.queues], returning
+        return workers, returning
 
     async def list_hosts(self, queue: str = "") -> list[Host]:
         """Returns the roster of one queue or of all, sorted by name. It includes absent hosts.

@@ -324,8 +324,7 @@ class Job:
         latest_only: Whether a success makes up for earlier times, so that `list_undone` keeps
             only the newest one that failed. None for true, unless the job runs all missed times,
             queues all, has listed parts, or is in a pipeline within its namespace.
-        effective_latest_only: Output only. `latest_only`, or its default for this job. None if
-            the leader is older than 0.9.0.
+        effective_latest_only: Output only. `latest_only`, or its default for this job.
         undone_count, quiet_undone_count: Output only. How many items of `list_undone` need
             attention, and how many are quiet. Stuck runs are not counted.
         params: The values that an operator may set when triggering the job, at most 32.

@@ -93,7 +93,7 @@ _OAUTH2_REQUIRED = ("token_url", "client_id", "secret_name")
 _OAUTH2_KEYS = (*_OAUTH2_REQUIRED, "scope", "audience", "resource", "auth")
 _STATUS_URL_SOURCES = ("poll_url_json", "poll_url_header", "poll_url")
 _POLL_SETTINGS = ("poll_fail", "poll_interval_s", *_STATUS_URL_SOURCES)
-# Older workers reject unknown keys, and 0.1.0 a null timeout.
+# A key that is present can require a worker feature, and would change the bytes of stored jobs.
 _OMITTED_IF_UNSET = (
     *("secret_headers", "timeout_s", "oauth2", "expect_text", "expect_json", "poll_until"),
     *_POLL_SETTINGS,

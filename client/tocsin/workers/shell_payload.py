@@ -59,7 +59,7 @@ class ShellPayload:
         kill_grace_s: seconds from SIGTERM to SIGKILL; None is the worker's default.
         shebang: whether the interpreter on the command's `#!` line runs it, in place of `shell`.
             By default it does, if there is such a line and no `shell` is given. The value is 2
-            for a line with a comment or a path from `.`, which needs a worker of 0.7.0 or later.
+            for a line with a comment or a path from `.`.
         snooze_s: seconds that the run snoozes if the command exits with `snooze_exit_code`; with
             None, that is a failure like any other.
         snooze_exit_code: 1 to 255; None is 75.

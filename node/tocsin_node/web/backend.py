@@ -24,7 +24,7 @@ from tocsin._transport.retry import Failure
 from tocsin._transport.search import Metadata
 from tocsin.client._script_requests import settle
 from tocsin.errors import Overloaded
-from tocsin.v1 import access_pb2, cluster_pb2
+from tocsin.v1 import access_pb2
 from tocsin_node.core.sharding import HOME
 from tocsin_node.runtime.turns import Turns
 from tocsin_node.web.settings import Settings
@@ -62,18 +62,13 @@ class Backend:
         stale_ok = node is None and getattr(request, "stale_ok", follower)
         route = functools.partial(self.shards.for_request, follower=bool(stale_ok))
         method = _method(request.DESCRIPTOR)
-        warnings = await settle(
-            request,
-            lambda schema: self.call(token, cluster_pb2.RequireSchemaRequest(schema=schema)),
-        )
+        settle(request)
         with _acting_as(token):
             await self.shards.prepare(request)
             response = await self.shards.call(
                 method, request, within=within, node=node, route=route
             )
             await self._users.follow_members(route(request))
-        if warnings and hasattr(response, "job"):
-            response.job.warnings.extend(warnings)
         return response
 
     async def stream(self, token: str, request: Callable[[], Message]) -> AsyncGenerator[Any, None]:

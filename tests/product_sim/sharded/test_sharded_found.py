@@ -12,10 +12,7 @@ from tocsin.types import Job
 
 
 @pytest.mark.parametrize("was_removed", [False, True])
-def test_a_lost_response_does_not_add_a_second_shard(was_removed, monkeypatch):
-    # As if the refusal of a removed shard's ID were reworded.
-    monkeypatch.setattr("tocsin._older_messages.is_shard_removed", lambda *_: False)
-
+def test_a_lost_response_does_not_add_a_second_shard(was_removed):
     async def add(sim, _):
         client, serve, lost = sim.users["admin"].client, Connection.serve_unary, []
 

@@ -663,8 +663,6 @@ class Pool:
             return None
         if result.reason == "SHARD_NOT_FOUND" and not self.pins:  # the last known owner was removed
             return replace(result, reason="WRONG_SHARD")
-        if result.code == "UNIMPLEMENTED":
-            result = replace(result, code="FAILED_PRECONDITION", reason="SCHEMA_TOO_OLD")
         if result.reason == "SCHEMA_TOO_OLD":
             self._caller.schemas.expected = 0
         return result

@@ -128,7 +128,7 @@ def disk(name: str, probe: DiskProbe) -> Iterator[Finding]:
         warns=probe.sync_latency >= SYNC_WARNING,
         fix="put data_dir on a local SSD without other heavy writers",
     )
-    logs = probe.max_run_logs_bytes  # 0 from an older release
+    logs = probe.max_run_logs_bytes
     yield graded(
         "space",
         name,

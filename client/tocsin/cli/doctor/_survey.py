@@ -143,8 +143,7 @@ def _visit(settings: Settings, node: Node) -> tuple[list[Finding], NodeDiagnosti
         if node.status is None:
             failure = Finding("api", node.id, error.message, Level.FAILED, fix_for(error))
         else:
-            fix = fix_for(error) if error.reason else "upgrade the node if it runs an older release"
-            failure = Finding("api", node.id, error.message, Level.SKIPPED, fix)
+            failure = Finding("api", node.id, error.message, Level.SKIPPED, fix_for(error))
         return [*findings, failure], None
     responds = _checks.graded(
         "api",
@@ -162,8 +161,7 @@ def _issuers(settings: Settings, node: Node) -> Iterator[Finding]:
         with node.client(replace(settings, timeout_s=ISSUER_WITHIN_S)) as client:
             issuers = client.list_issuers(node.api_address, check=True)
     except ApiError as error:
-        if error.reason or type(error) is not ApiError:  # An older release lacks the method.
-            yield Finding("issuers", node.id, error.message, Level.WARNING, fix_for(error))
+        yield Finding("issuers", node.id, error.message, Level.WARNING, fix_for(error))
         return
     for each in issuers:
         yield _checks.graded(
@@ -186,7 +184,7 @@ def _compare_states(
         yield Finding("states", "cluster", error.message, Level.SKIPPED, fix_for(error))
         return
     if asked is None:
-        fix = "upgrade the leader if it runs an older release, and repeat this"
+        fix = "repeat this once the cluster has a stable leader"
         yield Finding("states", "cluster", f"{leader} started no comparison", Level.WARNING, fix)
         return
     with ThreadPoolExecutor(len(nodes)) as threads:

@@ -15,7 +15,7 @@ from tocsin.cli._workers import workers_for
 from tocsin.cli.doctor import _checks
 from tocsin.cli.doctor._checks import Finding, Level, fix_for
 from tocsin.diagnostics import StallGroup
-from tocsin.errors import ApiError, InvalidArgument, NoLeader, NotAllowed
+from tocsin.errors import ApiError, NoLeader, NotAllowed
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -60,11 +60,8 @@ def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Findi
         except ApiError as error:
             errors["snoozes"] = error
     for check, problem in errors.items():
-        fix = fix_for(problem)
-        if _is_unknown_method(problem):
-            fix = "repeat this when the leader runs this release"
         own_level = Level.NOTE if check in _NOTE_SCANS else unanswered
-        yield Finding(check, "cluster", problem.message, own_level, fix)
+        yield Finding(check, "cluster", problem.message, own_level, fix_for(problem))
 
 
 def _scan(
@@ -76,13 +73,9 @@ def _scan(
             groups[check] = client.list_stalls("", **options)
         except ApiError as error:
             errors[check] = error
-            if isinstance(error, NotAllowed | NoLeader) or _is_unknown_method(error):
+            if isinstance(error, NotAllowed | NoLeader):
                 break  # The others would fail in the same way.
     return groups, errors
-
-
-def _is_unknown_method(error: ApiError) -> bool:
-    return type(error) is ApiError and not error.reason
 
 
 def _fleet(client: Client, unheard: list[StallGroup]) -> Iterator[Finding]:
@@ -99,10 +92,9 @@ def _fleet(client: Client, unheard: list[StallGroup]) -> Iterator[Finding]:
 
 
 def _snoozes(client: Client) -> Iterator[Finding]:
-    """An older leader refuses the filter and has no such runs, and a monitor may not list runs."""
     terms = f"snoozed<{datetime.now(UTC) - LONG_SNOOZE:%FT%TZ} child=any"
     fix = f"check what it waits for; to list all: tocsin run list --filter '{terms}'"
-    with contextlib.suppress(InvalidArgument, NotAllowed):
+    with contextlib.suppress(NotAllowed):  # A monitor may not list runs.
         repeating = (run for run in client.list_runs(filter=terms) if run.snooze_count > 1)
         for run in islice(repeating, SNOOZED_SHOWN):
             message = f"{run.name} has not ended after {snoozes(run)}"

@@ -13,7 +13,7 @@ import click
 from tocsin import _advice, _failed_runs
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
-from tocsin.cli._json import as_json, instant_json
+from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
 from tocsin.errors import ApiError, NotFound
 from tocsin.types import Dismissal, Job, UndoneWork
@@ -120,7 +120,7 @@ def _what_is_left(job: Job) -> str:
 
 
 def _listed(client: Client, job: str) -> list[UndoneWork] | None:
-    """None if the list cannot be read, as on an older cluster."""
+    """None if the list cannot be read."""
     with contextlib.suppress(ApiError):
         return list(client.list_undone(client._parent_of(job)))
     return None
@@ -173,8 +173,6 @@ def shown_parts(row: UndoneWork) -> str:
 
 
 def undone_fields(job: Job) -> Iterator[tuple[str, str]]:
-    if _unrepaired_count(job):
-        yield "to repair", f"{_times(job)}: {_repair_command(job)}"
     if first := job.first_failed_run_time:
         runs = _failed_runs.counted(job.failed_run_count)
         retry = _failed_runs.retry_command(job.name, first, current=job.failed_runs_outdated)
@@ -188,31 +186,8 @@ def shown_result(job: Job) -> str:
     result: str = job.last_run_state or "-"
     if job.failed_run_count > (job.last_run_state == "FAILED"):
         result += f", {job.failed_run_count} still failed"
-    return f"{result}, {job.unrepaired_count} unrepaired" if _is_hidden(job) else result
-
-
-def note_unrepaired(jobs: Sequence[Job]) -> None:
-    for job in list(filter(_is_hidden, jobs))[:JOBS_SHOWN]:
-        _output.note(f"to repair: {_repair_command(job)}")
-
-
-def _is_hidden(job: Job) -> bool:
-    """Whether a job has unrepaired times that its last result does not show."""
-    return _unrepaired_count(job) > (job.last_run_state == "FAILED")
-
-
-def _unrepaired_count(job: Job) -> int:
-    """The count of a leader before 0.9.0. A later one includes times that have left its list."""
-    has_list = job.effective_latest_only is not None
-    return 0 if has_list else job.unrepaired_count
+    return result
 
 
 def _times(job: Job) -> str:
     return f"{job.unrepaired_count} unrepaired time{'s' * (job.unrepaired_count != 1)}"
-
-
-def _repair_command(job: Job) -> str:
-    first, last = map(
-        instant_json, filter(None, (job.first_unrepaired_time, job.last_unrepaired_time))
-    )
-    return f"tocsin job repair {job.name} --from {first} --to {last}"

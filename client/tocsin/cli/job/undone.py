@@ -65,7 +65,7 @@ def _notes(rows: Sequence[UndoneWork]) -> Iterator[str]:
 def fields(client: Client, job: Job, *, stale: bool) -> Iterator[tuple[str, str]]:
     """The lines of `job get`."""
     if not (job.undone_count or job.quiet_undone_count):
-        yield from dismiss.undone_fields(job)  # A leader before 0.9.0 has only these counts.
+        yield from dismiss.undone_fields(job)
         return
     rows = client.list_undone(
         job.name, skip_quiet=job.undone_count > 0, rows_per_job=ROWS_SHOWN, stale_ok=stale
@@ -93,7 +93,6 @@ def note_hidden(jobs: Sequence[Job]) -> None:
     namespaces = {job.name.partition("/")[0]: None for job in jobs if _is_hidden(job)}
     for namespace in list(namespaces)[:NOTES_SHOWN]:
         _output.note(f"to see the undone work: {_advice.listing(f'{namespace}/')}")
-    dismiss.note_unrepaired([job for job in jobs if not job.undone_count])
 
 
 def _is_hidden(job: Job) -> bool:
