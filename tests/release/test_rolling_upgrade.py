@@ -1,59 +1,89 @@
-"""The upgrade page, from real processes of each release to the current code and back."""
+"""The upgrade page, from real processes of the previous release to the current code and back."""
 
 import json
 import shutil
 
+import pytest
+
 from tests.support.cluster import PATIENCE_S
-from tests.support.load import Load
-from tests.support.released import V0_1, V0_3, newest_release_in_ci, python
+from tests.support.released import python
 from tests.support.upgrades import (
     assert_release_refuses,
     assert_same_state,
-    back_up_release,
     make_leader,
+    replace_node,
+    start_load,
+    start_release,
     until_schema,
 )
 from tocsin import AsyncClient, Job
 from tocsin_node.core.command import SCHEMA
-from tocsin_node.security.provision import secure_in_place
+from tocsin_node.core.schemas import FLOOR
 
 
-@newest_release_in_ci(also=[V0_1, V0_3])  # test_split.py upgrades 0.2.0 under load
 async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, release, released):
-    config, nodes = mixed.scratch.config, mixed.scratch.node_ids
-    config.write_text(config.read_text().replace("runs_per_job: 1000", "runs_per_job: 10000"))
-    if release != V0_1:  # which has no authentication
-        mixed.scratch.credentials = secure_in_place(config)
-    for node_id in nodes:
-        mixed.start_node(node_id, released=True)
+    nodes = mixed.scratch.node_ids
+    start_release(mixed, release)
     async with mixed.client() as client:
-        client.timeout = PATIENCE_S
-        load = Load(mixed, client)
-        await load.start(released | {"TOCSIN_ENDPOINTS": str(config)})
+        load = await start_load(mixed, client, released)
         await make_leader(mixed, client, "n1")
 
-        async def restart(node_id, *, old):
-            mixed.start_node(node_id, released=old)
-            await make_leader(mixed, client, node_id)
-            await load.progress()
-
-        await restart("n1", old=False)
-        await restart("n1", old=True)  # The way back is still open.
-        await restart("n1", old=False)
-        await restart("n2", old=False)
+        await replace_node(load, "n1", released=False)
+        await replace_node(load, "n1", released=True)  # The way back is still open.
+        await replace_node(load, "n1", released=False)
+        await replace_node(load, "n2", released=False)
         findings = json.loads(mixed.tocsin("doctor", "-o", "json").stdout)["findings"]
         fixes = {each["subject"] for each in findings if each["fix"].startswith("upgrade")}
-        # A 0.1.0 node is named because it has no diagnostics.
-        assert fixes == ({"n3", "log format"} if release == V0_1 else {"log format"})
-        await restart("n3", old=False)
+        assert fixes == {"log format"}
+        await replace_node(load, "n3", released=False)
         await until_schema(mixed, client, SCHEMA, nodes)
         assert_release_refuses(mixed, release, "n1")
-        await restart("n1", old=False)
+        await replace_node(load, "n1", released=False)
         await load.audit()
         await assert_same_state(mixed, client)
 
 
-@newest_release_in_ci()
+async def test_a_hold_below_the_floor_ends_when_a_current_node_leads(mixed, release, released):
+    """The nodes that still run the release keep the old hold, and follow all the same."""
+    nodes = mixed.scratch.node_ids
+    mixed.variables = {"TOCSIN_HOLD_SCHEMA": str(FLOOR - 1)}
+    start_release(mixed, release)
+    async with mixed.client() as client:
+        load = await start_load(mixed, client, released)
+        await until_schema(mixed, client, FLOOR - 1, nodes)
+
+        mixed.variables = {"TOCSIN_HOLD_SCHEMA": str(FLOOR)}
+        await replace_node(load, "n1", released=False)
+        await until_schema(mixed, client, FLOOR, nodes)
+        await make_leader(mixed, client, "n2")
+        await load.progress()
+        await replace_node(load, "n1", released=True)
+        for node_id in nodes:
+            await replace_node(load, node_id, released=False)
+        await until_schema(mixed, client, FLOOR, nodes)
+        await load.audit()
+        await assert_same_state(mixed, client)
+
+
+@pytest.mark.parametrize("order", ["n1 n2 n3", "n3 n1 n2"])
+async def test_a_cluster_that_never_saw_its_third_node_leaves_schema_1(mixed, released, order):
+    founders = "n1", "n2"
+    for node_id in founders:
+        mixed.start_node(node_id, "--new-cluster", released=True)
+    async with mixed.client() as client:
+        load = await start_load(mixed, client, released)
+        await until_schema(mixed, client, 1, founders)
+
+        first, *others = order.split()
+        await replace_node(load, first, released=False)
+        await until_schema(mixed, client, FLOOR, founders)
+        for node_id in others:
+            await replace_node(load, node_id, released=False)
+        await until_schema(mixed, client, SCHEMA, mixed.scratch.node_ids)
+        await load.audit()
+        await assert_same_state(mixed, client)
+
+
 async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, release, released, tmp_path):
     scratch, nodes = mixed.scratch, mixed.scratch.node_ids
 
@@ -67,7 +97,7 @@ async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, release, 
         for node_id in nodes:
             mixed.start_node(node_id, released=True)
         await client.create_job(Job(name="before", handler="h"))
-        await back_up_release(mixed, client, tmp_path / "before")
+        await client.backup(tmp_path / "before")
 
         # n3 runs the new release, but is down when the cluster switches format.
         for node_id in ("n1", "n3"):

@@ -59,6 +59,10 @@ V0_9 = Release("0.9.0", "9a92013fee5a7a71d51a6e026704b5d551d2c12e", schema=12)
 RELEASES = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9)
 each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
 
+# The only release whose nodes, workers and clients work beside the current ones.
+PREVIOUS = V0_9
+BELOW_FLOOR = RELEASES[: RELEASES.index(PREVIOUS)] if PREVIOUS in RELEASES else RELEASES
+
 
 def newest_release_in_ci(releases=RELEASES, *, also=()):
     """Like `each_release`, but leaves the older releases, except `also`, to `make chaos`."""
@@ -146,7 +150,7 @@ async def until_shards_use(
 @pytest.fixture
 def release() -> Release:
     """The release to test against. `each_release` overrides it."""
-    return V0_1
+    return PREVIOUS
 
 
 @pytest.fixture
@@ -173,8 +177,12 @@ def _extract_once(parent: Path, release: Release) -> dict[str, str]:
 
 @pytest.fixture
 def mixed(tmp_path: Path, released: dict[str, str]) -> Iterator[MixedCluster]:
-    """Nodes n1, n2 and n3, not yet started, that take a snapshot after each MiB of log."""
-    scratch = Scratch(tmp_path, ["n1", "n2", "n3"], SMALL_LOG)
+    """Nodes n1, n2 and n3, not yet started, that take a snapshot after each MiB of log.
+
+    They keep enough runs for the audit of a `Load`.
+    """
+    settings = SMALL_LOG.replace("runs_per_job: 1000", "runs_per_job: 10000")
+    scratch = Scratch(tmp_path, ["n1", "n2", "n3"], settings)
     try:
         yield MixedCluster(scratch, released)
     finally:

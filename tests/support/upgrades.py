@@ -7,9 +7,35 @@ from functools import partial
 
 from tests.support.cluster import PATIENCE_S
 from tests.support.folders import fingerprint
+from tests.support.load import Load
 from tests.support.released import V0_1
 from tocsin import ApiError, Job
-from tocsin_node.verify.replicas import final_states, read_digest, read_index
+from tocsin_node.security.provision import secure_in_place
+from tocsin_node.verify.replicas import final_states, read_digest
+
+
+def start_release(cluster, release):
+    """Starts every node on the released code, with authentication if the release has it."""
+    scratch = cluster.scratch
+    if release != V0_1:
+        scratch.credentials = secure_in_place(scratch.config)
+    for node_id in scratch.node_ids:
+        cluster.start_node(node_id, released=True)
+
+
+async def start_load(cluster, client, variables):
+    """Starts a client and a worker, which run the code that `variables` selects."""
+    client.timeout = PATIENCE_S
+    load = Load(cluster, client)
+    await load.start(variables | {"TOCSIN_ENDPOINTS": str(cluster.scratch.config)})
+    return load
+
+
+async def replace_node(load, node_id, *, released):
+    """Restarts a node on the released or the current code, and has it lead under the load."""
+    load.cluster.start_node(node_id, released=released)
+    await make_leader(load.cluster, load.client, node_id)
+    await load.progress()
 
 
 async def make_leader(cluster, client, node_id):
@@ -28,13 +54,6 @@ async def assert_same_state(cluster, client):
     leader = await cluster.leader(client)
     found = await final_states(read, leader, cluster.scratch.node_ids, timeout_s=PATIENCE_S)
     assert len({(each.index, each.digest) for each in found.states}) == 1, found
-
-
-async def back_up_release(cluster, client, file):
-    """Waits for all nodes first, because a released follower does not catch up for a backup."""
-    read, leader = partial(read_index, client), await cluster.leader(client)
-    await final_states(read, leader, cluster.scratch.node_ids, timeout_s=PATIENCE_S)
-    await client.backup(file)
 
 
 async def write_until_compacted(cluster, client, node_ids):
