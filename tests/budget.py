@@ -32,10 +32,12 @@ UPGRADE = (
     "release/test_held_upgrade.py",
     "release/test_interface.py",
     "release/test_newer_fields.py",
-    "release/test_rolling_upgrade.py",
+    "release/test_rolling_upgrade.py::test_a_released_cluster_is_upgraded_node_by_node_under_load",
+    "release/test_rolling_upgrade.py::test_only_a_backup_from_before_the_upgrade_leads_back",
     "release/test_same_state.py::test_combined_features_apply_as_in_the_release",
     "release/test_same_state.py::test_every_entry_applies_as_in_the_release",
     "release/test_same_state.py::test_more_logs_apply_as_in_the_newest_release",
+    "release/test_stopped_upgrade.py::test_killed_nodes_start_on_the_current_code_and_lose_nothing",
     "release/test_stored_data.py",
 )
 OUTSIDE_SYSTEMS = (

@@ -67,10 +67,10 @@ def test_it_inherits_what_a_fresh_process_does(probe, tmp_path, monkeypatch):
     probe(TOCSIN_EARLIER="1")
     for change in (lambda: None, lambda: monkeypatch.chdir(tmp_path)):
         change()
-        is_forked, forked, _ = probe(TOCSIN_HOLD_SCHEMA="8")
+        is_forked, forked, _ = probe(TOCSIN_HOLD_SCHEMA="12")
         with monkeypatch.context() as patch:
             patch.setattr(Scratch, "launch", subprocess.Popen)
-            assert probe(TOCSIN_HOLD_SCHEMA="8")[:2] == (False, forked)
+            assert probe(TOCSIN_HOLD_SCHEMA="12")[:2] == (False, forked)
         assert is_forked
     assert not inherits_orphans()
 

@@ -16,7 +16,7 @@ from bench import _cluster, _shards, failover
 from bench.fleet.company import PACED_RELEASE, running, source_of, until
 from bench.fleet.haproxy import start_haproxy
 from bench.fleet.trial import Trial
-from tests.support.released import V0_6
+from tests.support.released import PREVIOUS
 from tocsin.worker._link._standbys import DIALS_PER_VOTER, STICKY_ROUNDS
 from tocsin_node.runtime.ports import free_ports
 
@@ -211,31 +211,30 @@ async def test_status_and_doctor_report_a_sticky_haproxy():
         assert result.returncode == 0, result.stdout
 
 
-async def test_a_rolling_upgrade_from_0_6_and_back_with_workers_of_both_releases():
+async def test_a_rolling_upgrade_and_back_with_workers_of_both_releases():
     new = {"teams": range(0, TEAMS, 2), "version": ""}
-    old = {"teams": range(1, TEAMS, 2), "version": PACED_RELEASE}
-    hold = {"TOCSIN_HOLD_SCHEMA": str(V0_6.schema)}
+    old = {"teams": range(1, TEAMS, 2), "version": PREVIOUS.commit}
+    hold = {"TOCSIN_HOLD_SCHEMA": str(PREVIOUS.schema)}
     async with (
-        running(TEAMS, version=PACED_RELEASE) as company,
+        running(TEAMS, version=PREVIOUS.commit) as company,
         no_attempt_lost(company, new, old) as trial,
     ):
-        for version in "", PACED_RELEASE:
+        for version in "", PREVIOUS.commit:
             async for node in leader_first(company):
                 company.scratch.environment[node] = source_of(version) | hold
                 await restart(trial, node)
                 schema = (await company.client.node_diagnostics(node)).supported_schema
-                assert (schema == V0_6.schema) == bool(version)
+                assert (schema == PREVIOUS.schema) == bool(version)
             await trial.until_connected()
-            if not version:
-                await trial.until_covered(len(new["teams"]))
+            await trial.until_covered()
 
 
-async def test_workers_of_0_6_fail_over_no_slower_than_on_nodes_of_0_6():
-    arguments = f"--against {PACED_RELEASE} --workers-of {PACED_RELEASE} --pairs 1 --idle 1"
+async def test_released_workers_fail_over_no_slower_than_on_released_nodes():
+    arguments = f"--against {PREVIOUS.commit} --workers-of {PREVIOUS.commit} --pairs 1 --idle 1"
     options = failover.parse_options([*arguments.split(), f"--teams={TEAMS}"])
     found = await failover.compare(options)
 
     [this], [other] = found["this"], found["other"]
     assert this["lost"] == 0
-    for fault in options.faults:  # Their turns are random.
+    for fault in options.faults:
         assert this[fault]["worst_s"] < 1.25 * other[fault]["worst_s"] + 1, fault

@@ -1,29 +1,21 @@
-"""Real shards hold their schema, open in the last release, and are finalized together."""
-
-import pytest
+"""Real shards hold their schema, open in the previous release, and are finalized together."""
 
 from tests.release.test_held_upgrade import assert_release_restores_backup, held
 from tests.release.test_sharded_upgrade import assert_same_states
 from tests.support.cluster import PATIENCE_S
-from tests.support.load import Load
-from tests.support.released import RELEASES, mixed, released, until_shards_use
+from tests.support.released import mixed, release, released, until_shards_use
 from tests.support.shard_processes import ShardedCluster
-from tests.support.upgrades import until_ready
+from tests.support.upgrades import start_load, until_ready
 from tocsin.shards import MoveState
 from tocsin_node.core.command import SCHEMA
 
-pytestmark = pytest.mark.parametrize("release", RELEASES[-1:], ids=str)
-
-
-__all__ = ["held", "mixed", "released"]
+__all__ = ["held", "mixed", "release", "released"]
 
 
 async def test_shards_hold_their_schema_and_are_finalized_together(held, release, released):
     cluster = ShardedCluster(held.scratch)
     async with held.client() as client:
-        client.timeout = PATIENCE_S
-        load = Load(held, client)
-        await load.start(released | {"TOCSIN_ENDPOINTS": str(held.scratch.config)})
+        load = await start_load(held, client, released)
 
         async def roll(*node_ids, old):
             for node_id in node_ids:

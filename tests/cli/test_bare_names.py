@@ -9,7 +9,7 @@ import pytest
 from tests.support import advice as sites
 from tests.support import cluster
 from tests.support import released as releases
-from tests.support.released import V0_4, V0_8, newest_release_in_ci
+from tests.support.released import V0_8
 from tests.support.waiting import until
 
 onboard, released = sites.onboard, releases.released
@@ -130,8 +130,8 @@ def test_a_job_with_both_of_its_names_is_refused(onboard):
     assert "twice/a is defined with and without its namespace" in refused.stderr
 
 
-@newest_release_in_ci((V0_4, V0_8), also=(V0_4,))
-def test_a_released_client_gets_bare_names_but_cannot_prune_by_them(
+@pytest.mark.parametrize("release", [V0_8], ids=str)  # the last one without bare names
+def test_a_forgotten_client_gets_bare_names_but_cannot_prune_by_them(
     onboard, released, release, tmp_path
 ):
     team = onboard(f"old-{release.schema}")

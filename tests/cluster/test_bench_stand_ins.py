@@ -18,14 +18,14 @@ TEAMS = 120  # enough to be paced
 TOLERANCES = {"frames": 1.5, "calls": 0.5, "dials": 0.5, "streams": 0.5, "channels": 0.5}
 
 
-@pytest.mark.parametrize("version", ["", STANDBY_RELEASE], ids=["current", "0.8.0"])
+@pytest.mark.parametrize("version", ["", STANDBY_RELEASE], ids=["parked", "not parked"])
 async def test_stand_ins_send_what_real_workers_send_in_a_failover(version):
-    async with running(TEAMS, version=version) as company:
+    async with running(TEAMS) as company:
         await store_jobs(company, "work", range(TEAMS))
         trial = Trial(company, busy=0)
         trial.fleets = [
-            company.start_real_workers(range(0, TEAMS, 2)),
-            await company.start_stand_ins(range(1, TEAMS, 2)),
+            company.start_real_workers(range(0, TEAMS, 2), version=version),
+            await company.start_stand_ins(range(1, TEAMS, 2), version=version),
         ]
         await trial.until_connected()
         await trial.until_covered()

@@ -11,7 +11,8 @@ from tests.containers.pods import Pods, control_plane
 from tests.kubernetes.control_plane import until
 from tests.kubernetes.releases import NODES, documented, shell
 from tests.support.containers import IMAGE
-from tests.support.released import V0_9, extract
+from tests.support.released import PREVIOUS, extract
+from tocsin_node.core.command import SCHEMA
 
 ROLL = "deploy/kubernetes/roll.sh"
 
@@ -179,9 +180,9 @@ def test_a_rollback_across_releases_works_only_while_the_schema_is_held(operator
     def images():
         return {operator.plane.get("Pod", n)["spec"]["containers"][0]["image"] for n in NODES}
 
-    old, engine = "localhost/tocsin:0.9.0", operator.pods.engine
+    old, engine = f"localhost/tocsin:{PREVIOUS}", operator.pods.engine
     (engine.folder / "old").mkdir()
-    extract(engine.folder / "old", V0_9.commit)
+    extract(engine.folder / "old", PREVIOUS.commit)
     (engine.folder / "old/Dockerfile").write_text(
         f"FROM {IMAGE}\nUSER 0\nCOPY . /old\nRUN python3 -m compileall -q /old\n"
         "ENV PYTHONPATH=/old/client:/old/node\nUSER 10001\n"
@@ -196,19 +197,17 @@ def test_a_rollback_across_releases_works_only_while_the_schema_is_held(operator
     rollback = [line.replace("REVISION", "1") for line in documented("helm rollback")]
 
     operator.follow(upgrade)
-    assert (images(), status()) == ({IMAGE}, 12)
+    assert (images(), status()) == ({IMAGE}, PREVIOUS.schema)
     operator.follow(rollback)
-    assert (images(), status()) == ({old}, 12)
+    assert (images(), status()) == ({old}, PREVIOUS.schema)
     operator.output_of("true")
 
     operator.follow(upgrade)
     operator.run("tocsin cluster upgrade finalize --yes")
     done = operator.run(rollback[0], check=False)
     assert done.returncode == 1
-    assert any(
-        "uses schema 13, and this image reads at most 12" in operator.pods.log(name)
-        for name in operator.names("check-schema")
-    )
+    refusal = f"uses schema {SCHEMA}, and this image reads at most {PREVIOUS.schema}"
+    assert any(refusal in operator.pods.log(name) for name in operator.names("check-schema"))
     operator.run(ROLL)
-    assert (images(), status()) == ({IMAGE}, 13)
+    assert (images(), status()) == ({IMAGE}, SCHEMA)
     operator.output_of("true")

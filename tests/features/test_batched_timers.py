@@ -50,6 +50,14 @@ async def test_each_answer_of_a_batch_describes_its_own_run(c):
             assert getattr(run, name) == getattr(stored, name)
 
 
+async def test_concurrent_triggers_with_a_delay_share_log_entries(c):
+    calls = (c.client.trigger("a", delay="1d", params={"n": n}) for n in range(500))
+    runs = await asyncio.gather(*calls)
+    assert {run.due_time - run.create_time for run in runs} == {24 * HOUR}
+    assert len({run.name for run in runs}) == 500
+    assert len({run.revision for run in runs}) <= 10
+
+
 async def test_a_single_call_repeats_a_batched_one(c):
     options = {"key": "k", "delay": "1h", "args": {"x": 1}, "request_id": "mine"}
     await c.client.trigger_many([Trigger("a", **options)])

@@ -20,7 +20,7 @@ from tests.support.javascript import (
     needs_node,
     program,
 )
-from tests.support.released import V0_7, V0_8, extract
+from tests.support.released import PREVIOUS, extract
 from tocsin import Job, RetryPolicy
 from tocsin._transport.cluster_file import endpoints
 
@@ -69,9 +69,8 @@ async def test_a_javascript_worker_runs_jobs_through_a_failover_and_drains(tmp_p
     await _run_jobs_through_a_failover(tmp_path, EXAMPLE)
 
 
-@pytest.mark.parametrize("release", [V0_7, V0_8], ids=str)
-async def test_a_copy_of_the_released_example_still_works(tmp_path, release):
-    extract(tmp_path, release.commit, folders=("examples/javascript", "proto"))
+async def test_a_copy_of_the_released_example_still_works(tmp_path):
+    extract(tmp_path, PREVIOUS.commit, folders=("examples/javascript", "proto"))
     await _run_jobs_through_a_failover(tmp_path / "cluster", tmp_path / "examples/javascript")
 
 

@@ -2,7 +2,7 @@
 
 The rules are those that Buf calls STANDARD, and those of docs: times are Timestamp and Duration,
 each call has a request and a response of its own, and every field says what it is. The second part
-compares with the descriptors of each release, which are in tests/data.
+compares with the descriptors of the previous release, which are in tests/data.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from google.protobuf.descriptor import (
 )
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
-from tests.support.released import Release, each_release
+from tests.support.released import PREVIOUS
 
 ROOT = Path(__file__).resolve().parents[2]
 PROTOS = sorted((ROOT / "proto" / "tocsin" / "v1").glob("*.proto"))
@@ -139,9 +139,8 @@ def test_every_call_and_every_field_says_what_it_is(path: Path) -> None:
 # ---- what was released
 
 
-@each_release
-def test_nothing_that_was_released_is_gone_or_means_something_else(release: Release) -> None:
-    released = FileDescriptorSet.FromString((release.data / "protos.binpb").read_bytes())
+def test_nothing_that_was_released_is_gone_or_means_something_else() -> None:
+    released = FileDescriptorSet.FromString((PREVIOUS.data / "protos.binpb").read_bytes())
     today: dict[str, FileDescriptorProto] = {}
     for file in files():
         proto = FileDescriptorProto()

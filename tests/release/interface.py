@@ -20,6 +20,7 @@ import click
 import tocsin
 from tocsin.cli import cli
 from tocsin_node import config
+from tocsin_node.web import openapi
 
 BARE_NODE = '{id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7201"}'
 SECTIONS = ("raft", "scheduler", "leases", "retry", "limits", "log", "metrics", "web")
@@ -186,15 +187,11 @@ def config_interface(file):
 
 def http_interface():
     """Describes each route by its query parameters. The protos describe the bodies."""
-    try:
-        document = pkgutil.resolve_name("tocsin_node.web.openapi:document")
-    except ImportError:  # release 0.1.0
-        return {}
     return {
         f"{verb.upper()} {path}": {
             "choices": [each["name"] for each in route.get("parameters", ())]
         }
-        for path, routes in document()["paths"].items()
+        for path, routes in openapi.document()["paths"].items()
         for verb, route in routes.items()
     }
 

@@ -1,4 +1,7 @@
-"""A loopback cluster of release 0.1.0 enables `auth:` and changes all its addresses."""
+"""A released loopback cluster enables `auth:` and changes all its addresses.
+
+The folder and the certificates of 0.1.0 are the only stored ones from before authentication.
+"""
 
 import shutil
 
@@ -65,6 +68,7 @@ async def test_the_release_fixture_keeps_its_jobs_and_settings(tmp_path):
     assert {key for key in after if before.get(key) != after[key]} == {"nodes", "data_dir", "auth"}
 
 
+@pytest.mark.parametrize("release", [V0_1], ids=str)
 def test_released_certificates_serve_the_api_once_renewed(tmp_path, released):
     python(released, "-m", "tocsin", "-c", V0_1.data / "cluster.yaml", "certs", "create", tmp_path)
     files, name = certs.node_files(tmp_path, "n1"), certs.NodeName("fixture", "n1")

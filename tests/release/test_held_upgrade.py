@@ -1,4 +1,4 @@
-"""A cluster of the previous release tries this one with its schema held, goes back, and finalizes."""
+"""A released cluster tries this release with its schema held, goes back, and finalizes."""
 
 import json
 import re
@@ -164,4 +164,4 @@ async def test_an_upgrade_is_tried_rolled_back_and_finalized_under_load(held, re
             await client.delete_job(name, cancel_active_runs=True)  # The audit would wait for them.
         await load.audit()
         await assert_same_state(held, client)
-        assert_release_refuses(held, release, "n1")
+        assert_release_refuses(held, "n1")

@@ -1,4 +1,7 @@
-"""Programs, scripts, dashboards and cluster files written for a release keep working."""
+"""Programs, scripts and dashboards written for the previous release keep working.
+
+Cluster files are stored data, so those of every release do.
+"""
 
 import json
 
@@ -14,7 +17,7 @@ from tests.release.interface import (
     python_interface,
 )
 from tests.release.single_node import metrics_after_use
-from tests.support.released import RELEASES, each_release
+from tests.support.released import each_release
 
 
 def recorded(release, part):
@@ -26,18 +29,15 @@ def assert_compatible(release, part, current):
     assert not found, "\n".join(found)
 
 
-@each_release
 def test_python_names_and_signatures_are_compatible(release):
     names = [name for name in recorded(release, "python") if "." not in name.partition(":")[2]]
     assert_compatible(release, "python", python_interface(names))
 
 
-@each_release
 def test_commands_and_flags_are_compatible(release):
     assert_compatible(release, "cli", cli_interface())
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
 def test_http_routes_are_compatible(release):
     assert_compatible(release, "http", http_interface())
 
@@ -56,10 +56,8 @@ def test_the_cluster_file_sets_every_released_key(release):
     ] == []
 
 
-def test_a_released_program_runs_and_metrics_keep_their_names_types_and_labels(tmp_path):
-    metrics = metrics_after_use(tmp_path, {})
-    for release in RELEASES:
-        assert_compatible(release, "metrics", metrics)
+def test_a_released_program_runs_and_metrics_keep_their_names_types_and_labels(release, tmp_path):
+    assert_compatible(release, "metrics", metrics_after_use(tmp_path, {}))
 
 
 @pytest.mark.tocsin_cluster(nodes=1, now="2026-11-29T06:59:58Z", patience=30)

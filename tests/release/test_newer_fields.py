@@ -5,7 +5,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from tests.protos.test_rules import files
 from tests.support.newer_fields import make_newer
-from tests.support.released import RELEASES
+from tests.support.released import PREVIOUS
 from tocsin._newer_fields import FIELDS, newest_field
 from tocsin.v1 import access_pb2, job_pb2, queue_pb2
 from tocsin_node.admission import RequestError
@@ -58,7 +58,7 @@ def exempt():
 
 
 def test_every_added_request_field_is_listed_or_exempt():
-    previous = RELEASES[-1]
+    previous = PREVIOUS
     missing = set(added_fields(previous)) - listed(previous.schema) - exempt()
     assert not missing, "add these to tocsin/_newer_fields.py, or to EXEMPT with a reason"
 

@@ -1,12 +1,10 @@
-"""A released worker with current nodes."""
+"""A worker of the previous release with current nodes."""
 
 import signal
 from datetime import timedelta
 
-import pytest
-
 from tests.support.cluster import PATIENCE_S, running
-from tests.support.released import V0_5, until_shards_use
+from tests.support.released import until_shards_use
 from tocsin import AsyncClient, Job, RetryPolicy
 from tocsin_node.core.command import SCHEMA
 
@@ -15,7 +13,6 @@ import asyncio, pathlib, sys
 from tocsin import Worker
 
 worker = Worker(sys.argv[1])
-assert not hasattr(worker, "drain_timeout")
 
 @worker.handler
 async def endless(context):
@@ -26,7 +23,6 @@ worker.run()
 """
 
 
-@pytest.mark.parametrize("release", [V0_5], ids=str)
 async def test_a_kill_during_its_drain_is_an_uncounted_drain(released, tmp_path):
     mark, once = tmp_path / "started", RetryPolicy(max_attempts=1)
     lease = timedelta(seconds=5)

@@ -37,7 +37,7 @@ async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, rel
         assert fixes == {"log format"}
         await replace_node(load, "n3", released=False)
         await until_schema(mixed, client, SCHEMA, nodes)
-        assert_release_refuses(mixed, release, "n1")
+        assert_release_refuses(mixed, "n1")
         await replace_node(load, "n1", released=False)
         await load.audit()
         await assert_same_state(mixed, client)
@@ -116,7 +116,7 @@ async def test_only_a_backup_from_before_the_upgrade_leads_back(mixed, release, 
         await client.backup(tmp_path / "after")
 
         restore({}, "after")
-        assert_release_refuses(mixed, release, "n1")
+        assert_release_refuses(mixed, "n1")
         for node_id in ("n1", "n2"):  # n1 is needed for the quorum
             mixed.start_node(node_id, released=False)
         assert len([job async for job in client.list_jobs()]) == 2

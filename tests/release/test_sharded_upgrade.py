@@ -11,6 +11,7 @@ from tests.support.released import BELOW_FLOOR, V0_2, V0_3, newest_release_in_ci
 from tests.support.shard_processes import ShardedCluster
 from tests.support.upgrades import (
     assert_release_refuses,
+    assert_release_stays_out,
     start_load,
     start_release,
     until_ready,
@@ -82,7 +83,7 @@ async def test_shards_are_upgraded_node_by_node_and_moves_continue(mixed, releas
         await until_shards_use(mixed, client, SCHEMA, SHARDS)
         await load.audit()
         assert_same_states(mixed)
-        assert_release_refuses(mixed, release, "n1")
+        assert_release_refuses(mixed, "n1")
 
 
 @newest_release_in_ci(BELOW_FLOOR[BELOW_FLOOR.index(V0_3) :], also=[V0_3])  # the first with shards
@@ -110,7 +111,10 @@ async def test_killed_shards_start_on_the_current_code_and_moves_continue(mixed,
         await move(load)
         await load.audit()
         assert_same_states(mixed)
-        assert_release_refuses(mixed, release, "n1")
+
+        await assert_release_stays_out(mixed, release, "n1")
+        await cluster.until_whole(client)
+        assert_same_states(mixed)
 
 
 @pytest.mark.parametrize("release", [V0_2], ids=str)

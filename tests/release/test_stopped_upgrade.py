@@ -5,7 +5,8 @@ import pytest
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import BELOW_FLOOR, V0_1, V0_3, newest_release_in_ci
 from tests.support.upgrades import (
-    assert_release_refuses,
+    STOP_ALL,
+    assert_release_stays_out,
     assert_same_state,
     make_leader,
     start_load,
@@ -40,7 +41,9 @@ async def test_killed_nodes_start_on_the_current_code_and_lose_nothing(mixed, re
         await until_schema(mixed, client, SCHEMA, scratch.node_ids)
         await load.audit()
         await assert_same_state(mixed, client)
-        assert_release_refuses(mixed, release, "n1")
+
+        await assert_release_stays_out(mixed, release, "n1")
+        await assert_same_state(mixed, client)
 
 
 @pytest.mark.parametrize("release", BELOW_FLOOR[-1:], ids=str)
@@ -54,7 +57,7 @@ async def test_a_restart_node_by_node_acts_as_a_partition_and_logs_the_step(
         await until_schema(mixed, client, release.schema, scratch.node_ids)
 
         async def logs_the_step():
-            return "stop all nodes, install this release, and start them" in scratch.tail("n1", 200)
+            return STOP_ALL in scratch.tail("n1", 200)
 
         mixed.start_node("n1", released=False)
         await mixed.until("n1 refuses the older nodes", logs_the_step)

@@ -123,20 +123,15 @@ asyncio.run(main())
 """
 
 
-@released.each_release
-async def test_a_released_client_triggers_in_all_shards_and_waits_for_a_move(
-    cluster, release, tmp_path
-):
-    variables = released.extract(tmp_path, release.commit)
+async def test_a_released_client_triggers_in_all_shards_and_waits_for_a_move(cluster, tmp_path):
+    variables = released.extract(tmp_path, released.PREVIOUS.commit)
     sharding, address = (await cluster.state(1)).sharding, cluster.stubs().address
     epoch = sharding.ownership["blue"].epoch
     sharding.put(Ownership("blue", epoch, Phase.SEALED))
-    # A client of 0.3.0 calls the owner, where the call waits. Older ones call home, which retries.
-    called, tries = (1, 1) if release.schema >= 6 else (0, 2)
-    with calls_to(await cluster.leader(called)) as methods:
+    with calls_to(await cluster.leader(1)) as methods:  # The call waits at the owner.
         running = asyncio.create_task(
             asyncio.to_thread(released.python, variables, "-c", PROGRAM, address)
         )
-        await until(lambda: methods.count("GetJob") >= tries or running.done())
+        await until(lambda: "GetJob" in methods or running.done())
     sharding.put(Ownership("blue", epoch, Phase.ACTIVE))
     assert (await running).split() == ["20", address]

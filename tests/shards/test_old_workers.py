@@ -2,37 +2,20 @@
 
 import asyncio
 import contextlib
-import os
-import sys
 
 import pytest
 
 from tests.support.api import until
-from tests.support.released import V0_2, released
 from tests.support.shard_machines import new_machine
 from tests.support.shards import sharded
 from tocsin import Job, RunState, Worker
+from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core import snapshot
 from tocsin_node.core.model import DAY_MS
 from tocsin_node.core.rules.sharding import old_workers
 from tocsin_node.core.rules.sharding.old_workers import old_worker_queues, unrecorded
 from tocsin_node.shards.control import old_workers as loop
-
-__all__ = ["released"]
-
-PROGRAM = """
-import sys
-from tocsin import Worker
-worker = Worker(sys.argv[1:], queues=["mail"], worker_id="old")
-worker.add_handler("work", lambda context: None)
-worker.run()
-"""
-
-
-@pytest.fixture
-def release():
-    return V0_2
 
 
 @pytest.fixture(autouse=True)
@@ -42,16 +25,33 @@ def _quick(monkeypatch):
 
 
 @contextlib.asynccontextmanager
-async def old_worker(released, address):
-    variables = {k: v for k, v in os.environ.items() if not k.startswith("TOCSIN_")} | released
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", PROGRAM, address, env=variables
+async def old_worker(stubs):
+    """A worker with none of the protocol's extensions. Each of its runs succeeds at once."""
+    call = stubs.workers.Session()
+    hello = worker_pb2.Hello(
+        worker_id="old", instance_id="i", queues=["mail"], handlers=["work"], slots=1
     )
+    await call.write(worker_pb2.SessionRequest(hello=hello))
+    assert (await call.read()).HasField("welcome")
+    serving = asyncio.create_task(serve(call))
     try:
         yield
     finally:
-        process.kill()
-        await process.wait()
+        serving.cancel()
+        call.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await serving
+
+
+async def serve(call):
+    await call.write(worker_pb2.SessionRequest(credit={"slots": 1}))
+    while True:
+        frame = await call.read()
+        if frame.HasField("assignments"):
+            seq = frame.assignments.seq
+            results = [{"lease": item.lease, "result": b""} for item in frame.assignments.items]
+            await call.write(worker_pb2.SessionRequest(completions={"seq": seq, "items": results}))
+            await call.write(worker_pb2.SessionRequest(credit={"slots": 1, "seen_assign_seq": seq}))
 
 
 def test_a_queue_is_recorded_once_a_day_and_kept_for_30_days_after_it_was_last_served():
@@ -81,16 +81,14 @@ def test_the_record_is_bounded_and_asks_for_no_entries_while_it_is_full(monkeypa
     assert list(machine.state.sharding.old_workers) == ["c"]
 
 
-async def test_queues_are_recorded_before_the_first_shard_and_keep_namespaces_at_home(
-    tmp_path, released
-):
+async def test_queues_are_recorded_before_the_first_shard_and_keep_namespaces_at_home(tmp_path):
     async with sharded(tmp_path, 1) as cluster, cluster.client() as client:
         address, home = cluster.stubs().address, await cluster.leader()
         current = Worker([address], queues=["new"])
         current.add_handler("work", lambda context: None)
         serving = asyncio.create_task(current.serve())
         await until(lambda: len(home.group.dispatcher.sessions))
-        async with old_worker(released, address):
+        async with old_worker(cluster.stubs()):
             await until(lambda: old_worker_queues(home.group.replica.state))
             current.drain()
             await serving
@@ -102,9 +100,7 @@ async def test_queues_are_recorded_before_the_first_shard_and_keep_namespaces_at
                 assert (await run.wait(20)).state is RunState.SUCCEEDED
 
 
-async def test_a_late_one_at_another_shards_port_serves_home_and_raises_an_alarm(
-    tmp_path, released
-):
+async def test_a_late_one_at_another_shards_port_serves_home_and_raises_an_alarm(tmp_path):
     async with sharded(tmp_path, 2) as cluster, cluster.client() as client:
         for shard in 0, 1:
             await cluster.place(f"s{shard}", shard)
@@ -114,7 +110,7 @@ async def test_a_late_one_at_another_shards_port_serves_home_and_raises_an_alarm
         def alarms():
             return replica.alarms.by_kind(leads=True)["old_workers"]
 
-        async with old_worker(released, cluster.stubs(1).address):
+        async with old_worker(cluster.stubs(1)):
             run = await client.trigger("s0/job")
             assert (await run.wait(20)).state is RunState.SUCCEEDED
             assert not len((await cluster.leader(1)).group.dispatcher.sessions)

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.api import refusal, until
-from tests.support.released import V0_2, python, released
+from tests.support.released import python, release, released
 from tests.support.shard_processes import ShardedCluster
 from tests.support.shards import sharded
 from tocsin import ApiError, Job, RunState
@@ -25,7 +25,7 @@ from tocsin_node.shards.backup import bundle, files, online
 from tocsin_node.shards.process import folders
 from tocsin_node.verify.scratch import Scratch
 
-__all__ = ["released"]
+__all__ = ["release", "released"]
 
 
 def tocsin(*words, exit_code=0):
@@ -250,7 +250,6 @@ async def test_a_move_that_was_under_way_is_settled_and_can_be_made_again(tmp_pa
         assert set((await cluster.state(2)).jobs) == {"s1/job", "s2/job"}
 
 
-@pytest.mark.parametrize("release", [V0_2], ids=str)
 async def test_real_processes_restore_a_released_clients_backup_under_a_worker(tmp_path, released):
     file, marker = tmp_path / "backup", tmp_path / "restored"
     payload = ShellPayload(command=f"test -e {marker} || sleep 600").to_json_bytes()

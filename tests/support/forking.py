@@ -32,9 +32,8 @@ FRESH_PATHS = (
     "cluster/test_refusals.py",
     "shards/test_supervisor.py",
     "test_startup.py",
-    # An upgrade from each release.
-    "release/test_rolling_upgrade.py",
-    "release/test_split.py",
+    # The doctor compares the states of its shards, and its nodes restart themselves.
+    "release/test_sharded_upgrade.py",
     # Drills compare the states of replicas, and the long tests measure memory.
     "chaos/",
     "system/test_shard_scenarios.py",

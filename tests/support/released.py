@@ -61,7 +61,7 @@ each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
 
 # The only release whose nodes, workers and clients work beside the current ones.
 PREVIOUS = V0_9
-BELOW_FLOOR = RELEASES[: RELEASES.index(PREVIOUS)] if PREVIOUS in RELEASES else RELEASES
+BELOW_FLOOR = tuple(each for each in RELEASES if each.schema < PREVIOUS.schema)
 
 
 def newest_release_in_ci(releases=RELEASES, *, also=()):

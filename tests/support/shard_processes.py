@@ -33,9 +33,8 @@ class ShardedCluster(ProcessCluster):
         async def is_whole() -> bool:
             with contextlib.suppress(ApiError):
                 members = list(await client.list_members())
-                has_shards = (await client.cluster_status()).shard_count  # 0.2.0 cannot list them
                 # Home reports only its own links, and a shard's process may connect later.
-                for shard in await client.list_shards() if has_shards else ():
+                for shard in await client.list_shards():
                     if shard.id and shard.state is ShardState.ACTIVE:
                         with client._pinned(shard.id):
                             members += await client.list_members()

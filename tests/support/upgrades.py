@@ -13,6 +13,9 @@ from tocsin import ApiError, Job
 from tocsin_node.security.provision import secure_in_place
 from tocsin_node.verify.replicas import final_states, read_digest
 
+REFUSES_DATA = "upgrade this node|another format"
+STOP_ALL = "stop all nodes, install the newer release on each, and then start them"
+
 
 def start_release(cluster, release):
     """Starts every node on the released code, with authentication if the release has it."""
@@ -77,17 +80,37 @@ async def until_schema(cluster, client, schema, node_ids):
     await cluster.until(f"{node_ids} use schema {schema}", reached)
 
 
-def assert_release_refuses(cluster, release, node_id):
+def assert_release_refuses(cluster, node_id):
+    """The previous release stops on a node's data once the cluster has switched schema."""
+    scratch = cluster.scratch
+    scratch.kill(node_id)
+    cluster.start_node(node_id, released=True)
+    assert scratch.processes[node_id].wait(PATIENCE_S) != 0
+    assert re.search(REFUSES_DATA, scratch.tail(node_id, 5))
+
+
+async def assert_release_stays_out(cluster, release, node_id):
+    """A node that returns to a release below the floor takes no part, and logs why.
+
+    It stops if it finds a newer snapshot or folder. Otherwise it applies nothing, because its peers
+    refuse it. Afterwards the node runs the current code again.
+    """
     scratch = cluster.scratch
     scratch.kill(node_id)
     before = fingerprint(scratch.folder / "data" / node_id)
     cluster.start_node(node_id, released=True)
-    assert scratch.processes[node_id].wait(PATIENCE_S) != 0
+
+    async def logs_why():
+        if node_id in scratch.dead():
+            return re.search(REFUSES_DATA, scratch.tail(node_id, 5))
+        return re.search(f"{node_id} is refused by .*{STOP_ALL}", scratch.tail(node_id))
+
+    await cluster.until(f"{node_id} stops or is refused", logs_why)
     if release == V0_1:
         assert "belongs to another format" in scratch.tail(node_id, 2)
         assert fingerprint(scratch.folder / "data" / node_id) == before
-    else:
-        assert re.search("upgrade this node|another format", scratch.tail(node_id, 5))
+    cluster.start_node(node_id, released=False)
+    await until_ready(cluster, node_id)
 
 
 async def until_ready(cluster, node_id):

@@ -1,34 +1,42 @@
 """A worker's network: a load balancer, an older protocol, and a record of its frames."""
 
-import functools
-from pathlib import Path
+import copy
 
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf.message import Message
 
 from tests.scheduler_sim import network
 from tocsin._transport.directory import SHARD
 
 BALANCER = "balancer.example:7102"
-OLD_PROTOS = Path(__file__).parents[2] / "data/release-0.7.0/protos.binpb"
-
-
-@functools.cache
-def _old_types():
-    files = descriptor_pb2.FileDescriptorSet.FromString(OLD_PROTOS.read_bytes())
-    names = {file.name for file in files.file}
-    imported = [name for file in files.file for name in file.dependency]
-    while imported:
-        if (name := imported.pop()) not in names:
-            names.add(name)
-            descriptor_pool.Default().FindFileByName(name).CopyToProto(file := files.file.add())
-            imported += file.dependency
-    return message_factory.GetMessages(files.file)
+# The optional fields of a session's frames that an old worker neither sends nor reads.
+NEW_FIELDS = {
+    "AttemptDetails": {"signalled_by"},
+    "Assignments": {"log_delay"},
+    "Completions": {"logs"},
+    "Completions.Item": {"parts"},
+    "Event": {"failed_run_count", "undone_count", "labels", "description", "job_change_time"},
+    "Hello": {"listing_handlers", "reads_ready_in", "machine"},
+    "Pace": {"ready_in", "crowded"},
+    "SessionResponse": {"log_acks"},
+    "StandbyPlan": {"proxy_connections"},
+    "Welcome": {"reads_logs", "queues"},
+}
 
 
 def without_new_fields(message):
-    old = _old_types()[message.DESCRIPTOR.full_name].FromString(message.SerializeToString())
-    old.DiscardUnknownFields()
-    return type(message).FromString(old.SerializeToString())
+    old = copy.deepcopy(message)
+    _clear_new_fields(old)
+    return old
+
+
+def _clear_new_fields(message):
+    for name in NEW_FIELDS.get(message.DESCRIPTOR.full_name.removeprefix("tocsin.v1."), ()):
+        message.ClearField(name)
+    for field, value in message.ListFields():
+        if field.message_type is None or field.message_type.GetOptions().map_entry:
+            continue
+        for part in [value] if isinstance(value, Message) else value:
+            _clear_new_fields(part)
 
 
 class Endpoint(network.Endpoint):

@@ -35,7 +35,7 @@ class JobPlan:
 
 @dataclass
 class WorkerPlan:
-    is_old: bool  # it knows only the fields of release 0.7.0
+    is_old: bool  # it lacks `Park` and the fields in `network.NEW_FIELDS`
     is_balanced: bool  # it reaches only a load balancer
     fate: str = ""  # "crash", "vanish" or "freeze"
     fate_time: float = 0.0
