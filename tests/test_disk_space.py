@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support import api
+from tests.support.old_schemas import FolderStore
 from tocsin import Unavailable
 from tocsin_node import disk_space
 from tocsin_node.archive.database import Database
@@ -19,7 +20,6 @@ from tocsin_node.config._sections import RaftConfig
 from tocsin_node.raft.storage.datadir import DataDir, reading
 from tocsin_node.raft.storage.disk import DISK, Inodes
 from tocsin_node.runlogs.startup import make_room
-from tocsin_node.runlogs.store import Store
 
 MIB, GIB = 1024**2, 1024**3
 RAFT = (256 + 64 + 128) * MIB  # the defaults, with an empty journal
@@ -201,7 +201,7 @@ def test_run_logs_get_the_spare_inodes_or_a_floor(volume, monkeypatch, free, lim
 
 
 def ten_logs(folder):
-    store = Store(folder, 0)
+    store = FolderStore(folder, 0)
     for n in range(10):
         store.append(f"{n:064}", "worker", 0, b"x", last=n != 9, job="a/job", failed=n < 2)
     return store

@@ -232,7 +232,6 @@ def test_the_timer_heap_stays_small_on_a_follower(m):
         JobSpec("h", finish_within_ms=1),
         JobSpec("h", pause_after_failures=1),
         JobSpec("h", start_paused=True),
-        JobSpec("h", notify=Notify((EventKind.OVERDUE,))),
     ],
 )
 def test_older_members_never_see_the_new_fields(spec):

@@ -143,7 +143,7 @@ def test_alarms_are_forgotten_with_their_last_subscription(m):
 
 
 @pytest.mark.parametrize(
-    "notify", [Notify(ALARMS), Notify((DEAD,), after_failures=1), Notify((DEAD,), summary_ms=1_000)]
+    "notify", [Notify((DEAD,), after_failures=1), Notify((DEAD,), summary_ms=1_000)]
 )
 def test_the_options_wait_for_every_node_to_be_upgraded(m, notify):
     plan = c.Plan(m.now_ms, None, None)

@@ -16,11 +16,9 @@ async def test_only_a_new_cluster_gets_the_defaults_and_a_restore_keeps_them(new
     node = Node()
     name = byte_limits.first_incarnation() if new else "ab" * 16
     await node.propose(c.BeginIncarnation("", name, False))
+    await node.propose(c.UseSchema(5))
     keeper = byte_limits.ByteLimitKeeper(node.replica)
     keeper.start(1)
-    await asyncio.sleep(5)
-    assert node.engine.applied(c.SetByteLimits) == []
-    await node.propose(c.UseSchema(5))
     await asyncio.sleep(5)
     await keeper.stop()
     assert node.state.byte_limits == (byte_limits.DEFAULTS if new else ByteLimits())

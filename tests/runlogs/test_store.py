@@ -1,4 +1,4 @@
-"""One member's files, and their limits."""
+"""One member's log folders, and their limits. See test_small_logs.py for the database."""
 
 import os
 import random
@@ -8,10 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.old_schemas import FolderStore
 from tocsin import InvalidArgument, NotAllowed, Unavailable
 from tocsin_node.runlogs import store as module
 from tocsin_node.runlogs.cluster import ranked
-from tocsin_node.runlogs.store import BLOCK_BYTES, Limits, Store
+from tocsin_node.runlogs.store import BLOCK_BYTES, Limits
 
 A, B, C = "a" * 64, "b" * 64, "c" * 64
 MIB = 1024**2
@@ -19,7 +20,7 @@ MIB = 1024**2
 
 @pytest.fixture
 def store(tmp_path):
-    return Store(tmp_path / "logs", 256 * MIB)
+    return FolderStore(tmp_path / "logs", 256 * MIB)
 
 
 def add(store, offset, data, key=A, last=False):
@@ -50,7 +51,7 @@ def test_a_full_node_deletes_its_oldest_log_even_after_a_restart(tmp_path, store
     add(store, 0, b"a", A)
     add(store, 0, b"b", B)
     age(tmp_path, B, 1)
-    add(Store(tmp_path / "logs", 0, limits), 0, b"c", C)
+    add(FolderStore(tmp_path / "logs", 0, limits), 0, b"c", C)
     assert [store.read(key, 0) for key in (A, B, C)] == [b"a", b"", b"c"]
 
 
@@ -68,23 +69,23 @@ def kept(folder):
 @pytest.mark.parametrize("limits", FIVE_LOGS)
 @pytest.mark.parametrize("restart", [False, True])
 def test_a_full_node_deletes_from_the_namespace_that_holds_the_most(tmp_path, limits, restart):
-    store = Store(tmp_path / "logs", 0, limits)
+    store = FolderStore(tmp_path / "logs", 0, limits)
     for number in range(20):
         write(store, number, "small-team/job" if number < 2 else "large/job")
         age(tmp_path, f"{number:064}", 20 - number)
         if restart:
-            store = Store(tmp_path / "logs", 0, limits)
+            store = FolderStore(tmp_path / "logs", 0, limits)
     assert kept(tmp_path) == [0, 1, 17, 18, 19]
 
 
 @pytest.mark.parametrize("restart", [False, True])
 def test_failures_and_each_jobs_newest_log_go_last(tmp_path, restart):
-    store = Store(tmp_path / "logs", 0, Limits(logs=4))
+    store = FolderStore(tmp_path / "logs", 0, Limits(logs=4))
     for number in range(10):
         write(store, number, "team/rare" if number == 1 else "team/busy", failed=number == 0)
         age(tmp_path, f"{number:064}", 20 - number)
         if restart:
-            store = Store(tmp_path / "logs", 0, Limits(logs=4))
+            store = FolderStore(tmp_path / "logs", 0, Limits(logs=4))
     assert kept(tmp_path) == [0, 1, 8, 9]
     for number in range(10, 13):
         write(store, number, "team/busy", failed=True)
@@ -131,7 +132,9 @@ def test_a_deleted_job_loses_only_the_logs_from_before_its_deletion(tmp_path, st
     for number, (job, days) in enumerate([("a/gone", 3), ("a/other", 3), ("a/gone", 1)]):
         write(store, number, job)
         age(tmp_path, f"{number:064}", days)
-    Store(tmp_path / "logs", 0).forget([("a/gone", (time.time() - 2 * 86_400) * 1000), ("b/c", 0)])
+    FolderStore(tmp_path / "logs", 0).forget(
+        [("a/gone", (time.time() - 2 * 86_400) * 1000), ("b/c", 0)]
+    )
     assert kept(tmp_path) == [1, 2]
 
 
@@ -170,7 +173,7 @@ def copy(source, target, key=A):
 @pytest.mark.parametrize("seed", range(20))
 def test_members_with_any_parts_of_a_log_converge(tmp_path, seed):
     chance, limits = random.Random(seed), Limits(head_bytes=16, tail_bytes=16, segment_bytes=8)
-    stores = [Store(tmp_path / name, 0, limits) for name in "ab"]
+    stores = [FolderStore(tmp_path / name, 0, limits) for name in "ab"]
     data = chance.randbytes(chance.randrange(1, 60))
     for offset in range(0, len(data), 5):
         for each in chance.sample(stores, chance.choice([1, 1, 2])):
@@ -185,7 +188,7 @@ def test_members_with_any_parts_of_a_log_converge(tmp_path, seed):
 
 
 def test_a_copy_expires_with_its_original(tmp_path, store):
-    other = Store(tmp_path / "other", 0)
+    other = FolderStore(tmp_path / "other", 0)
     add(other, 0, b"new", key=B)
     add(store, 0, b"old", last=True)
     age(tmp_path, A, 31)
@@ -198,4 +201,4 @@ def test_a_full_member_takes_only_copies_newer_than_the_log_it_would_delete(tmp_
     add(store, 0, b"x")
     age(tmp_path, A, 2)
     assert store.idle_s_max() == 30 * 86_400
-    assert round(Store(tmp_path / "logs", 0, Limits(logs=1)).idle_s_max() / 86_400) == 2
+    assert round(FolderStore(tmp_path / "logs", 0, Limits(logs=1)).idle_s_max() / 86_400) == 2

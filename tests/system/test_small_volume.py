@@ -15,11 +15,11 @@ import yaml
 
 from tests.chaos.disks import run
 from tests.support.async_waiting import until
+from tests.support.old_schemas import FolderStore
 from tests.support.volumes import EXT4, nodes_on_volumes
 from tests.support.web_cluster import working
 from tocsin import ApiError, Every, Job, NotFound, OverlapPolicy, RunState, Worker
 from tocsin_node.disk_space import MEASURE_EVERY_S
-from tocsin_node.runlogs.store import Store
 from tocsin_node.security.provision import NEW_SETTINGS
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounting an image needs root")
@@ -175,7 +175,7 @@ async def test_two_shards_and_another_program_fill_a_small_volume(tmp_path):
 
 
 def store_logs(volume, count, size):
-    store = Store(volume / "n1/logs", 0)
+    store = FolderStore(volume / "n1/logs", 0)
     for number in range(count):
         store.append(f"{number:064x}", "worker", 0, bytes(size), last=True, job="a/loud")
     (volume / "n1/logs.size").write_text(str(store.size_bytes()))

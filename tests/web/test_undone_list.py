@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.billing_site import CUSTOMERS, billing  # noqa: F401
 from tests.support.dashboard import Pages, dashboard
+from tests.support.old_schemas import leading_at
 from tests.web.test_failures import ONCE, site, text  # noqa: F401
 from tocsin import Cron, Worker
 from tocsin.errors import Unavailable
@@ -207,9 +208,16 @@ async def test_a_list_that_lacks_a_shard_is_not_called_empty(site, monkeypatch):
     assert ALL_CLEAR not in page
 
 
-async def test_work_from_before_the_upgrade_keeps_its_advice_and_buttons(monkeypatch):
+@pytest.fixture
+def _before_the_list(monkeypatch):
     config = embedded._config
     monkeypatch.setattr(embedded, "_config", lambda nodes: replace(config(nodes), held_schema=11))
+    with leading_at(11):
+        yield
+
+
+@pytest.mark.usefixtures("_before_the_list")
+async def test_work_from_before_the_upgrade_keeps_its_advice_and_buttons(monkeypatch):
     async with dashboard(monkeypatch, "2025-03-01T00:59:00Z") as (cluster, url):
         site, worker = Pages(cluster, url), Worker()
         worker.add_handler("work", site.work)

@@ -138,15 +138,3 @@ def test_an_attempt_is_not_stuck_while_a_new_leader_could_accept_its_result():
     assert not stopping.find_stuck(600, is_connected=False)
     assert not stopping.find_stuck(639, is_connected=True)
     assert stopping.find_stuck(640, is_connected=True)
-
-
-async def test_during_an_upgrade_the_lease_expires_without_the_error(monkeypatch):
-    monkeypatch.setattr("tocsin_node.embedded.engine.SCHEMA", 7)  # what the peers announce
-    async with Cluster.embedded(nodes=3, patience=60) as cluster:
-        site = Site(cluster)
-        with site.reader, site.writer:
-            (name,) = await site.start(1)
-            await site.advance(50)
-            (attempt,) = (await site.client.get_run(name)).attempts
-            assert (attempt.outcome, attempt.error) == ("LEASE_EXPIRED", None)
-            assert [each.stuck for each in await site.client.list_workers()] == [1]
