@@ -31,7 +31,9 @@ async def test_the_redirect_is_read_and_the_call_ends(monkeypatch):
     server = grpc.aio.server(handlers=[handler])
     pool = Pool({"n1": f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"})
     await server.start()
-    connection = Connection(pool, float, 0, mock.Mock(), is_idle=bool, on_call=mock.Mock())
+    connection = Connection(
+        pool, float, 0, mock.Mock(), leases=list, is_idle=bool, on_call=mock.Mock()
+    )
     try:
         assert (await connection.dial(worker_pb2.Hello())).reason == "NOT_LEADER"
         await until(lambda: not open_calls())

@@ -13,7 +13,7 @@ from tocsin._transport import retry, search
 from tocsin._transport import stubs as node_stubs
 from tocsin._transport.channel import _pool
 from tocsin.v1 import cluster_pb2, job_pb2, worker_pb2
-from tocsin.worker._link import _connection
+from tocsin.worker._link import _dial_policy
 from tocsin_node.api import forwarder
 from tocsin_node.api.metadata import FORWARDED_KEY, RELAY_KEY
 from tocsin_node.core import shares
@@ -82,8 +82,8 @@ async def net(tmp_path, monkeypatch):
     # No timeout can rescue a test: only the mechanism under test can.
     monkeypatch.setattr(retry, "TRY_TIMEOUT", 600)
     monkeypatch.setattr(_pool, "STREAM_SILENCE_MAX", 600)
-    monkeypatch.setattr(_connection, "SILENCE_MAX", 600)
-    monkeypatch.setattr(_connection, "FIRST_FRAME_WITHIN", 600)
+    monkeypatch.setattr(_dial_policy, "SILENCE_MAX", 600)
+    monkeypatch.setattr(_dial_policy, "FIRST_FRAME_WITHIN", 600)
     options = [
         o for o in node_stubs.CHANNEL_OPTIONS if "keepalive" not in o[0] and "ping" not in o[0]
     ]

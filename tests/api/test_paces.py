@@ -39,7 +39,7 @@ async def test_a_resting_worker_without_standbys_keeps_one_channel_and_suspects_
     with paced(interval_s=30, return_s=1):
         async with working([follower]) as client:
             (connection,) = connections
-            await until(lambda: len(connection._pool._links) == 1 and connection._is_idle())
+            await until(lambda: len(connection._pool._links) == 1 and connection._policy._is_idle())
             searched.clear()
             await resting(net.cluster)
             assert not searched

@@ -84,7 +84,7 @@ async def test_a_relayed_session_moves_to_the_leader_and_keeps_its_standbys(
     address = await net.proxy(*await net.cluster.followers(), await net.cluster.leader())
     held = await start([address], 3, is_set=False)
     links = set(held.nodes)
-    await until(lambda: not (net.relays() or connections[0]._relayed_to))
+    await until(lambda: not (net.relays() or connections[0]._policy.is_relayed))
     assert set(held.nodes) == links
     await until(lambda: net.sockets[address] == 3)
 

@@ -20,7 +20,7 @@ from tocsin._transport.channel import _pool
 from tocsin._transport.link import OWN_LAG
 from tocsin.v1.worker_pb2 import StandbyPlan
 from tocsin.worker._link import _standbys as worker_standbys
-from tocsin.worker._link._connection import Connection
+from tocsin.worker._link._dial_policy import DialPolicy
 from tocsin_node.core import shares
 from tocsin_node.leader.dispatch import standbys, window
 from tocsin_node.service.workers import _standbys as node_standbys
@@ -163,8 +163,8 @@ async def test_standbys_give_way_when_files_are_short(teams, dispatcher):
 @pytest.fixture
 def only_calls(monkeypatch):
     """Paces a lone worker, and gives it a turn that never comes."""
-    monkeypatch.setattr(Connection, "_turn", lambda self: 600.0 if self.pace else 0.0)
-    monkeypatch.setattr(Connection, "_is_in_crowd", lambda self: self.pace is not None)
+    monkeypatch.setattr(DialPolicy, "turn", lambda self: 600.0 if self._pace() else 0.0)
+    monkeypatch.setattr(DialPolicy, "_is_in_crowd", lambda self: self._pace() is not None)
     monkeypatch.setattr(node_standbys, "SPREAD_MS_MIN", 0)
     with paced(interval_s=0.8, return_s=1):
         yield
@@ -188,7 +188,7 @@ async def test_a_worker_that_knows_one_node_is_called_by_the_next_leader(
         net.silent.update([leader] if is_silent else [])
         await net.depose(leader)
         await complete_runs(client)
-        assert connection._link in connection.standbys.nodes
+        assert connection._policy.link in connection.standbys.nodes
 
 
 @pytest.mark.parametrize(("setting", "expected"), [("", 2), ("3", 3)])
@@ -206,7 +206,7 @@ async def test_connections_through_a_load_balancer(
         await until(lambda: len(open_links(connection)) == expected)
         assert set(followers) <= set(held.nodes.values())
         with mock.patch.object(connection._pool, "spare_link") as dial:
-            await held._open_missing(connection._link, leader, 0)
+            await held._open_missing(connection._policy.link, leader, 0)
         dial.assert_not_called()
 
         # If the relay ends first, the old leader could call the worker, and then relay it again.
@@ -214,7 +214,7 @@ async def test_connections_through_a_load_balancer(
         await net.depose(leader)
         await complete_runs(client)
         await until(lambda: len(open_links(connection)) == expected)
-        assert not connection._relayed_to
+        assert not connection._policy.is_relayed
 
 
 @pytest.fixture
@@ -240,7 +240,7 @@ def is_settled(held):
 
 
 async def test_a_replaced_standby_frees_its_place_in_the_load_balancer(net, balanced):
-    held, session = balanced.standbys, balanced._link
+    held, session = balanced.standbys, balanced._policy.link
     (spare,) = held.nodes.keys() - {session}
     del held._voters[held._missing()[0]]  # as if that node had been down
     await until(lambda: spare not in held.nodes)
@@ -249,7 +249,7 @@ async def test_a_replaced_standby_frees_its_place_in_the_load_balancer(net, bala
 
 @pytest.mark.parametrize("is_called_away", [False, True])
 async def test_an_ended_session_frees_its_place_in_the_load_balancer(net, balanced, is_called_away):
-    session = balanced._link
+    session = balanced._policy.link
 
     async def leave():
         (balanced._interrupt if is_called_away else session.abandon)()
@@ -279,7 +279,7 @@ async def test_an_uncalled_worker_asks_only_nodes_that_it_is_connected_to(
         (connection,) = connections
         held = connection.standbys
         await until(lambda: len(held.nodes) == 3)
-        lost, other = (each for each in held.nodes if each is not connection._link)
+        lost, other = (each for each in held.nodes if each is not connection._policy.link)
         del held.nodes[lost]
         connection._pool.leader = None
         assert {await connection._choose() for _ in range(10)} == {other.node}
@@ -307,11 +307,12 @@ async def test_a_silent_leader_costs_at_most_a_third_connection_through_a_load_b
             mock.patch.object(_pool, "find_successor", side_effect=LookupError) as search,
             pytest.raises(LookupError),
         ):
-            await pool._fail_over(connection._link)
+            await pool._fail_over(connection._policy.link)
         assert search.call_args.args[1].count(address) == 1
-        connection._relayed_to = ""  # whether the worker or the client got the leader
-        assert {connection._open_link(is_first=True), connection._link} == set(held.nodes)
-        assert connection._open_link(is_first=False) is None
+        policy = connection._policy
+        policy.is_relayed = False  # whether the worker or the client got the leader
+        assert {policy.standby_to_ask(pool.leader, is_first=True), policy.link} == set(held.nodes)
+        assert policy.standby_to_ask(pool.leader, is_first=False) is None
 
 
 def test_a_worker_pings_often_only_where_there_may_be_a_proxy(monkeypatch):

@@ -25,8 +25,8 @@ STALLS = tuple(
     Mutation(
         f"a worker never doubts its open connections ({check})",
         Connection.failed,
-        "self._review_links(failure)",
-        "pass",
+        "self._policy.gives_up_links(failure, self._pool.links())",
+        "False",
         noticed_by=_by(check, among),
     )
     for check, among in (("LeasesAreKept", _stalls), ("Twins", _has_twin_with_standbys))

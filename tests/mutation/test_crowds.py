@@ -75,7 +75,7 @@ MUTATIONS = (
     Mutation(
         "a relayed session stays on its follower",
         Connection._reason_to_leave,
-        "self._take_shortcut(stream)",
+        "self._policy.take_shortcut(stream.link)",
         "False",
         noticed_by=_by("OnTime"),
     ),

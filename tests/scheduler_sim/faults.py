@@ -5,7 +5,7 @@ The faults that handlers cause are in workers.py.
 
 import functools
 
-from tocsin.worker._link._connection import SILENCE_MAX
+from tocsin.worker._link._dial_policy import SILENCE_MAX
 
 
 def on_workers(fault):

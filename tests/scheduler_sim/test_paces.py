@@ -20,6 +20,7 @@ from tocsin._transport.link import Link
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron
 from tocsin.types import Job, Notify, OverlapPolicy, RetryPolicy
+from tocsin.worker._link import _dial_policy
 from tocsin.worker._link._session import Session
 from tocsin_node.core.store.state import State
 from tocsin_node.leader import incidents
@@ -520,7 +521,7 @@ def test_a_worker_with_a_short_lease_searches_for_a_leader_even_in_a_crowd(lease
         connection = trigger(sim)[0].worker.session.home._connection
         sim.run_for(3)
         assert connection.pace.return_after > 0
-        assert connection._is_in_crowd() is is_patient
+        assert connection._policy._is_in_crowd() is is_patient
 
     with mock.patch.object(paces, "_return_ms", return_value=5_000):
         run(script)
@@ -530,13 +531,19 @@ def test_a_worker_searches_for_a_leader_only_if_it_lacks_a_standby():
     def script(sim):
         connection = fleet(sim, 1)[0].session.home._connection
         assert sim.run_until(connection.standbys.are_complete)
-        assert connection._is_in_crowd()
+        assert connection._policy._is_in_crowd()
         with mock.patch.dict(connection.standbys.nodes) as nodes:
             nodes.popitem()
-            assert not connection._is_in_crowd()
+            assert not connection._policy._is_in_crowd()
 
     with paced(interval_s=1, return_s=1), mock.patch.object(paces, "_return_ms", return_value=0):
         play(1, script=script, checks=[])
+
+
+def session_term(connection):
+    """The term of the worker's session, or 0 while it dials."""
+    policy = connection._policy
+    return policy.term if policy.state is _dial_policy.State.CONNECTED else 0
 
 
 def test_a_called_worker_does_not_search_for_the_leader_that_called_it():
@@ -547,8 +554,8 @@ def test_a_called_worker_does_not_search_for_the_leader_that_called_it():
         assert sim.run_until(connection.standbys.are_complete)
         with counting(Link, "waiting") as watched:
             fail_over(sim, silent=False)
-            assert sim.run_until(lambda: connection._welcomed and connection._term > 1)
-        assert connection._link not in [each.args[0] for each in watched.call_args_list]
+            assert sim.run_until(lambda: session_term(connection) > 1)
+        assert connection._policy.link not in [each.args[0] for each in watched.call_args_list]
 
     with paced(interval_s=1, return_s=1), mock.patch.object(paces, "_return_ms", return_value=0):
         play(1, script=script, checks=[])
@@ -560,11 +567,12 @@ def test_a_worker_does_not_look_for_the_next_leader_on_the_silent_one_that_it_le
     def script(sim):
         connection = fleet(sim, 1)[0].session.home._connection
         assert sim.run_until(connection.standbys.are_complete)
-        silent = connection._link
+        silent = connection._policy.link
         fail_over(sim, silent=True)
-        assert sim.run_until(lambda: connection._welcomed and connection._term > 1)
-        (follower,) = connection.standbys.nodes.keys() - {silent, connection._link}
-        assert {connection._open_link(is_first=True) for _ in range(20)} == {follower}
+        assert sim.run_until(lambda: session_term(connection) > 1)
+        (follower,) = connection.standbys.nodes.keys() - {silent, connection._policy.link}
+        policy, leader = connection._policy, connection._pool.leader
+        assert {policy.standby_to_ask(leader, is_first=True) for _ in range(20)} == {follower}
 
     with paced(interval_s=1, return_s=1):
         play(1, script=script, checks=[])
@@ -578,11 +586,11 @@ def test_a_worker_soon_gives_up_its_old_standby_when_a_vanished_leader_leads_aga
         sim.cluster.unelectable = {first.id}
         sim.cluster.change_leader(election=0.5)
         sim.cluster.kill(first, silent=True, restart_after=1)
-        assert sim.run_until(lambda: connection._welcomed and connection._term == 2)
+        assert sim.run_until(lambda: session_term(connection) == 2)
         sim.run_for(2)
         sim.cluster.unelectable = sim.cluster.nodes.keys() - {first.id}
         sim.cluster.change_leader(election=0.5)
-        assert sim.run_until(lambda: connection._welcomed and connection._term == 3, 7)
+        assert sim.run_until(lambda: session_term(connection) == 3, 7)
 
     with paced(interval_s=1, return_s=1):
         play(1, script=script, checks=[])
@@ -623,9 +631,9 @@ def test_a_worker_with_the_first_turn_gets_through_to_a_slow_leader():
         count = len(sessions(sim))
         with mock.patch.object(SessionStream, "_greet", greet_slowly):
             fail_over(sim, silent=False)
-            assert sim.run_until(lambda: connection._welcomed, 25)
+            assert sim.run_until(lambda: session_term(connection), 25)
             assert sim.run_until(lambda: len(sessions(sim)) == count, 5)
-        assert not connection._is_in_crowd()
+        assert not connection._policy._is_in_crowd()
 
     with mock.patch.object(paces, "_return_ms", return_value=0):
         run(script)

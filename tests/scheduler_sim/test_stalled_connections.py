@@ -57,7 +57,7 @@ def test_a_stall_just_after_the_new_leaders_call_costs_no_lease(seed):
     def script(sim):
         call = begin_attempt(sim, 30)
         sim.cluster.change_leader(election=2)
-        assert sim.run_until(call.worker.session.home._connection.is_called)
+        assert sim.run_until(call.worker.session.home._connection._policy.is_called)
         call.worker.endpoint.stall()
         assert outcome(sim, call) == "SUCCEEDED"
 
@@ -106,7 +106,7 @@ def test_a_slow_new_leader_gets_no_new_connection(lease_s, delays, silent, seed)
         with mock.patch.object(SessionStream, "_greet", greet_slowly):
             fail_over(sim, silent=silent)
             assert outcome(sim, call) == "SUCCEEDED"
-        assert connection._link in standbys
+        assert connection._policy.link in standbys
         assert not delays
 
     with mock.patch.object(paces, "_return_ms", return_value=5_000):

@@ -19,7 +19,7 @@ from tests.support.raft import free_address
 from tests.support.shards import sharded
 from tocsin import Worker
 from tocsin._transport.channel import _pool
-from tocsin.worker._link import _connection, _standbys
+from tocsin.worker._link import _dial_policy, _standbys
 from tocsin_node.config._sections import WorkersConfig
 from tocsin_node.raft.errors import RaftError
 
@@ -82,7 +82,7 @@ async def test_each_new_leader_gets_the_session_on_a_standby(
     tmp_path, monkeypatch, connections, only_calls, shard
 ):
     monkeypatch.setattr(_standbys, "REST_FACTOR", 0)
-    monkeypatch.setattr(_connection, "SILENCE_MAX", 600)
+    monkeypatch.setattr(_dial_policy, "SILENCE_MAX", 600)
     async with sharded(tmp_path, shard + 1, nodes=3) as cluster:
         for server in cluster.servers():
             replica = server.group.replica
@@ -96,7 +96,7 @@ async def test_each_new_leader_gets_the_session_on_a_standby(
                 )
                 standbys = connection.standbys
                 await until(lambda: len(set(standbys.nodes.values())) == 3, within_s=WITHIN_S)
-                connection.pause_left = lambda _: 0 if connection.is_called() else 600
+                connection.pause_left = lambda _: 0 if connection._policy.is_called() else 600
 
                 def is_on_the_leaders_standby():
                     streams = list(standbys._streams.items())

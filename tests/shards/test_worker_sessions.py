@@ -263,7 +263,7 @@ async def test_max_runs_counts_the_runs_of_all_shards(shards):
 
 async def test_a_drained_worker_does_not_wait_for_a_shard_that_is_down(shards, monkeypatch):
     monkeypatch.setattr(_drain, "REPORT_WITHIN", 3_600)
-    monkeypatch.setattr("tocsin.worker._link._connection.FIRST_FRAME_WITHIN", 3_600)
+    monkeypatch.setattr("tocsin.worker._link._dial_policy.FIRST_FRAME_WITHIN", 3_600)
     _, other = await shards.start()
     other.end()
     await shards.accept(1)

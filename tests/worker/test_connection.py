@@ -7,23 +7,24 @@ from tocsin._transport import link
 from tocsin._transport.channel import Pool
 from tocsin._transport.retry import Failure
 from tocsin.worker._link._connection import Connection
+from tocsin.worker._link._dial_policy import State
 from tocsin.worker._pace import Pace
+
+
+def connect(pool, *, clock=lambda: 0.0, leases=()):
+    return Connection(
+        pool, clock, 0, None, leases=lambda: leases, is_idle=lambda: not leases, on_call=None
+    )
 
 
 def test_a_worker_redials_quickly_while_its_newest_leases_can_still_be_confirmed():
     now = 0.0
-    connection = Connection(
-        SimpleNamespace(take_hint=lambda *_, **__: None),
-        lambda: now,
-        0,
-        None,
-        is_idle=lambda: True,
-        on_call=None,
-    )
+    pool = SimpleNamespace(take_hint=lambda *_, **__: None, links=list)
+    connection = connect(pool, clock=lambda: now)
     failure = Failure(node="n1", address="a:1", code="UNAVAILABLE", reason="NO_LEADER", message="")
-    connection._welcomed = True
+    connection._policy.state = State.CONNECTED
     connection.failed(failure)
-    connection._welcomed = False
+    connection._policy.begin_dial()
     assert max(connection.failed(failure) for _ in range(10)) == 0.2
     now = 2.1
     assert connection.failed(failure) > 0.2
@@ -53,11 +54,11 @@ async def test_a_worker_of_a_large_fleet_keeps_a_connection_that_may_work(
     address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
     await server.start()
     pool = Pool(dict.fromkeys(["n1"] if special == "load balancer" else ["n1", "n2"], address))
-    connection = Connection(pool, lambda: 0.0, 0, None, is_idle=lambda: False, on_call=None)
-    connection.pace = None if special == "small fleet" else Pace(2.5, 0, 60, 1)
     lease_s = 5 if special == "short lease" else 30
-    connection.leases = lambda: [SimpleNamespace(duration=lease_s, deadline=lease_s)]
-    connection._welcomed = special == "silent session"
+    connection = connect(pool, leases=[SimpleNamespace(duration=lease_s, deadline=lease_s)])
+    connection.pace = None if special == "small fleet" else Pace(2.5, 0, 60, 1)
+    if special == "silent session":
+        connection._policy.state = State.CONNECTED
     try:
         first = pool._link("n1")
         await first.stubs.channel.channel_ready()
@@ -72,12 +73,11 @@ async def test_a_worker_of_a_large_fleet_keeps_a_connection_that_may_work(
 def covered(*, is_crowded, lease_left):
     """The connection of a lease holder that has a standby on every voter."""
     pool = Pool({"n1": "127.0.0.1:1"})
-    connection = Connection(pool, lambda: 0.0, 0, None, is_idle=lambda: False, on_call=None)
+    connection = connect(pool, leases=[SimpleNamespace(duration=30, deadline=lease_left)])
     connection.pace = Pace(30, 0, 60, 1, is_crowded=is_crowded)
-    connection.leases = lambda: [SimpleNamespace(duration=30, deadline=lease_left)]
     connection.standbys._voters = dict(pool.nodes)
     connection.standbys.nodes = {object(): "n1"}
-    connection._welcomed = True
+    connection._policy.state = State.CONNECTED
     return connection
 
 

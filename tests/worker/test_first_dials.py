@@ -17,7 +17,13 @@ class Dialler:
         self.stream = mock.Mock()
         self.pool.port_shard, identity = None, mock.Mock(proxy_connections=None)
         self.connection = Connection(
-            self.pool, lambda: self.now, HOME, identity, is_idle=lambda: True, on_call=None
+            self.pool,
+            lambda: self.now,
+            HOME,
+            identity,
+            leases=list,
+            is_idle=lambda: True,
+            on_call=None,
         )
 
     async def dial(self):

@@ -61,10 +61,15 @@ class Session(Leaseholder):
         self.welcomes = 0  # number of handshakes that a leader has accepted
         self.share = Share()  # this shard's part of the free slots, if the cluster has shards
         self._connection = Connection(
-            pool, clock, shard, identity, is_idle=self._is_idle, on_call=self.wake_up
+            pool,
+            clock,
+            shard,
+            identity,
+            leases=self.table.held,
+            is_idle=self._is_idle,
+            on_call=self.wake_up,
         )
         self.append_logs = self._connection.append_logs
-        self._connection.leases = self.table.held
         self._wake = asyncio.Event()
         self._rest: asyncio.Event | None = None  # while `_watch_deadlines` waits for this event
         self._doze: asyncio.Event | None = None  # likewise, but for at most `DOZE`
