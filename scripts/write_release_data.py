@@ -1111,8 +1111,9 @@ async def main(cluster_file: Path, out: Path) -> None:
     await elected.wait()
     await history.play("first", "2001b")
     base, at_snapshot = Base(engine.applied_index, engine.term), history.content()
-    engine._snapshots._start(*base)
-    while not engine._snapshots._kept:  # noqa: ASYNC110  # the engine has no event for it
+    snapshots = engine._parts.snapshots if c.SCHEMA >= 13 else engine._snapshots
+    snapshots._start(*base)
+    while not snapshots._kept:  # noqa: ASYNC110  # the engine has no event for it
         await asyncio.sleep(0.01)
     await history.play("second", "2001c")
     await engine.backup(out / "backup.snapshot")

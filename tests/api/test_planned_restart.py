@@ -53,7 +53,7 @@ async def test_the_successor_has_most_standbys_even_if_it_answers_last(cluster, 
     monkeypatch.setattr(_leader_transfer, "PREFERENCE_S", 10.0)
     old, wanted = await cluster.leader(), (await cluster.followers())[best]
     await hold(cluster, dict.fromkeys(cluster.servers, 40) | {wanted: 600})
-    handlers = cluster.servers[wanted].group.engine._core.handlers
+    handlers = cluster.servers[wanted].group.engine._parts.core.handlers
     answer, loop = handlers["ping"], asyncio.get_running_loop()
     handlers["ping"] = lambda *ping: loop.call_later(0.1, answer, *ping)
     await cluster.stop_node(old)
@@ -63,7 +63,7 @@ async def test_the_successor_has_most_standbys_even_if_it_answers_last(cluster, 
 async def test_a_silent_peer_with_most_standbys_does_not_prevent_the_handover(cluster, caplog):
     old, (silent, other) = await cluster.leader(), await cluster.followers()
     await hold(cluster, {old: 600, silent: 600, other: 0})
-    cluster.servers[silent].group.engine._core.handlers["ping"] = lambda *ping: None
+    cluster.servers[silent].group.engine._parts.core.handlers["ping"] = lambda *ping: None
     await cluster.stop_node(old)
     assert await cluster.leader() == other
     assert "without a leadership transfer" not in caplog.text

@@ -204,7 +204,7 @@ async def test_the_first_start_takes_in_what_memory_holds(tmp_path):
     config = api.config(tmp_path)
     async with api.running(config) as cluster, working(addresses(cluster)) as (_, execute):
         results = await execute(3)
-        snapshots = cluster.servers["n1"].group.engine._snapshots
+        snapshots = cluster.servers["n1"].group.engine._parts.snapshots
         snapshots._start_now()
         await until(lambda: snapshots.newest)
     assert not config.archive_dir("n1").exists()

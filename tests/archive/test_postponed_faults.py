@@ -95,7 +95,7 @@ async def test_a_snapshot_waits_for_the_postponed_runs_but_not_for_ever(
     config = api.config(tmp_path, more=ON)
     async with api.running(config) as cluster, working(addresses(cluster)) as (_, execute):
         group = cluster.servers["n1"].group
-        results, snapshots = await execute(3), group.engine._snapshots
+        results, snapshots = await execute(3), group.engine._parts.snapshots
         async with group.archive._changing:
             for _ in range(2):  # The second is due while the first waits.
                 snapshots._checkpoint(group.engine.applied_index, group.replica.state.term)

@@ -123,7 +123,7 @@ async def test_a_node_that_missed_a_prune_keeps_the_runs_and_one_that_missed_era
 
     async def while_down(change, *, loses_file=False):
         node = (await cluster.followers())[0]
-        snapshots = cluster.servers[node].group.engine._snapshots
+        snapshots = cluster.servers[node].group.engine._parts.snapshots
         if loses_file:  # Without a snapshot, replaying the log would fill the new file.
             snapshots._start_now()
             await until(lambda: snapshots.newest)

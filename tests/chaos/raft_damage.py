@@ -92,7 +92,7 @@ async def _write_history(folder: Path, rng: random.Random) -> History:
         await group.stop("n3")
         for _ in range(rng.randint(3, 12)):
             await write()
-            marks.append(group.members["n2"].engine._journal.watermark.value)
+            marks.append(group.members["n2"].engine._parts.journal.watermark.value)
         shutil.copytree(
             group.folder, folder / "killed", ignore=shutil.ignore_patterns("*.json.tmp")
         )
@@ -108,7 +108,7 @@ def _record_starts(segment: bytes, at: int) -> bool:
 
 
 def _is_idle(member, values: dict[str, str]) -> bool:
-    snapshots = member.engine._snapshots
+    snapshots = member.engine._parts.snapshots
     return member.values == values and not (snapshots._busy or snapshots._thread_tasks)
 
 

@@ -226,13 +226,13 @@ class Member:
             case "die":
                 self.disk.arm(order["at"], order["count"])
             case "cut":
-                links: Any = engine._transport
+                links: Any = engine._parts.transport
                 self._cut = (links.send, links.receive)
                 links.send = lambda node, message: True
                 links.receive = lambda node, message: None
             case "mend":
                 assert self._cut is not None
-                links = engine._transport
+                links = engine._parts.transport
                 links.send, links.receive = self._cut
             case "refused":
                 return await self._until_refused()

@@ -100,7 +100,7 @@ async def test_peers_refuse_another_file_under_the_same_incarnation(new_cluster,
     await back.engine.start()
     await cluster.until(lambda: back.engine.has_vote and back.values == leader.values)
     assert fault() == ""
-    assert back.engine._folder.backup == leader.engine._folder.backup
+    assert back.engine._parts.folder.backup == leader.engine._parts.folder.backup
 
 
 def test_a_repeated_restore_keeps_its_values_until_the_node_has_started(restore, tmp_path):

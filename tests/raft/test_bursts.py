@@ -16,7 +16,7 @@ async def test_every_member_takes_the_same_snapshot_after_a_burst(new_cluster, m
     await cluster.start()
     leader = (await cluster.leader()).engine
     await leader.propose(b"k=" + b"v" * 10_000)
-    snapshots = [member.engine._snapshots for member in cluster.members.values()]
+    snapshots = [member.engine._parts.snapshots for member in cluster.members.values()]
     await cluster.until(lambda: all(each.newest for each in snapshots))
     assert {each.newest.at for each in snapshots} == {leader.applied_index}
 

@@ -20,7 +20,7 @@ async def sent_a_snapshot_between_checkpoints(cluster):
     node_id = (await cluster.followers())[0].engine.node_id
     await cluster.stop(node_id)
     await write(cluster, 130)
-    snapshots = leader.engine._snapshots
+    snapshots = leader.engine._parts.snapshots
     await cluster.until(lambda: not snapshots._busy)
     index = leader.engine.applied_index
     snapshots._start(index, leader.engine.term)
@@ -28,7 +28,7 @@ async def sent_a_snapshot_between_checkpoints(cluster):
     await cluster.start(node_id)
     follower = cluster.members[node_id]
     await cluster.until(lambda: follower.values == leader.values)
-    assert follower.engine._snapshots.newest.at == index
+    assert follower.engine._parts.snapshots.newest.at == index
     return follower
 
 
@@ -59,7 +59,7 @@ async def test_checkpoints_line_up_again_and_expose_a_different_state(cluster, c
     for _ in range(12):
         await write(cluster, 25)
         await cluster.until(
-            lambda: not any(m.engine._snapshots._busy for m in cluster.members.values())
+            lambda: not any(m.engine._parts.snapshots._busy for m in cluster.members.values())
         )
     assert [type(error) for error in follower.fatal] == [StateDiverged]
 

@@ -208,7 +208,7 @@ async def test_a_long_log_is_replayed_and_never_compacted(new_cluster, monkeypat
     assert leader.values == {"k": "11999"}
     assert len(leader.applied) == 12_000
     await leader.engine.propose(b"k=last")
-    assert leader.engine._journal.first_index == 1
+    assert leader.engine._parts.journal.first_index == 1
     assert leader.engine.last_index == last + 2  # The term's first entry, and one proposal.
 
 
@@ -221,10 +221,10 @@ async def test_a_read_barrier_sees_every_acknowledged_write_and_is_shared(new_cl
         assert await leader.engine.read_barrier() >= index
         assert leader.values["k"] == str(number)
     last = leader.engine.last_index
-    begun = leader.engine._core.rounds._begun
+    begun = leader.engine._parts.core.rounds._begun
     await asyncio.gather(*(leader.engine.read_barrier() for _ in range(200)))
     assert leader.engine.last_index == last
-    assert leader.engine._core.rounds._begun <= begun + 2
+    assert leader.engine._parts.core.rounds._begun <= begun + 2
 
 
 async def test_a_cut_off_leader_neither_confirms_nor_writes(new_cluster):
@@ -283,7 +283,7 @@ async def test_a_withdrawn_proposal_that_was_still_waiting_never_enters_the_log(
     second.cancel()
     await asyncio.wait([second])
     for follower in followers:
-        follower.engine._core._SyncObj__raftElectionDeadline = time.monotonic() + 3600
+        follower.engine._parts.core._SyncObj__raftElectionDeadline = time.monotonic() + 3600
     leader.mend()
     await asyncio.wait([first])
     await (await cluster.leader()).engine.read_barrier()
@@ -343,7 +343,7 @@ async def test_an_apply_that_raises_stops_the_node_once_and_names_the_entry(new_
     caplog.set_level(logging.CRITICAL + 1)
     with pytest.raises(OutcomeUnknown):
         await leader.engine.propose(b"raise=boom")
-    entry = leader.engine._journal[-1][0]
+    entry = leader.engine._parts.journal[-1][0]
     [error] = leader.fatal
     assert isinstance(error, ApplyFailed)
     assert error.index == leader.engine.last_index
@@ -403,7 +403,7 @@ async def test_a_returning_node_with_a_higher_term_does_not_block_the_group(new_
     follower.cut()
     await leader.engine.propose(b"k=v")
     # As after elections that nobody else heard of; a pre-vote prevents them, a restart may not.
-    follower.engine._core._SyncObj__setCurrentTerm(leader.engine.term + 5, None)
+    follower.engine._parts.core._SyncObj__setCurrentTerm(leader.engine.term + 5, None)
     follower.mend()
     await cluster.until(lambda: follower.values.get("k") == "v")
     again = await cluster.leader()
@@ -416,9 +416,11 @@ async def test_after_a_stall_sockets_are_read_before_deadlines_are_judged(new_cl
     await cluster.start()
     engine = (await cluster.followers())[0].engine
     calls: list[str] = []
-    read_now, tick = engine._poller.read_now, engine._core.doTick
-    monkeypatch.setattr(engine._poller, "read_now", lambda: (calls.append("read"), read_now()))
-    monkeypatch.setattr(engine._core, "doTick", lambda s: (calls.append("judge"), tick(s)))
+    read_now, tick = engine._parts.poller.read_now, engine._parts.core.doTick
+    monkeypatch.setattr(
+        engine._parts.poller, "read_now", lambda: (calls.append("read"), read_now())
+    )
+    monkeypatch.setattr(engine._parts.core, "doTick", lambda s: (calls.append("judge"), tick(s)))
     with monkeypatch.context() as patch:
         patch.setattr("tocsin_node.raft.engine.STALL_S", 3600)  # A busy machine stalls by itself.
         await cluster.until(lambda: len(calls) >= 2)

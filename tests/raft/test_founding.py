@@ -15,7 +15,9 @@ async def founded(cluster):
     await cluster.start()
     await (await cluster.leader()).engine.propose(b"k=v")
     await cluster.until(lambda: all(m.values for m in cluster.members.values()))
-    await cluster.until(lambda: not any(m.engine._folder.is_new for m in cluster.members.values()))
+    await cluster.until(
+        lambda: not any(m.engine._parts.folder.is_new for m in cluster.members.values())
+    )
 
 
 async def wipe(cluster, *node_ids):
@@ -30,7 +32,7 @@ async def declined_to_stand(cluster, members):
     """Waits until each member has passed up an election, after any wait at its start."""
     asked = []
     for member in members:
-        founding = member.engine._core.founding
+        founding = member.engine._parts.core.founding
 
         def may_stand(original=founding.may_stand, founding=founding):
             founding._patient_until = 0
@@ -38,7 +40,9 @@ async def declined_to_stand(cluster, members):
             return original()
 
         founding.may_stand = may_stand
-    await cluster.until(lambda: all(asked.count(m.engine._core.founding) > 20 for m in members))
+    await cluster.until(
+        lambda: all(asked.count(m.engine._parts.core.founding) > 20 for m in members)
+    )
 
 
 @pytest.mark.parametrize("wiped", [("n1", "n2"), ("n2", "n3")])
@@ -124,7 +128,7 @@ async def test_wiped_founders_wait_while_the_real_members_are_unreachable(new_cl
         await cluster.until(lambda: all(p.reachable for p in members[0].engine.peer_status()))
     await declined_to_stand(cluster, members)
     assert [(member.engine.term, member.fatal) for member in members] == [(0, []), (0, [])]
-    assert not any(member.engine._core.founding.may_stand() for member in members)
+    assert not any(member.engine._parts.core.founding.may_stand() for member in members)
 
 
 async def test_founding_waits_for_every_founder_across_restarts_but_only_once(new_cluster):

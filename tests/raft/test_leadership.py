@@ -141,7 +141,7 @@ async def test_a_follower_that_comes_back_deposes_nobody(new_net):
     term = leader.engine.term
     net.cut(cut.engine.node_id)
     # Long enough for several elections, had it held any.
-    await net.cluster.until(lambda: cut.engine._core._prevote._round >= 10)
+    await net.cluster.until(lambda: cut.engine._parts.core._prevote._round >= 10)
     assert cut.engine.leader_id is None
     assert cut.engine.term == term
     await leader.engine.propose(b"k=meanwhile")
@@ -197,7 +197,7 @@ async def test_a_barrier_does_not_wait_for_what_nobody_was_told_of(new_cluster, 
     leader = await cluster.leader()
     await leader.engine.propose(b"k=told")
     told = leader.engine.applied_index
-    monkeypatch.setattr(leader.engine._core, "_apply_entries", lambda: False)
+    monkeypatch.setattr(leader.engine._parts.core, "_apply_entries", lambda: False)
     waiting = asyncio.create_task(leader.engine.propose(b"k=later"))
     await cluster.until(lambda: leader.engine.commit_index > told)
     assert await leader.engine.read_barrier() == told
@@ -268,7 +268,7 @@ async def test_a_transfer_that_cannot_be_says_why_and_the_leader_goes_on(new_clu
     with pytest.raises(NotLeader):
         await other.engine.transfer(me)
     node = next(n for n in leader.engine.members.peers if n.id == behind.engine.node_id)
-    core = leader.engine._core
+    core = leader.engine._parts.core
     core.match_index = lambda asked: 0 if asked == node else _core.RaftCore.match_index(core, asked)
     assert await reason(behind.engine.node_id) is TransferReason.TARGET_NOT_CAUGHT_UP
     del core.match_index
@@ -276,14 +276,17 @@ async def test_a_transfer_that_cannot_be_says_why_and_the_leader_goes_on(new_clu
     assert await reason(behind.engine.node_id) is TransferReason.TARGET_NOT_REACHABLE
     behind.mend()
     assert leader.engine.is_serving
-    other.engine._core.rules.incoming, kept = lambda *_: None, other.engine._core.rules.incoming
+    other.engine._parts.core.rules.incoming, kept = (
+        lambda *_: None,
+        other.engine._parts.core.rules.incoming,
+    )
     first = asyncio.create_task(leader.engine.transfer(other.engine.node_id, timeout=0.4))
     await asyncio.sleep(0)
     assert await reason(other.engine.node_id) is TransferReason.IN_PROGRESS
     with pytest.raises(TransferFailed) as caught:
         await first
     assert caught.value.reason is TransferReason.NOT_TAKEN_OVER
-    other.engine._core.rules.incoming = kept
+    other.engine._parts.core.rules.incoming = kept
     await leader.engine.propose(b"k=still")
 
 

@@ -138,7 +138,7 @@ async def test_a_node_whose_disk_was_lost_has_no_vote_until_it_holds_again_what_
     await cluster.start(misses)
     back = await lose_disk(cluster, holder, rejoin=True)
     alone = cluster.members[misses]
-    asked = alone.engine._core._prevote
+    asked = alone.engine._parts.core._prevote
     before = asked._round
     await cluster.until(lambda: asked._round >= before + 10)
     assert alone.engine.leader_id is None
@@ -157,9 +157,9 @@ async def test_with_a_vote_it_would_have_voted_it_away(new_cluster):
     await cluster.start(misses)
     back = await lose_disk(cluster, holder, rejoin=True)
     alone = cluster.members[misses]
-    await cluster.until(lambda: alone.engine._core.rejoin._match)
-    back.engine._core.rejoin.rejoining = False
-    alone.engine._core.rejoin._match.clear()
+    await cluster.until(lambda: alone.engine._parts.core.rejoin._match)
+    back.engine._parts.core.rejoin.rejoining = False
+    alone.engine._parts.core.rejoin._match.clear()
     await cluster.until(lambda: alone.engine.is_serving)
     assert alone.values == {"k": "old"}
 
@@ -206,7 +206,7 @@ async def test_it_stays_without_a_vote_over_restarts_and_while_a_member_is_missi
     await cluster.start(missing)
     await cluster.until(lambda: back.engine.has_vote)
     assert json.loads((cluster.folder / lost / "identity.json").read_text())["rejoining"] is False
-    assert back.engine._journal.getVotedForNodeId() == (await cluster.leader()).engine.node_id
+    assert back.engine._parts.journal.getVotedForNodeId() == (await cluster.leader()).engine.node_id
 
 
 async def test_a_node_that_gets_its_vote_back_stays_linked(new_cluster):
@@ -242,7 +242,7 @@ async def test_what_it_acknowledged_without_a_vote_counts_as_soon_as_it_has_one(
     await cluster.start()
     index, _ = await (await cluster.leader()).engine.propose(b"k=v")
     leader = await cluster.leader()
-    core, term = leader.engine._core, leader.engine.term
+    core, term = leader.engine._parts.core, leader.engine.term
     peer = core.members.peers[0]
     leader.transport.rejoining.add(peer.id)
     core._on_link(peer, peer)

@@ -79,7 +79,7 @@ async def test_any_peer_detects_an_older_copy_after_its_own_restart(
         await cluster.start("n2")
     await write(cluster, b"k=new")
     engine = cluster.members[witness].engine
-    await cluster.until(lambda: engine._guard._records["n2"].committed == engine.last_index)
+    await cluster.until(lambda: engine._parts.guard._records["n2"].committed == engine.last_index)
     await cluster.stop()
     await cluster.start(witness)
     old = await start_from_copy(cluster, "n2")
@@ -134,7 +134,7 @@ async def test_a_follower_that_stores_nothing_is_reported_until_it_does(new_clus
     follower, _ = await cluster.followers()
     leader, node_id = await cluster.leader(), follower.engine.node_id
     with monkeypatch.context() as patch:
-        patch.setattr(follower.engine._journal, "flush", lambda: None)
+        patch.setattr(follower.engine._parts.journal, "flush", lambda: None)
         await leader.engine.propose(b"k=v")
         await cluster.until(lambda: "stored nothing new" in fault(leader, node_id))
     await cluster.until(lambda: not fault(leader, node_id))

@@ -134,7 +134,7 @@ async def write_with_every_snapshot(member: Any, numbers: range) -> None:
     """Lets each snapshot finish before the next write, so that none is skipped."""
     for number in numbers:
         await write(member, range(number, number + 1))
-        await until(lambda: not member.engine._snapshots._busy)
+        await until(lambda: not member.engine._parts.snapshots._busy)
 
 
 async def write_past_snapshot(member: Any, at: int, numbers: range, size: int = 100) -> int:
@@ -155,7 +155,7 @@ async def write_past_snapshot(member: Any, at: int, numbers: range, size: int = 
 
 
 def snapshots(member: Any) -> list[int]:
-    return [kept.at for kept in member.engine._snapshots._kept]
+    return [kept.at for kept in member.engine._parts.snapshots._kept]
 
 
 def segments(cluster: Any, node_id: str) -> list[str]:
@@ -169,7 +169,7 @@ async def test_a_restart_reads_the_snapshot_and_replays_what_follows(new_cluster
     await write_with_every_snapshot(leader, range(205))
     newest, older = snapshots(leader)
     assert newest > 200
-    assert leader.engine._journal.first_index == older
+    assert leader.engine._parts.journal.first_index == older
     await cluster.until(lambda: segments(cluster, "n1")[0] > f"{1:016d}.seg")
     values, last = leader.values, leader.engine.last_index
     await cluster.stop()
@@ -207,7 +207,7 @@ async def test_a_snapshot_that_falls_due_in_a_replay_is_written_after_it(new_clu
         logging.getLogger("tocsin_node.raft._snapshots").removeHandler(handler)
     assert began[0] >= 400 - BEHIND_MAX
     # It holds what it did when it fell due: members compare their states of the same entries.
-    assert snapshots(again) == [again.engine._journal.first_index + 250]
+    assert snapshots(again) == [again.engine._parts.journal.first_index + 250]
 
 
 async def test_a_damaged_snapshot_costs_only_a_longer_replay(new_cluster, caplog):
@@ -216,7 +216,7 @@ async def test_a_damaged_snapshot_costs_only_a_longer_replay(new_cluster, caplog
     await cluster.start()
     leader = await cluster.leader()
     await write_with_every_snapshot(leader, range(100))
-    newest, older = leader.engine._snapshots._kept
+    newest, older = leader.engine._parts.snapshots._kept
     await cluster.stop()
     damaged = bytearray(newest.path.read_bytes())
     damaged[len(damaged) // 2] ^= 1
@@ -290,14 +290,14 @@ async def test_a_follower_that_lags_is_sent_a_snapshot(new_cluster, empty):
         await write(leader, range(10))
         await cluster.stop(late)
     written = await write_past_snapshot(leader, 60, range(10, 100), size=40_000)
-    assert leader.engine._snapshots.newest.size_bytes > 2 * WINDOW_BYTES
+    assert leader.engine._parts.snapshots.newest.size_bytes > 2 * WINDOW_BYTES
     await cluster.start(late)
     member = cluster.members[late]
     await cluster.until(lambda: member.values == leader.values)
     assert member.applied == [] or member.applied[0][0] > 60
     await write(leader, range(written, written + 50))
     await cluster.until(lambda: member.values == leader.values)
-    assert leader.engine._snapshots._transfers == {}
+    assert leader.engine._parts.snapshots._transfers == {}
     assert not member.fatal
     await cluster.stop(late)
     await cluster.start(late)
@@ -316,7 +316,7 @@ async def test_nothing_is_unpickled_through_snapshots_installs_and_restarts(new_
         await cluster.start(late)
         member = cluster.members[late]
         await cluster.until(lambda m=member, lead=leader: m.values == lead.values)
-        installed = member.engine._snapshots.newest
+        installed = member.engine._parts.snapshots.newest
         assert installed is not None, "it was sent a snapshot"
         assert not member.applied or member.applied[0][0] > newest + 5, "and not the log"
         await cluster.stop(leader.engine.node_id)

@@ -90,7 +90,7 @@ async def with_follower_that_needs_a_snapshot(new_cluster):
     await cluster.start("n1", "n2")
     leader = await cluster.leader()
     await write_past_snapshot(leader, 10, range(45))
-    owner = leader.engine._snapshots
+    owner = leader.engine._parts.snapshots
     await cluster.until(lambda: not owner._busy and not owner._thread_tasks)
     disk = owner._store._disk = FaultyDisk()
     return cluster, leader, disk
@@ -99,7 +99,7 @@ async def with_follower_that_needs_a_snapshot(new_cluster):
 @pytest.mark.parametrize("damage", DAMAGES)
 async def test_a_leader_replaces_and_names_its_damaged_snapshot(new_cluster, caplog, damage):
     cluster, leader, disk = await with_follower_that_needs_a_snapshot(new_cluster)
-    owner = leader.engine._snapshots
+    owner = leader.engine._parts.snapshots
     damaged = owner.newest
     DAMAGES[damage](damaged.path, disk)
     await cluster.start("n3")
@@ -117,7 +117,7 @@ async def test_a_leader_replaces_and_names_its_damaged_snapshot(new_cluster, cap
 async def test_a_leader_whose_replacements_are_damaged_too_hands_over(new_cluster):
     cluster, leader, disk = await with_follower_that_needs_a_snapshot(new_cluster)
     disk.corrupts = True
-    for kept in leader.engine._snapshots._kept:
+    for kept in leader.engine._parts.snapshots._kept:
         flip(kept.path)
     await cluster.start("n3")
     await cluster.until(lambda: cluster.members["n3"].values == leader.values)
@@ -148,7 +148,7 @@ async def test_a_backup_that_does_not_read_back_fails(new_cluster, tmp_path):
     await cluster.start()
     leader = await cluster.leader()
     await write(leader, range(3))
-    disk = leader.engine._snapshots._store._disk = FaultyDisk()
+    disk = leader.engine._parts.snapshots._store._disk = FaultyDisk()
     disk.corrupts = True
     with pytest.raises(SnapshotFailed, match="does not match its checksum"):
         await leader.engine.backup(tmp_path / "backup")

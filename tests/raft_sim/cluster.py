@@ -203,7 +203,8 @@ class Node:
             self.process.perform(self.process.create_task, work)
 
     def _synced(self) -> None:
-        journal = None if self.engine is None else self.engine._journal
+        parts = None if self.engine is None else self.engine._parts
+        journal = None if parts is None else parts.journal
         if journal is not None and self.disk.is_durable(journal._fd, journal._folder):
             self._cluster.checker.synced(self.id)
 
@@ -228,9 +229,7 @@ class Node:
         engine = self.engine
         if engine is None or not engine._running:
             return
-        core, journal = engine._core, engine._journal
-        assert core is not None
-        assert journal is not None
+        core, journal = engine._parts.core, engine._parts.journal
         checker = self._cluster.checker
         seen = (core._SyncObj__raftState, core._SyncObj__raftCurrentTerm)
         leads = seen[0] == _core._LEADER
@@ -364,8 +363,8 @@ class RaftSimCluster:
         assert node.process is not None
         assert node.engine is not None
         node.process.kill()
-        if node.engine._folder is not None:
-            node.engine._folder.release()
+        if node.engine._storage.folder is not None:
+            node.engine._storage.folder.release()
         node.engine = None
         node.disk.restart()
         if power:

@@ -224,7 +224,7 @@ class Ours(Hands):
     def core(self, node_id: str) -> Any:
         engine = self.cluster.nodes[node_id].engine
         assert engine is not None
-        return engine._core
+        return engine._parts.core
 
     def stand(self, node_id: str) -> None:
         # As if its leader had asked it to.

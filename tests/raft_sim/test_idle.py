@@ -41,4 +41,6 @@ def test_a_follower_never_sleeps_past_the_timeout_that_a_heartbeat_has_drawn():
         for _ in range(200):
             cluster.world.run_for(0.03)
             for engine in followers:
-                assert engine._timer_time <= engine._core._SyncObj__raftElectionDeadline + 0.025
+                assert (
+                    engine._timer_time <= engine._parts.core._SyncObj__raftElectionDeadline + 0.025
+                )

@@ -57,7 +57,7 @@ class Script:
         self.deliver(lambda _, to, message: to in nodes or not (message.get("entries") and since()))
 
     def stand(self, node):
-        core = self.engine(node)._core
+        core = self.engine(node)._parts.core
         core._SyncObj__raftElectionDeadline = 0
         core._SyncObj__transferInProgress = True
         core._hooks.on_progress()
@@ -84,7 +84,9 @@ class Script:
 
     def add(self, leader, node):
         addresses = {"raft": self.cluster.addresses[node]}
-        return self.call(leader, self.engine(leader)._membership.add(node, addresses, timeout=0.5))
+        return self.call(
+            leader, self.engine(leader)._parts.membership.add(node, addresses, timeout=0.5)
+        )
 
     def join(self, leader, node):
         assert self.add(leader, node) is None
@@ -92,7 +94,7 @@ class Script:
         self.wait(1.5)
 
     def remove(self, leader, node):
-        return self.call(leader, self.engine(leader)._membership.remove(node, timeout=0.5))
+        return self.call(leader, self.engine(leader)._parts.membership.remove(node, timeout=0.5))
 
     def crash(self, node):
         self.cluster.crash(self.nodes[node], power=True)
@@ -187,7 +189,7 @@ def snapshot_before_an_uncommitted_change():
         s.remove(A, E)
         s.log_reaches(B)
         s.wait()
-        assert s.engine(B)._snapshots.newest
+        assert s.engine(B)._parts.snapshots.newest
         s.crash(A)
         s.restart(B)
         s.deliver()
@@ -226,7 +228,7 @@ def new_term_could_reach_only_the_learner():
         s.log_reaches(D)
         s.crash(A)
         s.stand(B)
-        assert s.engine(B)._core.is_leader()
+        assert s.engine(B)._parts.core.is_leader()
         s.crash(B)
         s.cluster.start(A)
         s.deliver()
@@ -243,7 +245,7 @@ def vote_from_a_learner():
         s.only(A, C)
         s.write(A)
         s.stand(B)
-        core = s.engine(B)._core
+        core = s.engine(B)._parts.core
         vote = {"type": "response_vote", "term": core.current_term()}
         s.nodes[B].process.arrive(core.receive, core.members[D], vote)
         s.wait()
@@ -293,11 +295,11 @@ def learner_is_ahead_of_the_leaders_disk():
     with led_by_a(3) as s:
         s.deliver(lambda source, target, message: message["type"] != "admit")
         s.join(A, D)
-        s.engine(A)._journal.flush = lambda: None
+        s.engine(A)._parts.journal.flush = lambda: None
         s.write(A)
         s.deliver()
         s.wait()
-        core = s.engine(A)._core
+        core = s.engine(A)._parts.core
         assert D in s.voters(A)
         assert core.match_index(core.members[D]) <= core._journal.durable_index, "counted early"
 
@@ -501,14 +503,14 @@ def test_only_a_snapshot_after_a_change_holds_the_members():
         assert s.remove(A, A).reason == "QUORUM_AT_RISK"
         s.write(A, 12)
         s.wait()
-        assert s.engine(A)._snapshots.newest.configuration is None
-        assert not s.engine(A)._folder.downgrade_forbidden
+        assert s.engine(A)._parts.snapshots.newest.configuration is None
+        assert not s.engine(A)._parts.folder.downgrade_forbidden
         s.join(A, B)
         s.write(A, 12)
         s.wait()
-        newest = s.engine(A)._snapshots.newest
+        newest = s.engine(A)._parts.snapshots.newest
         assert newest.configuration.voters == (A, B)
-        assert all(s.engine(node)._folder.downgrade_forbidden for node in (A, B))
+        assert all(s.engine(node)._parts.folder.downgrade_forbidden for node in (A, B))
         assert s.call(A, s.engine(A).backup(newest.path.with_name("backup"))).configuration is None
 
 

@@ -65,7 +65,10 @@ async def lagging_follower(three, monkeypatch):
     follower = three.servers[(await three.followers())[0]]
     await create(three.stubs[leader], "first")
     await until(lambda: "default/first" in follower.group.replica.state.jobs)
-    held, copying = follower.group.engine._snapshots, type(follower.group.engine._snapshots).copying
+    held, copying = (
+        follower.group.engine._parts.snapshots,
+        type(follower.group.engine._parts.snapshots).copying,
+    )
     monkeypatch.setattr(type(held), "copying", property(lambda s: s is held or copying.fget(s)))
     await create(three.stubs[leader], "kept")
     assert "default/kept" not in follower.group.replica.state.jobs
@@ -113,7 +116,7 @@ async def test_a_new_client_backs_up_the_leader_or_else_the_newest_node(
 
     assert await sources() == {leader.node.api_address}
     await until(lambda: other.group.engine.applied_index >= acknowledged)
-    follower.group.engine._transport.receive = lambda *_: None
+    follower.group.engine._parts.transport.receive = lambda *_: None
     monkeypatch.setattr("tocsin_node.shards.backup.online.CATCH_UP_S", 0.1)
     await three.stop_node(leader.node.id)
     await until(lambda: other.group.engine.leader_id is None)
@@ -172,7 +175,7 @@ async def test_a_node_that_lags_is_not_made_the_leader(three: ServerCluster) -> 
     leader = await three.leader()
     target = (await three.followers())[0]
     # It takes nothing in any more, but stays linked.
-    transport = three.servers[target].group.engine._transport
+    transport = three.servers[target].group.engine._parts.transport
     assert transport is not None
     receive = transport.receive
     transport.receive = lambda node, message: (

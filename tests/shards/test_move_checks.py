@@ -77,7 +77,7 @@ async def test_a_move_aborts_if_the_disk_fills_during_the_copy(tmp_path, monkeyp
         if room > 0:
             monkeypatch.setattr("tocsin_node.shards.moving.driver.RECHECK_BYTES", MIB)
         else:
-            target.subscribe(lambda changes: target.engine._disk_monitor.check())
+            target.subscribe(lambda changes: target.engine._parts.disk_monitor.check())
         ended = await move(client, "big", 1)
         assert ended.state is MoveState.ABORTED
         assert "raft.disk_min_free" in ended.detail

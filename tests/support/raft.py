@@ -78,7 +78,7 @@ class Member:
 
     @property
     def transport(self) -> Any:
-        return self.engine._transport
+        return self.engine._parts.transport
 
     def cut(self) -> None:
         """Loses every message from and to this member; its connections stay up."""
@@ -87,7 +87,7 @@ class Member:
 
     def mend(self) -> None:
         del self.transport.send
-        self.transport.receive = self.engine._core.receive
+        self.transport.receive = self.engine._parts.core.receive
 
 
 def pieces(rows: list[tuple[str, str]]) -> Iterator[bytes]:

@@ -46,12 +46,14 @@ class Storage:
     disk: Disk
     new_syncer: Callable[[], Syncer]
     shard_id: int = 0
+    # Set by `claim`. The state machine already uses it while `open` restores a snapshot.
+    folder: DataDir | None = None
     worker: ThreadPoolExecutor | None = None
     _opened: ExitStack = field(default_factory=ExitStack)
 
     def claim(self, founders: tuple[str, ...]) -> DataDir:
         """Locks the data folder, and creates it on the first start. Raises StartRefused."""
-        folder = DataDir.claim(
+        folder = self.folder = DataDir.claim(
             self.data_dir,
             cluster_id=self.cluster_id,
             node_id=self.node_id,
@@ -139,11 +141,12 @@ class Storage:
         return asyncio.get_running_loop().run_in_executor(self.worker, function, *args)
 
     def join_worker(self) -> None:
-        """Waits for the snapshot thread to end. Call it after `Snapshots.close`, before `close`."""
+        """Waits for the snapshot thread to end. Call it after `Snapshots.close`."""
         if self.worker is not None:
             self.worker.shutdown()
 
     def close(self) -> None:
+        self.join_worker()
         self._opened.close()
 
     async def _restore(self) -> list[Snapshot]:

@@ -16,6 +16,7 @@ import contextlib
 import logging
 import ssl
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from tocsin_node.raft import _core
@@ -74,6 +75,23 @@ CATCH_UP_LOG_PERIOD_S = 2.0
 CATCH_UP_ENTRIES = 10_000
 
 logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class _Parts:
+    """What `Engine.start` opens and builds. The status is still read from it after a stop."""
+
+    folder: DataDir
+    journal: Journal
+    syncer: Syncer
+    guard: RollbackGuard
+    disk_monitor: DiskMonitor
+    poller: LoopPoller
+    transport: Transport
+    core: RaftCore
+    snapshots: Snapshots | None  # None if snapshots are off
+    leader_transfer: LeaderTransfer
+    membership: MembershipChanges
 
 
 class Engine:
@@ -162,19 +180,10 @@ class Engine:
         self.before_snapshot: BeforeSnapshot = lambda: None
         self.started_s = 0.0  # by the event loop's clock
 
-        self._syncer: Syncer | None = None
-        self._disk_monitor: DiskMonitor | None = None
+        self._parts: _Parts | None = None
+        self._opened = contextlib.ExitStack()  # closes the parts, also those of a failed start
         self._disk_checked = 0.0
         self._backlog_logged_at = 0.0
-        self._leader_transfer: LeaderTransfer | None = None
-        self._membership: MembershipChanges | None = None
-        self._snapshots: Snapshots | None = None
-        self._folder: DataDir | None = None
-        self._journal: Journal | None = None
-        self._guard: RollbackGuard | None = None
-        self._poller: LoopPoller | None = None
-        self._transport: Transport | None = None
-        self._core: RaftCore | None = None
         self._running = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_time = 0.0
@@ -197,7 +206,7 @@ class Engine:
             StartRefused: the node must not start. Nothing is left running or locked.
             JournalFailed: the disk cannot be read or written.
         """
-        if self._core is not None:
+        if self._parts is not None:
             raise AssertionError("the engine was already started")
         _core.check_version()
         self._network.prepare()
@@ -208,82 +217,115 @@ class Engine:
             raise StartRefused(
                 f"node {self._id} is the only node and cannot rejoin; use tocsin restore"
             )
-        storage = self._storage
-        self._folder = storage.claim(self.members.founding.voters)
+        folder = self._storage.claim(self.members.founding.voters)
         try:
-            self._journal, self._syncer, kept = await storage.open(self._folder)
-            self._guard = RollbackGuard(self._id, self._folder, self._journal)
-            configurations = ConfigurationLog(self.members, self._journal, self.forbid_downgrade)
-            configurations.load(kept[0] if kept else None)
-            self._disk_monitor = DiskMonitor(
-                self._id,
-                reserve=storage.reserve,
-                journal=self._journal,
-                kick=self._kick,
-                on_stuck=self._on_disk_stuck,
-            )
-            self._poller = LoopPoller(self._loop, self._fail)
-            self._transport = self._network.transport(
-                self._folder, self._poller, self._fail, listen
-            )
-            self._core = RaftCore(
-                members=self.members,
-                configurations=configurations,
-                journal=self._journal,
-                poller=self._poller,
-                guard=self._guard,
-                founding=Founding(
-                    self._folder,
-                    self.members,
-                    needs_all=self._options.found_with_all,
-                    patience_s=2 * self._options.election_timeout_ms[1] / 1000,
-                    now=self._loop.time,
-                    term=self._journal.getCurrentTerm,
-                ),
-                transport=self._transport,
-                hooks=_CoreHooks(self),
-                election_timeout_ms=self._options.election_timeout_ms,
-                heartbeat_interval_ms=self._options.heartbeat_interval_ms,
-                cut_off_timeout_ms=self._options.cut_off_timeout_ms,
-                fitness=self.fitness,
-                clock=self._clock,
-                rejoining=self._folder.rejoining,
-            )
-            self._snapshots = storage.start_snapshots(
-                self._core,
-                self._journal,
-                kept,
-                on_fatal=self._fail,
-                on_progress=self._on_progress,
-                before_snapshot=self.before_snapshot,
-            )
-            self._leader_transfer = LeaderTransfer(
-                self,
-                core=self._core,
-                proposals=self._proposals,
-                confirm=self._round,
-                turn=self._turn,
-                not_leader=self._not_leader,
-                resume=self._kick,
-            )
-            self._membership = MembershipChanges(
-                self._core,
-                self._leader_transfer,
-                answer_s=self._options.election_timeout_ms[1] / 1000,
-                confirm=self._round,
-                turn=self._turn,
-                not_leader=self._not_leader,
-            )
-            self._transport.start()
+            parts = self._parts = await self._open(folder, listen)
+            parts.transport.start()
         except BaseException as error:
             self._close()
             if isinstance(error, FileDamaged):
                 error.add_recovery_advice(self._id)
             raise
         self._running = True
-        self._loop.add_reader(self._syncer.fileno(), self._on_synced)
+        self._loop.add_reader(parts.syncer.fileno(), self._on_synced)
         self.started_s = self._last_pass = self._loop.time()
         self._on_timer()
+
+    async def _open(self, folder: DataDir, listen: str | None) -> _Parts:
+        """Builds the parts. `_close` closes them in the reverse order."""
+        storage, on_close = self._storage, self._opened.callback
+        journal, syncer, kept = await storage.open(folder)
+        guard = RollbackGuard(self._id, folder, journal)
+        on_close(guard.close)
+        configurations = ConfigurationLog(self.members, journal, self.forbid_downgrade)
+        configurations.load(kept[0] if kept else None)
+        disk_monitor = DiskMonitor(
+            self._id,
+            reserve=storage.reserve,
+            journal=journal,
+            kick=self._kick,
+            on_stuck=self._on_disk_stuck,
+        )
+        on_close(disk_monitor.close)
+
+        poller = LoopPoller(self._loop, self._fail)
+        on_close(poller.close)
+        transport = self._network.transport(folder, poller, self._fail, listen)
+        on_close(transport.destroy)
+        election_timeout_s_max = self._options.election_timeout_ms[1] / 1000
+        core = RaftCore(
+            members=self.members,
+            configurations=configurations,
+            journal=journal,
+            poller=poller,
+            guard=guard,
+            founding=Founding(
+                folder,
+                self.members,
+                needs_all=self._options.found_with_all,
+                patience_s=2 * election_timeout_s_max,
+                now=self._loop.time,
+                term=journal.getCurrentTerm,
+            ),
+            transport=transport,
+            hooks=_CoreHooks(self),
+            election_timeout_ms=self._options.election_timeout_ms,
+            heartbeat_interval_ms=self._options.heartbeat_interval_ms,
+            cut_off_timeout_ms=self._options.cut_off_timeout_ms,
+            fitness=self.fitness,
+            clock=self._clock,
+            rejoining=folder.rejoining,
+        )
+
+        snapshots = storage.start_snapshots(
+            core,
+            journal,
+            kept,
+            on_fatal=self._fail,
+            on_progress=self._on_progress,
+            before_snapshot=self.before_snapshot,
+        )
+        if snapshots is not None:
+            on_close(storage.join_worker)
+            on_close(snapshots.close)
+        leader_transfer = LeaderTransfer(
+            self,
+            core=core,
+            proposals=self._proposals,
+            confirm=self._round,
+            turn=self._turn,
+            not_leader=self._not_leader,
+            resume=self._kick,
+        )
+        on_close(leader_transfer.close)
+        membership = MembershipChanges(
+            core,
+            leader_transfer,
+            answer_s=election_timeout_s_max,
+            confirm=self._round,
+            turn=self._turn,
+            not_leader=self._not_leader,
+        )
+        on_close(membership.close)
+        return _Parts(
+            folder=folder,
+            journal=journal,
+            syncer=syncer,
+            guard=guard,
+            disk_monitor=disk_monitor,
+            poller=poller,
+            transport=transport,
+            core=core,
+            snapshots=snapshots,
+            leader_transfer=leader_transfer,
+            membership=membership,
+        )
+
+    @property
+    def _started(self) -> _Parts:
+        """The parts, for code that cannot be reached before `start` has built them."""
+        assert self._parts is not None, "the engine has not started"
+        return self._parts
 
     def uptime_s(self) -> float:
         return asyncio.get_running_loop().time() - self.started_s
@@ -307,9 +349,9 @@ class Engine:
         """
         if handover:
             await self.hand_over()
-        if self._running and self._journal is not None:
+        if self._running:
             try:
-                self._journal.sync()
+                self._started.journal.sync()
             except JournalFailed:
                 logger.exception("the journal could not be synced while stopping")
         self._halt()
@@ -397,10 +439,11 @@ class Engine:
             SnapshotFailed: it could not be written, or the node is stopping.
             EngineStopped: the node is not running, or keeps no snapshots.
         """
-        if not self._running or self._snapshots is None:
+        snapshots = self._started.snapshots if self._running else None
+        if snapshots is None:
             raise EngineStopped(f"node {self._id} is not running")
         try:
-            return await self._snapshots.backup(path)
+            return await snapshots.backup(path)
         except (OSError, SnapshotDamaged) as error:
             raise SnapshotFailed(f"backup {path}: {error}") from error
 
@@ -411,16 +454,18 @@ class Engine:
             compare: if True and this node leads, it first asks all members to hash their states
                 again, unless they did so recently.
         """
-        if not self._running or self._snapshots is None:
+        snapshots = self._started.snapshots if self._running else None
+        if snapshots is None:
             return None
         if compare:
-            self._snapshots.comparison.begin()
-        return self._snapshots.comparison.newest
+            snapshots.comparison.begin()
+        return snapshots.comparison.newest
 
     @property
     def cluster_incarnation(self) -> str:
         """The cluster's incarnation ID; empty before `start`, or if it was never restored."""
-        return "" if self._folder is None else self._folder.cluster_incarnation
+        folder = self._storage.folder
+        return "" if folder is None else folder.cluster_incarnation
 
     async def transfer(self, target: str | None = None, *, timeout: float = 5.0) -> str:
         """Makes another node the leader. Proposals wait meanwhile, and then fail with NotLeader.
@@ -437,8 +482,7 @@ class Engine:
             TransferFailed: this node still leads, unless the reason is NOT_TAKEN_OVER.
         """
         self._check_serving()
-        assert self._leader_transfer is not None, "a serving engine has started"
-        return await self._leader_transfer.transfer(target, timeout)
+        return await self._started.leader_transfer.transfer(target, timeout)
 
     @property
     def membership(self) -> MembershipChanges:
@@ -447,13 +491,13 @@ class Engine:
         Raises NotLeader or EngineStopped unless this node is the serving leader.
         """
         self._check_serving()
-        assert self._membership is not None, "a serving engine has started"
-        return self._membership
+        return self._started.membership
 
     def forbid_downgrade(self) -> None:
         """Marks the data folder as unusable for release 0.1.0. Raises JournalFailed."""
-        if self._folder is not None:
-            self._storage.record(self._folder.forbid_downgrade)
+        folder = self._storage.folder
+        if folder is not None:
+            self._storage.record(folder.forbid_downgrade)
 
     # Status.
 
@@ -463,53 +507,55 @@ class Engine:
 
     @property
     def role(self) -> Role:
-        if not self._running or self._core is None:
+        if not self._running:
             return Role.FOLLOWER
-        if self._core.is_leader():
+        core = self._started.core
+        if core.is_leader():
             return Role.LEADER
-        return Role.CANDIDATE if self._core.is_candidate() else Role.FOLLOWER
+        return Role.CANDIDATE if core.is_candidate() else Role.FOLLOWER
 
     @property
     def term(self) -> int:
-        return 0 if self._core is None else self._core.current_term()
+        return 0 if self._parts is None else self._parts.core.current_term()
 
     @property
     def leader_id(self) -> str | None:
         """The id of the current leader, which may be this node; None while none is known."""
-        return self._core.leader_id() if self._running and self._core is not None else None
+        return self._started.core.leader_id() if self._running else None
 
     @property
     def commit_index(self) -> int:
-        return 0 if self._core is None else self._core.commit_index()
+        return 0 if self._parts is None else self._parts.core.commit_index()
 
     @property
     def leader_commit_index(self) -> int:
         """The commit index that a leader last announced, which may be beyond this node's log."""
-        return 0 if self._core is None else self._core.leader_commit_index()
+        return 0 if self._parts is None else self._parts.core.leader_commit_index()
 
     @property
     def applied_index(self) -> int:
-        return 0 if self._core is None else self._core.applied_index()
+        return 0 if self._parts is None else self._parts.core.applied_index()
 
     @property
     def last_index(self) -> int:
         """Index of the last entry in this node's log, committed or not."""
-        return 0 if self._journal is None else self._journal.last_index
+        return 0 if self._parts is None else self._parts.journal.last_index
 
     @property
     def is_serving(self) -> bool:
         """Whether this node leads and the first entry of its term is committed and applied here."""
-        return self._running and self._core is not None and self._core.own_term_applied()
+        return self._running and self._started.core.own_term_applied()
 
     @property
     def has_vote(self) -> bool:
         """Whether this node may vote. A rejoining node may not until it has caught up."""
-        return self._core is None or not self._core.rejoin.rejoining
+        return self._parts is None or not self._parts.core.rejoin.rejoining
 
     @property
     def has_new_folder(self) -> bool:
         """Whether this is the first start of a node on its data folder."""
-        return self._folder is not None and self._folder.incarnation.starts == 1
+        folder = self._storage.folder
+        return folder is not None and folder.incarnation.starts == 1
 
     def subscribe(self, callback: Callable[[LeaderEvent], None]) -> None:
         """Registers a callback for later leadership changes, which it receives in order.
@@ -520,14 +566,15 @@ class Engine:
 
     def peer_status(self) -> list[PeerStatus]:
         """Returns the status of each other member, in the order of the member list."""
-        core = self._core if self._running else None
+        core = self._started.core if self._running else None
+        transport = None if self._parts is None else self._parts.transport
         return [
             PeerStatus(
                 id=node.id,
                 reachable=core is not None and core.is_connected(node),
                 match_index=None if core is None else core.match_index(node),
-                schema=None if self._transport is None else self._transport.schemas.get(node.id),
-                held_schema=self._transport.held_schemas.get(node.id, 0) if self._transport else 0,
+                schema=None if transport is None else transport.schemas.get(node.id),
+                held_schema=0 if transport is None else transport.held_schemas.get(node.id, 0),
                 has_vote=core is None or core.rejoin.has_vote(node),
                 fitness=None if core is None or core.clocks is None else core.clocks.of(node),
                 replication_fault="" if core is None else core.replication_fault(node),
@@ -540,20 +587,20 @@ class Engine:
 
     def _on_admitted(self) -> None:
         """Durably records that this node can vote again, and reports that on new connections."""
-        if self._folder is None or self._transport is None:
-            return
-        self._storage.record(self._folder.end_rejoin)
-        self._transport.introduce_as(self._network.identity(self._folder))
+        parts = self._started
+        self._storage.record(parts.folder.end_rejoin)
+        parts.transport.introduce_as(self._network.identity(parts.folder))
 
     @property
     def disk_low(self) -> bool:
         """Whether free disk space is so low that at most internal writes are accepted."""
-        return self._disk_monitor is not None and self._disk_monitor.low
+        return self._parts is not None and self._parts.disk_monitor.low
 
     def fitness(self) -> Fitness:
         """Returns this node's reasons not to lead, if any. They are also reported to its peers."""
         reasons = [DISK_LOW] if self.disk_low else []
-        if self._snapshots is not None and self._snapshots.keeps_failing:
+        snapshots = None if self._parts is None else self._parts.snapshots
+        if snapshots is not None and snapshots.keeps_failing:
             reasons.append("its snapshot files keep failing")
         if not self._fit():
             reasons.append("it is marked unfit to lead")
@@ -562,9 +609,10 @@ class Engine:
         return Fitness((*reasons, *self._clock.unfit()), self._clock.tzdata, self.count_standbys())
 
     def _send_snapshot(self, node: PeerNode) -> bool:
-        if self._snapshots is None:
+        snapshots = self._started.snapshots
+        if snapshots is None:
             raise AssertionError("the log was compacted, but snapshots are disabled")
-        return self._snapshots.send(node)
+        return snapshots.send(node)
 
     def note_call(self) -> None:
         """Records that an API call has arrived. During a herd, proposals then pause briefly.
@@ -575,8 +623,8 @@ class Engine:
 
     def use_tls(self, contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
         """Replaces the certificates of a running engine. Established links stay open."""
-        if self._transport is not None:
-            self._transport.use_tls(contexts)
+        if self._parts is not None:
+            self._parts.transport.use_tls(contexts)
 
     # Checking and queueing proposals.
 
@@ -597,8 +645,7 @@ class Engine:
         # proposals of a lost term before any of them enters the log.
         if self._events.serving_term is None or not self._running:
             self._check_serving()
-        if self._disk_monitor is not None:
-            self._disk_monitor.check_space(reserved=reserved)
+        self._started.disk_monitor.check_space(reserved=reserved)
         term = self._events.serving_term or self.term
         return self._proposals.submit(commands, size, term=term, reserved=reserved)
 
@@ -613,24 +660,20 @@ class Engine:
 
     def _on_timer(self) -> None:
         self._timer = None
+        parts = self._started
         if self._loop.time() - self._disk_checked >= DISK_CHECK_S:
             self._disk_checked = self._loop.time()
-            if self._disk_monitor is not None:
-                self._disk_monitor.check()
-            if self._leader_transfer is not None:
-                self._leader_transfer.check_fitness()
-            if self._core is not None:
-                self._core.share_progress()
+            parts.disk_monitor.check()
+            parts.leader_transfer.check_fitness()
+            parts.core.share_progress()
             self._log_backlog()
-        if self._core is not None and self._core.clocks is not None:
-            self._core.clocks.tick()
-        if self._leader_transfer is not None and self._journal is not None:
-            self._leader_transfer.check_disk_speed(self._journal.durable_index)
-        if self._snapshots is not None and self._core is not None:
-            self._snapshots.prune_transfers(self._core.needs_snapshot)
-        if self._membership is not None:
-            self._membership.promote_if_ready()
-        if self._journal is not None and self._journal.dirty and self.is_serving:
+        if parts.core.clocks is not None:
+            parts.core.clocks.tick()
+        parts.leader_transfer.check_disk_speed(parts.journal.durable_index)
+        if parts.snapshots is not None:
+            parts.snapshots.prune_transfers(parts.core.needs_snapshot)
+        parts.membership.promote_if_ready()
+        if parts.journal.dirty and self.is_serving:
             self._wake_within(0)  # Wake early, so that `check_disk_speed` can time the sync.
         self._pass()
 
@@ -646,22 +689,23 @@ class Engine:
     def _pass(self) -> None:
         # Clear the flag first, so that an event during this call schedules another `_pass`.
         self._kicked = False
-        if not self._running or self._core is None or self._poller is None:
+        if not self._running:
             return
+        parts = self._started
         try:
             if self._loop.time() - self._last_pass > STALL_S:
-                self._poller.read_now()
+                parts.poller.read_now()
             if not self._is_running():
                 return  # A message that `read_now` handled has stopped the engine.
             self._flush()
             if self._awaits_own_sync():
                 return
-            self._core.doTick(0)
-            if self._snapshots is not None:
-                self._snapshots.advance()
+            parts.core.doTick(0)
+            if parts.snapshots is not None:
+                parts.snapshots.advance()
             self._fail_lost()
-            self._core.rounds.pump()
-            self._core.rejoin.pump()
+            parts.core.rounds.pump()
+            parts.core.rejoin.pump()
             self._publish()
             self._end_turn()
             if self._more_to_do():
@@ -670,7 +714,7 @@ class Engine:
             self._fail(error)
         finally:
             self._last_pass = self._loop.time()
-            sleep_s = 0 if self._turns else self._core.time_to_deadline()
+            sleep_s = 0 if self._turns else parts.core.time_to_deadline()
             if sleep_s > SLEEP_MAX_S / 2:  # A long sleep must not delay the periodic checks.
                 sleep_s = min(sleep_s, self._disk_checked + DISK_CHECK_S - self._last_pass)
             self._wake_within(sleep_s)
@@ -679,14 +723,14 @@ class Engine:
         return self._running
 
     def _flush(self) -> None:
-        if self._disk_monitor is not None:
-            self._disk_monitor.flush()
+        self._started.disk_monitor.flush()
 
     def _on_disk_stuck(self) -> None:
         """Steps down because the disk is full. A sole voter stays leader and rejects proposals."""
-        if not self.members.alone and self._core is not None and self._core.is_leader():
+        core = self._started.core
+        if not self.members.alone and core.is_leader():
             logger.error("%s: stepping down because the disk is full", self._id)
-            self._core.step_down()
+            core.step_down()
 
     def _log_backlog(self) -> None:
         behind = self.commit_index - self.applied_index
@@ -699,17 +743,18 @@ class Engine:
         # If this node is the only voter, PySyncObj commits an entry on its next tick, so the tick
         # must wait until the entry is durable. With more voters no wait is needed, because
         # `MessageRules` does not count the followers' acks until the entry is durable here.
-        return self.members.alone and self._journal is not None and self._journal.dirty
+        return self.members.alone and self._started.journal.dirty
 
     def _on_synced(self) -> None:
         """Handles the end of a background journal sync, and stops the engine if the sync failed."""
-        if not self._running or self._journal is None or self._core is None:
+        if not self._running:
             return
+        parts = self._started
         try:
-            if self._journal.complete():
-                self._core.rules.release()
+            if parts.journal.complete():
+                parts.core.rules.release()
                 self._flush()
-                if self.members.alone or self._core.has_work():
+                if self.members.alone or parts.core.has_work():
                     self._kick()
         except Exception as error:
             self._fail(error)
@@ -718,9 +763,7 @@ class Engine:
         # `_pass` must run again at once while entries are being applied or the state is being
         # copied for a snapshot, because each call does only part of that work. It must also run
         # again if the only voter has entries to commit, because no ack will arrive to trigger it.
-        core = self._core
-        if core is None:
-            return False
+        core = self._started.core
         if not self._may_apply():
             return True
         alone = self.members.alone and core.is_leader() and core.commit_index() < self.last_index
@@ -739,18 +782,15 @@ class Engine:
         if waiting.in_flight is not None or not waiting.queued_ops:
             return False
         self._fail_lost()
-        if self._core is None or not self.is_serving:
-            return False
-        if waiting.is_held() or (
-            self._leader_transfer is not None and self._leader_transfer.under_way
-        ):
+        parts = self._started
+        if not self.is_serving or waiting.is_held() or parts.leader_transfer.under_way:
             return False
         units, ops = waiting.take()
         if not units:
             return False
         commands = [command for unit in units for command in unit.commands]
-        index = self._core.append(encode_entry(self._stamp(), commands))
-        waiting.begin(index, self._core.current_term(), ops, units)
+        index = parts.core.append(encode_entry(self._stamp(), commands))
+        waiting.begin(index, parts.core.current_term(), ops, units)
         return True
 
     def _apply_entry(self, index: int, term: int, entry: bytes) -> None:
@@ -759,8 +799,9 @@ class Engine:
             results = apply_commands(self._apply, index, entry)
         elif entry[:1] == MEMBERSHIP:
             self._apply_configuration(Configuration.from_entry(entry))
-        if self._snapshots is not None:
-            self._snapshots.after_entry(index, term, len(entry))
+        snapshots = self._started.snapshots
+        if snapshots is not None:
+            snapshots.after_entry(index, term, len(entry))
         self._proposals.applied(index, term, results)
 
     def _apply_configuration(self, committed: Configuration) -> None:
@@ -771,15 +812,15 @@ class Engine:
         self.members.commit(committed)
 
     def _may_apply(self) -> bool:
-        return self._snapshots is None or not self._snapshots.copying
+        snapshots = self._started.snapshots
+        return snapshots is None or not snapshots.copying
 
     # Waiting for a majority to confirm this leader, and for the next `_pass`.
 
     async def _round(self, timeout: float) -> int:
         """Waits until a majority answers a ping round begun after the call; returns its number."""
-        assert self._core is not None
         future: asyncio.Future[int] = self._loop.create_future()
-        self._core.rounds.join(future)
+        self._started.core.rounds.join(future)
         if not self._rounds_kicked:
             # Send the pings in the next event loop iteration, so that all callers in this iteration
             # share them.
@@ -802,8 +843,9 @@ class Engine:
 
     def _begin_round(self) -> None:
         self._rounds_kicked = False
-        if self._running and self._core is not None and self._poller is not None:
-            self._poller.call(self._core.rounds.pump)
+        if self._running:
+            parts = self._started
+            parts.poller.call(parts.core.rounds.pump)
 
     async def _turn(self) -> None:
         """Waits until `_pass` has run again. Raises EngineStopped if the engine stops first."""
@@ -824,10 +866,9 @@ class Engine:
 
     def _fail_lost(self) -> None:
         """Fails the proposals and reads of a term in which this node no longer leads."""
-        leads = self._running and self._core is not None and self._core.is_leader()
-        term = self.term if leads else None
-        if self._core is not None:
-            self._core.rounds.fail_lost(term, self._not_leader)
+        core = self._started.core
+        term = self.term if self._running and core.is_leader() else None
+        core.rounds.fail_lost(term, self._not_leader)
         self._proposals.fail_lost(term, self._not_leader)
 
     def _publish(self) -> None:
@@ -839,10 +880,10 @@ class Engine:
         """Stops the engine on a fatal error, and reports only the first such error."""
         if not self._running:
             return
-        if isinstance(error, NodeRemoved) and self._folder is not None:
+        if isinstance(error, NodeRemoved):
             # The mark is not essential, because peers refuse a removed node anyway.
             with contextlib.suppress(OSError):
-                self._folder.mark_removed()
+                self._started.folder.mark_removed()
         else:
             traceback = None if isinstance(error, OPERATOR_ERRORS) else error
             logger.critical("node %s must stop: %s", self._id, error, exc_info=traceback)
@@ -853,15 +894,13 @@ class Engine:
         if not self._running:
             return
         self._running = False
-        if self._syncer is not None:
-            self._loop.remove_reader(self._syncer.fileno())
+        parts = self._started
+        self._loop.remove_reader(parts.syncer.fileno())
         if self._timer is not None:
             self._timer.cancel()
         self._proposals.close()
-        if self._core is not None:
-            self._core.destroy()
-        if self._poller is not None:
-            self._poller.close()
+        parts.core.destroy()
+        parts.poller.close()
         self._fail_lost()
         self._proposals.fail_queue(lambda: EngineStopped(f"node {self._id} has stopped"))
         self._end_turn()
@@ -871,21 +910,7 @@ class Engine:
             logger.exception("a subscriber raised while the node was stopping")
 
     def _close(self) -> None:
-        if self._transport is not None:
-            self._transport.destroy()
-        if self._poller is not None:
-            self._poller.close()
-        if self._leader_transfer is not None:
-            self._leader_transfer.close()
-        if self._membership is not None:
-            self._membership.close()
-        if self._snapshots is not None:
-            self._snapshots.close()
-        self._storage.join_worker()
-        if self._disk_monitor is not None:
-            self._disk_monitor.close()
-        if self._guard is not None:
-            self._guard.close()
+        self._opened.close()
         self._storage.close()
 
 

@@ -123,12 +123,12 @@ async def test_a_follower_catches_up_from_the_only_other_node(
 ):
     cluster, leader, late = await with_lagging_follower(new_cluster)
     if damage:
-        DAMAGES[damage](sorted(leader.engine._journal._folder.glob("*.seg"))[4])
+        DAMAGES[damage](sorted(leader.engine._parts.journal._folder.glob("*.seg"))[4])
     await cluster.start(late)
     member = cluster.members[late]
     await cluster.until(lambda: member.values == leader.values)
     assert len(member.values) == 10
-    assert (member.engine._snapshots.newest is not None) == bool(damage)
+    assert (member.engine._parts.snapshots.newest is not None) == bool(damage)
     assert caplog.text.count("sending a snapshot instead") == bool(damage)
     await write(await cluster.leader(), range(10, 11))
     assert not leader.fatal
@@ -140,11 +140,11 @@ async def test_the_journal_is_read_again_if_no_snapshot_can_be_sent(
     new_cluster, evict_all, monkeypatch, failing
 ):
     cluster, leader, late = await with_lagging_follower(new_cluster)
-    journal, error = leader.engine._journal, OSError(errno.EMFILE, "Too many open files")
+    journal, error = leader.engine._parts.journal, OSError(errno.EMFILE, "Too many open files")
     disk, fallback = Disk(), mock.Mock(side_effect=error)
     disk.open = mock.Mock(side_effect=error)
     monkeypatch.setattr(journal, "_disk", disk)
-    monkeypatch.setattr(leader.engine._snapshots._store, failing, fallback)
+    monkeypatch.setattr(leader.engine._parts.snapshots._store, failing, fallback)
     await cluster.start(late)
     await cluster.until(lambda: fallback.called)
     del disk.open

@@ -84,7 +84,9 @@ async def test_below_the_reserve_only_reserved_proposals_are_taken(new_cluster):
     disk.room = 2_500
     await cluster.until(lambda: leader.engine.disk_low)
     last = leader.engine.last_index
-    await cluster.until(lambda: "is 2500 bytes" in leader.engine._disk_monitor._reserve.describe())
+    await cluster.until(
+        lambda: "is 2500 bytes" in leader.engine._parts.disk_monitor._reserve.describe()
+    )
     with pytest.raises(DiskFull) as refused:
         await leader.engine.propose(b"k=2")
     assert str(refused.value) == (
@@ -134,7 +136,9 @@ async def fill(cluster, leader):
     done = []
     for number in range(30):
         write = asyncio.ensure_future(leader.engine.propose(b"k%d=%b" % (number, BIG), timeout=60))
-        await cluster.until(lambda write=write: write.done() or leader.engine._journal.blocked)
+        await cluster.until(
+            lambda write=write: write.done() or leader.engine._parts.journal.blocked
+        )
         if not write.done():
             write.cancel()
             await asyncio.gather(write, return_exceptions=True)
@@ -154,13 +158,13 @@ async def test_a_node_alone_with_a_full_disk_refuses_and_goes_on_when_there_is_r
     disk.full = True
     done = await fill(cluster, leader)
     assert 0 < len(done) < 30
-    await cluster.until(lambda: leader.engine._journal.blocked)
+    await cluster.until(lambda: leader.engine._parts.journal.blocked)
     assert not (cluster.folder / "n1" / RESERVE_NAME).exists()
     with pytest.raises(DiskFull):
         await leader.engine.propose_many([b"k=w"], reserved=True)
     assert not member.fatal
     disk.full = False
-    await cluster.until(lambda: not leader.engine._journal.blocked)
+    await cluster.until(lambda: not leader.engine._parts.journal.blocked)
     await leader.engine.propose_many([b"k=x"], reserved=True)
     await cluster.stop("n1")
     await cluster.start("n1")
@@ -206,14 +210,14 @@ async def test_a_node_whose_disk_is_full_still_votes_and_remembers_it(new_cluste
     full, other = await cluster.followers()
     disks[full.engine.node_id].full = True
     await fill(cluster, leader)
-    await cluster.until(lambda: full.engine._journal.blocked)
+    await cluster.until(lambda: full.engine._parts.journal.blocked)
     await cluster.until(lambda: other.values == leader.values)
     await cluster.stop(leader.engine.node_id)
     # The other one has all that was committed, and needs the vote of the full one.
     await cluster.until(lambda: other.engine.role.value == "LEADER")
     assert not full.fatal
     term = full.engine.term
-    vote = full.engine._journal.getVotedForNodeId()
+    vote = full.engine._parts.journal.getVotedForNodeId()
     assert vote == other.engine.node_id
     await cluster.stop(full.engine.node_id)
     path = cluster.folder / full.engine.node_id / "journal"
@@ -237,8 +241,8 @@ async def test_the_next_segment_is_made_before_it_is_needed(new_cluster):
     leader = await cluster.leader()
     for number in range(40):
         await leader.engine.propose(b"k%d=%b" % (number, b"x" * 5_000))
-        if leader.engine._disk_monitor.making_spare:
-            await cluster.until(lambda: not leader.engine._disk_monitor.making_spare)
+        if leader.engine._parts.disk_monitor.making_spare:
+            await cluster.until(lambda: not leader.engine._parts.disk_monitor.making_spare)
     await asyncio.sleep(0)
     # The first segment of all is made at the start; no other on the loop.
     assert threads[0] is True

@@ -12,7 +12,7 @@ from tocsin_node.raft.errors import RaftError
 
 def set_sync_times(node, *seconds):
     times = itertools.cycle(seconds)
-    node.engine._syncer._rng = SimpleNamespace(expovariate=lambda rate: next(times))
+    node.engine._parts.syncer._rng = SimpleNamespace(expovariate=lambda rate: next(times))
 
 
 def write(cluster, count):

@@ -112,13 +112,13 @@ async def test_no_ack_leaves_before_its_sync(new_cluster):
     acks: list[tuple[str, int, int]] = []
     commits: list[tuple[int, int]] = []
     for member in cluster.members.values():
-        journal, send = member.engine._journal, member.transport.send
+        journal, send = member.engine._parts.journal, member.transport.send
 
         def watched(node: Any, message: Any, member=member, journal=journal, send=send) -> Any:
             # Runs first: what the real transport then lets through must be durable.
-            held = len(member.engine._core.rules._held)
+            held = len(member.engine._parts.core.rules._held)
             sent = send(node, message)
-            left = len(member.engine._core.rules._held) <= held
+            left = len(member.engine._parts.core.rules._held) <= held
             if message.get("type") == "next_node_idx" and message["success"] and left:
                 acks.append(
                     (member.engine.node_id, message["next_node_idx"] - 1, journal.durable_index)
@@ -130,7 +130,7 @@ async def test_no_ack_leaves_before_its_sync(new_cluster):
     apply = leader.engine._apply
 
     def applied(index: int, stamp_ms: int, commands: Any) -> Any:
-        commits.append((index, leader.engine._journal.durable_index))
+        commits.append((index, leader.engine._parts.journal.durable_index))
         return apply(index, stamp_ms, commands)
 
     leader.engine._apply = applied
@@ -157,7 +157,7 @@ async def test_a_follower_whose_disk_hangs_acknowledges_nothing(new_cluster):
     write = asyncio.create_task(leader.engine.propose(b"k=v"))
     last = leader.engine.last_index
     await cluster.until(lambda: all(f.engine.last_index > last for f in followers))
-    await cluster.until(lambda: leader.engine._journal.durable_index > last)
+    await cluster.until(lambda: leader.engine._parts.journal.durable_index > last)
     # Heartbeats pass both ways meanwhile, and the leader stays.
     until = leader.engine._loop.time() + 1.5 * cluster.options.cut_off_timeout_ms / 1000
     await cluster.until(lambda: leader.engine._loop.time() > until)
@@ -184,7 +184,9 @@ async def test_a_leader_whose_disk_hangs_parks_what_others_acknowledge(new_clust
     mine.held = True
     write = asyncio.create_task(leader.engine.propose(b"k=v"))
     last = leader.engine.last_index
-    await cluster.until(lambda: all(f.engine._journal.durable_index > last for f in followers))
+    await cluster.until(
+        lambda: all(f.engine._parts.journal.durable_index > last for f in followers)
+    )
     until = leader.engine._loop.time() + 1.5 * cluster.options.cut_off_timeout_ms / 1000
     await cluster.until(lambda: leader.engine._loop.time() > until)
     assert leader.engine.is_serving
@@ -220,6 +222,6 @@ async def test_a_dead_helper_stops_the_node(new_cluster, caplog):
     await cluster.start()
     leader = await cluster.leader()
     caplog.set_level(logging.CRITICAL + 1)
-    os.kill(leader.engine._syncer.pid, signal.SIGKILL)
+    os.kill(leader.engine._parts.syncer.pid, signal.SIGKILL)
     await cluster.until(lambda: leader.fatal)
     assert [type(error) for error in leader.fatal] == [JournalFailed]

@@ -157,8 +157,8 @@ async def test_a_running_node_syncs_its_watermark(new_cluster):
     await cluster.start()
     engine = (await cluster.leader()).engine
     await engine.propose(b"k=v")
-    watermark = engine._journal.watermark
-    assert watermark.value.synced_bytes == engine._journal._size
+    watermark = engine._parts.journal.watermark
+    assert watermark.value.synced_bytes == engine._parts.journal._size
     await cluster.until(lambda: not watermark.dirty)
 
 
