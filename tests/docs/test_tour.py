@@ -8,13 +8,15 @@ import pytest
 from tests.docs.pages import ROOT
 
 NODE = ROOT / "node/tocsin_node"
-TOUR = (ROOT / "docs/internals/tour.md").read_text()
+WORKER = ROOT / "client/tocsin/worker"
+PAGE = (ROOT / "docs/internals/tour.md").read_text()
+TOUR, WORKER_TOUR = PAGE.split("## One attempt in the worker\n")
 
 
-def code_of(paths):
+def code_of(paths, root):
     """The modules' code without comments or docstrings, and a line for each `Class.method`."""
     for path in paths:
-        tree = ast.parse((NODE / path).read_text())
+        tree = ast.parse((root / path).read_text())
         for node in ast.walk(tree):
             if isinstance(node, ast.Constant) and isinstance(node.value, str):
                 node.value = ""
@@ -23,25 +25,34 @@ def code_of(paths):
         yield ast.unparse(tree)
 
 
-def missing(names, text):
+def missing(names, text, root=NODE):
     """The names that are in none of the modules that `text` mentions."""
-    code = "\n".join(code_of(set(re.findall(r"`([\w/]+\.py)`", text))))
+    code = "\n".join(code_of(set(re.findall(r"`([\w/]+\.py)`", text)), root))
     return [
         name
         for name in names
-        if not ((NODE / name).exists() or re.search(rf"(?<!\w){re.escape(name)}(?!\w)", code))
+        if not ((root / name).exists() or re.search(rf"(?<!\w){re.escape(name)}(?!\w)", code))
     ]
+
+
+def steps_of(text):
+    return re.split(r"\n\n|\n(?=\d+\. |\|)", text)
 
 
 def test_each_name_is_in_a_module_that_its_step_mentions():
     before, diagram, after = TOUR.replace("`node/tocsin_node/`", "").split("```")
-    steps = re.split(r"\n\n|\n(?=\d+\. |\|)", before + after)
-    for step in steps:
+    for step in steps_of(before + after):
         assert missing(re.findall(r"`([^`]+)`", step), step) == []
     names = re.findall(r"\w+[._]\w+|\b[A-Z]\w+(?=[(,])|\b[A-Z]{4,}\b", diagram)
     assert len(names) > 15
     assert missing(names, TOUR) == []
     assert len(TOUR.splitlines()) <= 100
+
+
+def test_each_name_of_the_worker_is_in_a_module_that_its_step_mentions():
+    for step in steps_of(WORKER_TOUR.replace("`client/tocsin/worker/`", "")):
+        assert missing(re.findall(r"`([^`]+)`", step), step, WORKER) == []
+    assert len(WORKER_TOUR.splitlines()) <= 30
 
 
 @pytest.mark.parametrize("name", ["Ticker._fire", "Leases._plan", "fire_all", "leader/tick.py"])
