@@ -71,7 +71,9 @@ class Snoozes(Check):
         for run in [each for each in self._leased if each.shown.lease is None]:
             before, shown = self._leased.pop(run), run.shown
             kinds = [each.error_kind for each in shown.attempts]
-            assert "snooze-unsupported" not in kinds, f"a snooze of {run} was a failure"
+            failures = [each for each in shown.attempts if each.outcome == "FAILED"]
+            is_misread = any(each.error_kind == "snoozed" for each in failures)
+            assert not is_misread, f"a snooze of {run} was a failure"
             assert kinds.count("snoozed") <= 4, f"{run} keeps too many snoozes"
             earlier, snoozes = before.stage.snoozes, shown.stage.snoozes
             if snoozes is None or (earlier and earlier.count == snoozes.count):

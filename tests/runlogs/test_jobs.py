@@ -191,7 +191,7 @@ async def test_a_stored_log_records_its_namespace_and_whether_it_failed(site, co
 
 
 @pytest.mark.parametrize("takes_batches", [True, False])
-async def test_short_logs_share_requests_unless_a_web_process_is_too_old(
+async def test_short_logs_share_requests_unless_the_batch_is_rejected(
     tmp_path, monkeypatch, takes_batches
 ):
     paths, post = [], WebClient.post_any

@@ -22,15 +22,6 @@ def _reset():
     return wire._error(grpc.StatusCode.UNAVAILABLE, "Connection reset by peer")
 
 
-def unimplemented(*, metadata):
-    """Stands in for the stub of a stream that one side is too old for."""
-
-    async def refuse(*_):
-        raise wire._error(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
-
-    return SimpleNamespace(read=refuse, write=refuse, cancel=lambda: None)
-
-
 class Pipe:
     """One direction of a connection."""
 

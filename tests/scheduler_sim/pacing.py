@@ -4,6 +4,7 @@ import contextlib
 from unittest import mock
 
 from tocsin._transport.channel import StandbyStream
+from tocsin.v1 import worker_pb2
 from tocsin.worker._link._session import Session
 from tocsin_node.leader.dispatch import crowd, due_times, paces, standbys, window
 
@@ -19,11 +20,22 @@ def without_standbys():
     return mock.patch.object(Session, "_hello", hello)
 
 
-def without_parking(is_old=lambda address: True):
-    """Workers then answer the calls of these nodes on new streams, as with release 0.8.0."""
+def without_parking(is_unparked=lambda link: True):
+    """Workers then call `Standby` on these connections, and answer their calls on new streams.
 
-    async def park(stream, *arguments, real=StandbyStream._park):
-        return not is_old(stream._link.address) and await real(stream, *arguments)
+    The Python worker always calls `Park`, but the protocol offers both.
+    """
+
+    async def park(stream, request, on_response, real=StandbyStream._park):
+        if not is_unparked(stream._link):
+            await real(stream, request, on_response)
+            return
+        call = stream._link.stubs.workers.Standby(request, metadata=stream._metadata)
+        try:
+            while isinstance(frame := await call.read(), worker_pb2.StandbyResponse):
+                on_response(frame)
+        finally:
+            call.cancel()
 
     return mock.patch.object(StandbyStream, "_park", park)
 

@@ -1,7 +1,7 @@
 """Seeds in which paced workers hold standbys, in a secured cluster that has many elections.
 
 One seed in four keeps its jobs in a second shard. The others can change their members.
-Most seeds park sessions on the standbys. In one of five only some nodes can, and in one none.
+Most seeds park sessions on the standbys. One in five parks on only some nodes, and one on none.
 """
 
 import asyncio
@@ -34,15 +34,15 @@ from tocsin_node.leader.dispatch import standbys
 # Each is a queue and a job, with one worker that no fault strikes. The second has others too.
 PROBES = LONE, SHARED = "lone", "shared"
 TICKS_MAX = 3
-OLD_SHARES = 0, 0, 0, 0.5, 1  # of the nodes, which cannot park sessions
+UNPARKED_SHARES = 0, 0, 0, 0.5, 1  # of the nodes, on which workers call `Standby` and not `Park`
 
 
 def play(seed, *, script=None, verbose=False, parks=None):
     """`parks` turns parking on or off for all nodes, whatever the seed says."""
     sim = Simulation(seed, CHECKS, verbose)
-    old_share = OLD_SHARES[seed % len(OLD_SHARES)] if parks is None else float(not parks)
+    share = UNPARKED_SHARES[seed % len(UNPARKED_SHARES)] if parks is None else float(not parks)
     with (
-        without_parking(lambda address: random.Random(f"{seed} {address}").random() < old_share),
+        without_parking(lambda link: random.Random(f"{seed} {link.address}").random() < share),
         cluster.stand_ins(sim),
         paced(interval_s=sim.rng.choice((0.3, 1)), return_s=3),
         mock.patch.object(self_check, "PAUSE_S", checks.SELF_CHECK_PAUSE),

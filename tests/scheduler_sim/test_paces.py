@@ -274,7 +274,7 @@ def test_a_backlog_of_calls_is_served_without_spare_time(monkeypatch):
 
 
 def test_called_workers_that_return_one_by_one_share_checks_and_entries(monkeypatch):
-    """Workers of 0.8.0 open new streams, which gRPC accepts in single file."""
+    """Workers that do not park open new streams, which gRPC accepts in single file."""
     teams = [f"t{number}" for number in range(40)]
     greet, single_file = SessionStream._greet, asyncio.Lock()
 

@@ -151,16 +151,15 @@ class Standby:
         response = worker_pb2.StandbyResponse(node_id=self._node.id, call_term=term)
         self._out.put_nowait(worker_pb2.ParkResponse(standby=response))
 
-    async def serve(self, requests: Any = None) -> AsyncIterator[worker_pb2.ParkResponse]:
+    async def serve(self, requests: Any) -> AsyncIterator[worker_pb2.ParkResponse]:
         self._node.standbys.append(self)
-        reader = asyncio.create_task(self._read(requests)) if requests else None
+        reader = asyncio.create_task(self._read(requests))
         try:
             while True:
                 yield await self._out.get()
         finally:
             self.is_open = False
-            if reader is not None:
-                reader.cancel()
+            reader.cancel()
 
     async def _read(self, requests: AsyncIterator[worker_pb2.ParkRequest]) -> None:
         async with asyncio.TaskGroup() as tasks:
@@ -193,7 +192,6 @@ class Node:
         self.status_calls: list[Any] = []
         self.streams: asyncio.Queue[Stream] = asyncio.Queue()
         self.standbys: list[Standby] = []
-        self.knows_park = True  # unlike a node of 0.8.0
         self.answer: Callable[[Any, Any], Awaitable[Any]] | None = None
         self.watch: Callable[[Any, Any], AsyncIterator[Any]] | None = None
         self.triggers: Callable[[Any, Any], AsyncIterator[Any]] | None = None
@@ -237,14 +235,8 @@ class _Workers(worker_pb2_grpc.WorkerServiceServicer):
             await stream.refusal(context)
 
     async def Park(self, request_iterator: Any, context: Any) -> AsyncIterator[Any]:  # type: ignore[override]  # noqa: N802
-        if not self.node.knows_park:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
         async for frame in Standby(self.node).serve(request_iterator):
             yield frame
-
-    async def Standby(self, request: Any, context: Any) -> AsyncIterator[Any]:  # type: ignore[override]  # noqa: N802
-        async for frame in Standby(self.node).serve():
-            yield frame.standby
 
     async def ListWorkers(self, request: Any, context: Any) -> Any:  # type: ignore[override]  # noqa: N802
         return await _answered(self.node, request, context)

@@ -619,15 +619,6 @@ async def test_a_call_is_answered_on_the_standby_with_the_held_leases(worker, no
 
 
 @python_only
-async def test_a_node_without_park_gets_a_standby_and_then_a_new_stream(worker, node):
-    node.knows_park = False
-    await standing_by(worker, node)
-    stream = await called(node, 2)
-    await stream.credit(SLOTS, 0)
-    assert not node.standbys[0].sessions
-
-
-@python_only
 async def test_the_end_of_a_session_is_answered_and_the_standby_is_used_again(worker, node):
     await standing_by(worker, node)
     (standby,) = node.standbys

@@ -108,8 +108,6 @@ class _Channel(network._Channel):
 
     def _park(self, method, serialize, deserialize):
         sim, worker = self._endpoint.sim, self._endpoint.worker
-        if worker.is_old:
-            return network.unimplemented
 
         def send(frame):
             if frame.HasField("session"):

@@ -16,7 +16,7 @@ from tests.product_sim.crowds.scenario import DUE, SETTLED, Scenario
 from tests.product_sim.sharded import cluster
 from tests.scheduler_sim import history, simulation, workers
 from tests.scheduler_sim.network import Endpoint
-from tests.scheduler_sim.pacing import crowded, never_crowded, paced
+from tests.scheduler_sim.pacing import crowded, never_crowded, paced, without_parking
 from tests.scheduler_sim.process import START_MS, Loop
 from tests.scheduler_sim.standbys import held_by
 from tocsin.access import AccessPolicy, NamespacePolicy
@@ -118,6 +118,7 @@ class Play(simulation.Simulation):
         rng = random.Random(f"bounds {self.seed}")
         with (
             cluster.stand_ins(self),
+            without_parking(lambda link: link.stubs.channel._endpoint.worker.is_old),
             paced(interval_s=self.scenario.interval_s, return_s=1),
             mock.patch.object(paces, "INTERVAL_MS_MAX", 1_000 * self.scenario.interval_s),
             mock.patch.object(dispatcher, "AHEAD_MAX", self.scenario.granted_ahead_max),

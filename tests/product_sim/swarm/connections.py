@@ -114,7 +114,7 @@ class LeasesAreKept(Check):
 class WithStandbys(Variation):
     """The twin whose workers park their sessions. Both plays are paced, and meet the same faults.
 
-    In the plain play, workers have either no standbys, or those of release 0.8.0.
+    In the plain play, workers have either no standbys, or standbys that carry no sessions.
     """
 
     @contextlib.contextmanager

@@ -21,15 +21,13 @@ from tocsin._transport.link import Link
 from tocsin._transport.retry import Failure
 from tocsin.v1 import worker_pb2
 
-# How a node before 0.9.0 refuses Park. gRPC reports the second if that overtakes the first write.
-_NO_PARK = grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.INTERNAL
 _WRITE_ERRORS = grpc.aio.BaseError, asyncio.InvalidStateError
 
 OnResponse = Callable[[worker_pb2.StandbyResponse], None]
 
 
 class StandbyStream:
-    """A Park stream, or a Standby stream if the node is too old for that."""
+    """A Park stream, which carries at most one session at a time."""
 
     def __init__(self, pool: Pool, link: Link) -> None:
         self._link = link
@@ -44,8 +42,7 @@ class StandbyStream:
     async def run(self, request: worker_pb2.StandbyRequest, on_response: OnResponse) -> None:
         """Reads the stream to its end, however long it is silent. Raises StreamBroken."""
         try:
-            if not await self._park(request, on_response):
-                await self._stand_by(request, on_response)
+            await self._park(request, on_response)
         except grpc.aio.AioRpcError as error:
             failure = Failure(
                 node=self._link.node,
@@ -72,8 +69,7 @@ class StandbyStream:
     def close_after_session(self, *, is_closing: bool) -> None:
         self._is_closing = is_closing
 
-    async def _park(self, request: worker_pb2.StandbyRequest, on_response: OnResponse) -> bool:
-        """Returns False if the node does not know Park."""
+    async def _park(self, request: worker_pb2.StandbyRequest, on_response: OnResponse) -> None:
         call = self._link.stubs.workers.Park(metadata=self._metadata)
         # The read must begin first; see `Stream.greet`.
         self._send(call, worker_pb2.ParkRequest(standby=request))
@@ -84,8 +80,6 @@ class StandbyStream:
                 self._parked = call
                 self._take(frame, on_response)
         except grpc.aio.AioRpcError as error:
-            if self._parked is None and error.code() in _NO_PARK:
-                return False
             end = error
             raise
         finally:
@@ -96,7 +90,6 @@ class StandbyStream:
             if self._sending is not None:
                 self._sending.cancel()
             self._session = self._sending = self._reading = end = None
-        return True
 
     def _take(self, frame: worker_pb2.ParkResponse, on_response: OnResponse) -> None:
         kind = frame.WhichOneof("msg")
@@ -127,14 +120,6 @@ class StandbyStream:
                 await call.write(frame)
 
         self._sending = asyncio.create_task(send())
-
-    async def _stand_by(self, request: worker_pb2.StandbyRequest, on_response: OnResponse) -> None:
-        call = self._link.stubs.workers.Standby(request, metadata=self._metadata)
-        try:
-            while isinstance(frame := await call.read(), worker_pb2.StandbyResponse):
-                on_response(frame)
-        finally:
-            call.cancel()
 
 
 class _SessionCall:

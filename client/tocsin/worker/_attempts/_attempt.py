@@ -74,7 +74,7 @@ ERROR_MESSAGE_MAX = 4096  # a message with more characters than this has its mid
 HANDLER_MISSING = "handler-missing"
 TIMED_OUT = "timed-out"
 NO_THREAD = "no-thread"
-SNOOZE_UNSUPPORTED = "snooze-unsupported"
+SNOOZED = "snoozed"
 UNREPORTABLE = _process.UNREPORTABLE
 
 _Function = Callable[..., Any]
@@ -688,14 +688,13 @@ class Attempt(Control):
         )
 
     def _from_snooze(self, snooze: Snooze) -> Item:
-        """Reports a snooze, together with the failure that an older cluster records instead."""
+        """Reports a snooze, which the protocol sends as an error with a delay."""
         cause = self.stopped()
         if cause is not None and not isinstance(cause, Draining):
             return self._from_stop(cause)
         log.info("%s: attempt %d snoozes for %s", self.name, self._lease.attempt, snooze.delay)
-        why = "a snooze uses an attempt until the cluster's upgrade to 0.6.0 is complete"
-        item = self.failed(SNOOZE_UNSUPPORTED, why, retryable=True, retry_after=snooze.delay)
-        item.snooze.CopyFrom(item.retry_after)
+        item = self.failed(SNOOZED, "", retryable=True)
+        item.snooze.CopyFrom(_convert.wire_duration(snooze.delay))
         item.snooze_message = _shortened(text_of(snooze))
         return item
 

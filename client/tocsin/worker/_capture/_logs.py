@@ -406,8 +406,8 @@ class Uploader:
     async def _upload_batch(self, batch: list[_Chunk]) -> set[Key]:
         """Uploads several chunks in one request. Returns the lease keys of those that were stored.
 
-        The caller sends the remaining chunks one by one. A web process of an older release rejects
-        batches, so every chunk is then sent that way.
+        The caller sends the remaining chunks one by one. That includes all chunks of a rejected
+        batch, because the fault may be in only one of them.
         """
         try:
             stored = await self._post(APPEND_MANY_PATH, {"chunks": [c.body() for c in batch]})

@@ -34,8 +34,7 @@ APPEND_WITHIN = 2.0  # seconds for a node to store log chunks; doubled in a pace
 WARN_DISCONNECTED_AFTER = 10.0  # seconds without a session before a warning is logged
 
 # A worker gives up after this many errors with a `_FATAL` code. It retries other errors forever.
-# One fatal error is not enough, because nodes of 0.4.0 and earlier reject a valid worker that
-# freezes during the handshake.
+# The worker protocol asks a worker to exit only if such an error repeats.
 REFUSALS_MAX = 2
 _FATAL = frozenset(
     {"INVALID_ARGUMENT", "UNAUTHENTICATED", "PERMISSION_DENIED", "UNIMPLEMENTED", "DATA_LOSS"}

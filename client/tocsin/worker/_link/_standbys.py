@@ -1,6 +1,6 @@
 """Keeps a silent stream to each voter of one shard, on which a new leader can call the worker.
 
-The worker answers a call on that stream, unless the node is older than 0.9.0.
+The worker answers a call on that stream.
 Standbys only make a return faster. Whatever goes wrong here, the session still dials in its turn.
 """
 
