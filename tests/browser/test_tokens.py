@@ -59,3 +59,33 @@ async def test_an_owner_manages_tokens(page, inspect, click, console_errors, tmp
         await page.goto("about:blank")
     assert ["403" in each for each in console_errors] == [True]  # the shared queue
     console_errors.clear()
+
+
+async def test_a_new_token_has_only_the_chosen_role(page, click, console_errors, tmp_path):
+    async with web_cluster(tmp_path, secured=True) as web:
+        editor = await web.teams.user("editor:red", name="red:vera")
+        await page.goto(web.config.node("n1").web_url)
+        await page.get_by_label("Token").fill((await web.teams.user("owner:red")).secret)
+        await page.keyboard.press("Enter")
+        await click("Tokens", "link")
+        await page.wait_for_load_state()
+        await click("New token")
+        await page.get_by_label("Name", exact=True).fill("vera")
+        await page.get_by_label("Role").select_option("viewer:red")
+        await click("Create")
+        await expect(page.get_by_label("Role")).to_have_accessible_description(
+            re.compile(f"revoke {editor.token_id}")
+        )
+
+        await web.teams.admin.revoke_token(editor.token_id)
+        await click("Create")
+        field = page.locator("#token-result input")
+        await expect(field).to_be_visible()
+        vera = web.teams.holder(await field.input_value())
+        assert (await vera.call("WhoAmI")).principal.roles == ["viewer:red"]
+        await click("Done")
+        await click("All", "link")
+        await expect(page.locator("td[data-label=Roles]")).to_have_text(["None", "viewer:red"])
+        await page.goto("about:blank")
+    assert ["409" in each for each in console_errors] == [True]  # the refused token
+    console_errors.clear()

@@ -57,7 +57,7 @@ def test_the_access_page(sh):
     page = (ROOT / "docs/operations/access.md").read_text()
     for language, text in re.findall(r"(?s)```(\w+)\n(.*?)```", page):
         if language == "yaml":
-            (sh.folder / "access.yaml").write_text(text)
+            (sh.folder / text.splitlines()[0].removeprefix("# ")).write_text(text)
         elif language == "sh":
             for line in text.splitlines():
                 sh(line)
@@ -66,6 +66,7 @@ def test_the_access_page(sh):
     assert json.loads(sh("tocsin access apply -f current.yaml --prune -o json")) == {"changes": []}
     me = json.loads(sh("tocsin whoami -o json --credentials billing-editor.cred"))
     assert me["namespaces"][0]["queues"] == ["billing", "reports"]
+    assert me["principal"]["roles"] == ["editor:billing", "viewer:reports"]
 
     (worker,) = sh.background
     seen = "".join(

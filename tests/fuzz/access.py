@@ -69,7 +69,7 @@ def add_team_tokens(s):
     s = s.cluster.home
     for name in s.some(("other:a", "other:b", "other:c"), 2):
         token = a.Token(_hash(s), name, s.now_ms + s.pick(1, 1, DAY_MS + MINUTE_MS))
-        principal = a.Principal(name, ("viewer:other",))
+        principal = a.Principal(name, s.pick(("viewer:other",), ("editor:other",), ()))
         s.apply(c.ApplyAccess(s.key(), (principal,), (), (token,), True, by_owner="other"))
 
 

@@ -8,6 +8,7 @@ from msgspec import Struct, msgpack
 
 from tests.fuzz import order
 from tests.fuzz.reach import Reach
+from tests.fuzz.roles import Roles
 from tests.properties.world import held_in
 from tests.support.old_schemas import downgraded
 from tests.support.subscriptions import FIRST_EVENTS
@@ -56,12 +57,14 @@ class Log:
             machine.refusal(state, command)  # A read, which only the leader makes.
         entry = state.log_index + 1, now_ms, pack(commands)
         order.oppose(state, self._restored)
+        roles = Roles(state, commands)
         with observer.tracing():
             results = apply_payloads(state, *entry)
         for named in state.changed_zones:
             keep_rules(*named, state.zone_rules[named])
         results = list(chain(*results))
         self._checks.check(state, first_schema)
+        roles.check(state)
         for live, other in zip(
             results, chain(*apply_payloads(self._restored, *entry)), strict=True
         ):

@@ -1,4 +1,4 @@
-"""Entries that raise and replicas that diverge, which the fuzzer of the state machine must find."""
+"""Crashes, diverging replicas and broken rules, which the fuzzer of the state machine must find."""
 
 import pytest
 
@@ -7,6 +7,7 @@ from tests.fuzz.log import Observer
 from tests.fuzz.search import Search
 from tests.mutation.mutant import Mutation, assert_caught, compile_mutant, seeds
 from tocsin_node.core import machine
+from tocsin_node.core.rules.auth import issuing
 from tocsin_node.core.rules.by_request import turns
 from tocsin_node.core.rules.fan_out import children, parents
 from tocsin_node.core.rules.pipelines import backfill
@@ -46,6 +47,21 @@ DIVERGENCE = Mutation(
     "sorted(state.leases)",
     "state.leases",
 )
+WRONG_ROLES = [
+    Mutation(
+        "a new token also gets the roles of earlier ones",
+        issuing.principals,
+        "wanted.roles and name in exact",
+        "False",
+    ),
+    Mutation("a new token raises another", issuing.refusal, "!= new.roles", "is None"),
+    Mutation(
+        "a new token in an access file raises an unlisted one",
+        issuing._is_issued,
+        "return is_valid and",
+        "return False and",
+    ),
+]
 # Each pair restores two rules of schema 9.
 COMBINATIONS = [
     [Mutation(name, function, "schemas.PARENTS_TAKE_TURNS", "99") for function in functions]
@@ -70,3 +86,8 @@ def test_the_crash_is_found(mutation, caplog):
 
 def test_the_divergence_is_found(caplog):
     assert_caught(DIVERGENCE, caplog, default=search)
+
+
+@pytest.mark.parametrize("mutation", WRONG_ROLES, ids=lambda each: each.name)
+def test_the_wrong_role_is_found(mutation, caplog):
+    assert_caught(mutation, caplog, default=search)

@@ -144,7 +144,9 @@ class ServerCluster:
 
         def ready(node_id: str) -> bool:
             state = self.servers[node_id].group.replica.state
-            return state.schema == SCHEMA and (self.config.auth is None or state.access.enabled)
+            return state.schema == (self.config.held_schema or SCHEMA) and (
+                self.config.auth is None or state.access.enabled
+            )
 
         await until(lambda: any(map(ready, self.serving())))
 

@@ -95,7 +95,7 @@ def token() -> None:
     "roles",
     multiple=True,
     metavar="ROLE",
-    help="Role to add to the principal: viewer:NAMESPACE, operator:NAMESPACE, editor:NAMESPACE, "
+    help="Role of the token: viewer:NAMESPACE, operator:NAMESPACE, editor:NAMESPACE, "
     "owner:NAMESPACE, worker:QUEUE, monitor, backup or admin. Repeatable.",
 )
 @expires_option
@@ -120,9 +120,10 @@ def create(
 ) -> None:
     """Create a token for PRINCIPAL and write it to a new credential file.
 
-    All tokens of a principal share its roles. To rotate a token, create another one without
-    --role, deploy it, then revoke the old one. An owner must name the principal NAMESPACE:name;
-    in the default file name, the colon becomes a dash.
+    The token gets exactly the given roles. All tokens of a principal share its roles, so the
+    command fails if PRINCIPAL has a token with other roles. To rotate a token, create another one
+    without --role, deploy it, then revoke the old one. An owner must name the principal
+    NAMESPACE:name; in the default file name, the colon becomes a dash.
 
     \b
     Examples:

@@ -71,7 +71,8 @@ class AccessCalls(ServiceCalls):
         `NAMESPACE:name`, and new tokens for them.
 
         Args:
-            merge: Add to existing roles and grants instead of replacing them.
+            merge: Add to existing roles and grants instead of replacing them. A principal that gets
+                a new token gets its roles as in `create_token`.
             prune: Remove or revoke everything that is not listed, except what owners manage.
             reinstate: Reinstate the listed tokens that a prune revoked in the last 24 hours, and
                 the history and runs of the listed namespaces that lost their policy in that time.
@@ -127,11 +128,15 @@ class AccessCalls(ServiceCalls):
     ) -> IssuedToken:
         """Creates a token. Needs the admin role, or `owner` for a principal `NAMESPACE:name`.
 
-        The roles are added to the principal, and so to all its tokens. Without `expire_time`, the
-        token of such a principal lasts 90 days, and any other never expires.
+        Without `expire_time`, the token of such a principal lasts 90 days, and any other never
+        expires.
+
+        Args:
+            roles: Exactly the roles that the token gets. Without any, it gets the principal's.
 
         Raises:
-            FailedPrecondition: The cluster has no access control (AUTH_DISABLED).
+            FailedPrecondition: The principal has a token with other roles (ROLES_DIFFER), or the
+                cluster has no access control (AUTH_DISABLED).
         """
         issued = generate_token(principal, expire_time)
         policy = AccessPolicy([Principal(principal, roles)], tokens=[issued.token])

@@ -350,7 +350,10 @@ class ApplyAccessRequest(_message.Message):
     RELEASE_RUNS_FIELD_NUMBER: _builtins.int
     OFFBOARD_FIELD_NUMBER: _builtins.int
     merge: _builtins.bool
-    """Add to existing roles and grants, and keep quotas that are not set here."""
+    """Add to existing roles and grants, and keep quotas that are not set here. If a principal gets a new
+    token, its listed roles, if any, replace its own. The call fails with ROLES_DIFFER if that would
+    change the roles of another token. Without `merge`, only unlisted tokens count.
+    """
     prune: _builtins.bool
     """Remove the principals and policies, and revoke the tokens, that are not listed.
     Principals named `NAMESPACE:name` and their tokens are kept.

@@ -50,6 +50,7 @@ class Reason(enum.StrEnum):
     # The change exceeds what a namespace's owner may do, or what a `NAMESPACE:name` principal may
     # have.
     PERMISSION_DENIED = "PERMISSION_DENIED"
+    ROLES_DIFFER = "ROLES_DIFFER"  # a new token would change the roles of another token
     TOKEN_EXISTS = "TOKEN_EXISTS"  # noqa: S105
     TOKEN_NOT_FOUND = "TOKEN_NOT_FOUND"  # noqa: S105
     QUEUE_NOT_FOUND = "QUEUE_NOT_FOUND"

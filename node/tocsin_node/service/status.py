@@ -127,6 +127,7 @@ ANSWERS: Mapping[str, Answer] = {
     "TOKEN_SUSPENDED": Answer(code_pb2.UNAVAILABLE, _retry_after(OVERLOAD_RETRY_MS)),
     "AUTH_NOT_CONFIGURED": Answer(code_pb2.UNAVAILABLE, _nothing),
     "AUTH_DISABLED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "ROLES_DIFFER": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "TOKEN_EXISTS": Answer(code_pb2.ALREADY_EXISTS, _resource("Token")),
     "TOKEN_NOT_FOUND": Answer(code_pb2.NOT_FOUND, _resource("Token")),
     # Invalid requests.

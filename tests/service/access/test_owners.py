@@ -12,10 +12,8 @@ from tocsin import AsyncClient
 from tocsin.access import AccessPolicy, NamespacePolicy, Principal
 from tocsin.cli import cli
 from tocsin.client._access import generate_token
-from tocsin.errors import FailedPrecondition, InvalidArgument, NotAllowed, NotFound
+from tocsin.errors import InvalidArgument, NotAllowed, NotFound
 from tocsin_node.core import command as c
-from tocsin_node.core.result import Reason, Rejected
-from tocsin_node.replica import Refused
 from tocsin_node.service.access.caller import Caller
 
 
@@ -199,20 +197,6 @@ async def test_an_owners_changes_are_logged_under_its_namespace(teams, owner):
     assert [each.action for each in events] == ["ApplyAccess", "ApplyAccess", "RevokeToken"]
     assert events[-1].target == f"red/access: {token.id}"
     assert teams.server.group.replica.state.access.definition_events.owners["red"].held == 3
-
-
-async def test_owners_and_team_principals_wait_for_the_upgrade(teams, monkeypatch):
-    replica = teams.server.group.replica
-
-    def refuse(schema):
-        if schema >= 6:
-            raise Refused(Rejected(Reason.SCHEMA_TOO_OLD, "upgrade every node"))
-
-    monkeypatch.setattr(replica, "require_schema", refuse)
-    for name, role in (("ann", "owner:red"), ("red:ci", "viewer:red")):
-        with pytest.raises(FailedPrecondition, match="upgrade"):
-            await teams.user(role, name=name)
-    await teams.user("editor:red")
 
 
 def test_the_principals_of_a_team_share_their_turns():

@@ -8,6 +8,7 @@ import pytest
 from tests.service.access.test_earlier_runs import JOB, command, fail, hand_over, state_of
 from tests.support.access import teams  # noqa: F401
 from tests.support.api import until
+from tests.support.old_schemas import leading_at
 from tocsin import Client
 from tocsin_node.cli._returning import Returning
 from tocsin_node.core import schemas
@@ -115,10 +116,14 @@ async def test_a_changed_teams_timers_are_reported_before_they_are_due(site, use
 async def test_an_upgrade_recognizes_an_unchanged_team(site, user, schema, adds_token, monkeypatch):
     name = await user.trigger(JOB, key="ann")
     monkeypatch.setattr("tocsin_node.replica.Replica.schema_holds", lambda _: {"n1": schema})
-    monkeypatch.setattr(state_of(site), "schema", schema)
-    await slip(site, adds_token=adds_token)
-    assert state_of(site).schema == schema
-    await site.server.group.replica.execute(UseSchema(schemas.RETURNING_GRANTS), reserved=True)
+    with leading_at(schema):
+        state_of(site).schema = schema
+        await site.policy("red", [])
+        if adds_token:
+            await site.user("viewer:red")
+        await site.policy("red", ["red"])
+        assert state_of(site).schema == schema
+    await site.server.group.replica.execute(UseSchema(schemas.FLOOR), reserved=True)
     assert await is_withheld(site, name) is adds_token
     assert await cancel(user) == (not adds_token)
 

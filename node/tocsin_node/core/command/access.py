@@ -27,7 +27,9 @@ class ApplyAccess(Command, frozen=True, tag=61):
     principals: tuple[Principal, ...] = ()
     namespaces: tuple[NamespacePolicy, ...] = ()
     tokens: tuple[Token, ...] = ()
-    merge: bool = False  # add to existing roles and grants instead of replacing them
+    # Adds to existing roles and grants instead of replacing them. For a principal that gets a new
+    # token, see rules/auth/issuing.py.
+    merge: bool = False
     prune: bool = False  # remove or revoke everything that is not listed
     # If True, listed tokens that an earlier `prune` revoked become valid again.
     reinstate: Annotated[bool, Since(6)] = False

@@ -40,6 +40,10 @@ class Verifier:
             return None
         if token.principal == ROOT:
             return Caller(ROOT, (Role.ADMIN,), token_id) if token.parent in self._admins else None
+        # A login that was in flight during its token's revocation has still stored a session.
+        parent = state.access.tokens.get(token.parent)
+        if parent is not None and parent.status(now_ms) != "active":
+            return None
         principal = state.access.principals.get(token.principal)
         if principal is None:
             return None

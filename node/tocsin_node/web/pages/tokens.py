@@ -6,7 +6,6 @@ from starlette.responses import Response
 
 from tocsin._transport import credentials
 from tocsin.v1 import access_pb2
-from tocsin_node.core.access import team_of
 from tocsin_node.service.access.caller import ALL, Role
 from tocsin_node.web.pages.view import View
 from tocsin_node.web.settings import Settings
@@ -20,8 +19,7 @@ async def tokens(view: View) -> Response:
     owned = sorted(scopes - {ALL})
     team = view.query("namespace") or next(iter(owned), "")
     found = await _list_access(view, team) if team else access_pb2.ListAccessResponse()
-    # An older leader ignores `parent`.
-    own = [t for t in found.tokens if team_of(t.principal) == team and not t.parent_id]
+    own = [each for each in found.tokens if not each.parent_id]
     if not view.query("show"):
         own = [each for each in own if each.status in ("active", "suspended")]
     own.sort(key=lambda each: (each.principal, each.create_time.ToMilliseconds()))
@@ -34,7 +32,7 @@ async def tokens(view: View) -> Response:
         tokens=own[start : start + PAGE_SIZE],
         following=start + PAGE_SIZE if own[start + PAGE_SIZE :] else 0,
         roles={each.name: each.roles for each in found.principals},
-        queues=[queue for each in found.namespaces if each.name == team for queue in each.queues],
+        queues=[queue for each in found.namespaces for queue in each.queues],
         connection=_connection(view.settings),
     )
 
