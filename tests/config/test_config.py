@@ -474,7 +474,7 @@ def test_a_file_that_cannot_be_read_is_one_line(tmp_path: Path) -> None:
     )
     latin = tmp_path / "latin.yaml"
     latin.write_bytes(b"cluster_id: caf\xe9\n")
-    with pytest.raises(ConfigError, match="line 1 is not UTF-8"):
+    with pytest.raises(ConfigError, match=r"not UTF-8.*line 1"):
         load(latin, env={})
 
 

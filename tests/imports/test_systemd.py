@@ -172,6 +172,13 @@ def test_continuation_lines_in_any_encoding(one, saved):
     assert (imported.job["command"], imported.verdict) == ("/bin/a --b --c", "same")
 
 
+def test_only_comments_may_have_bytes_that_are_not_utf_8(one):
+    imported = one(TIMER, b"; t\xe4glich\n[Service]\nExecStart=/bin/a\n")
+    assert imported.job["command"] == "/bin/a"
+    (detail,) = findings(one(TIMER, b"[Service]\nExecStart=/bin/\xe4\n"), "refused").values()
+    assert "line 2 is not UTF-8" in detail
+
+
 def test_drop_ins_and_templates_of_an_installed_system(load, tmp_path):
     etc, lib = "etc/systemd/system", "usr/lib/systemd/system"
     files = {

@@ -236,6 +236,8 @@ async def test_the_command_resumes_from_its_cursor_file_and_reports_a_gap(tmp_pa
         assert await run(*saved) == (0, [], "")
 
         assert (await run("--cursor-file", str(tmp_path / "no" / "cursor")))[:2] == (2, [])
+        (tmp_path / "damaged").write_bytes(b"abc\xe9")
+        assert (await run("--cursor-file", str(tmp_path / "damaged")))[:2] == (2, [])
         assert (await run("--cursor", printed, *saved))[:2] == (2, [])
         (tmp_path / "cursor").write_text("my notes\n")
         assert (await run(*saved))[:2] == (2, [])

@@ -87,11 +87,32 @@ def test_invalid_hosts_are_rejected(host):
 
 
 @pytest.mark.parametrize(
-    ("declared", "actual"), [('"ISO-8859-1"', "latin-1"), ("hex", "utf-8"), ("punycode", "utf-8")]
+    ("declared", "actual"),
+    [
+        ('; charset="ISO-8859-1"', "latin-1"),
+        ("; charset=UTF-16", "utf-16"),
+        ("; charset=utf8", "utf-8"),
+        ("; charset=", "utf-8"),
+        ("", "utf-8"),
+    ],
 )
 def test_the_response_charset(site, declared, actual):
-    site.default = reply(200, "café".encode(actual), Content_Type=f"text/plain; charset={declared}")
+    site.default = reply(200, "café".encode(actual), Content_Type=f"text/plain{declared}")
     assert call({"url": site.url})["body"] == "café"
+
+
+@pytest.mark.parametrize("charset", ["utf8mb4", "hex", "punycode", "undefined"])
+def test_an_unknown_charset_fails_only_a_job_that_needs_the_body(site, charset):
+    content_type = f"application/json; charset={charset}"
+    site.default = reply(200, b'{"ok": true}', Content_Type=content_type)
+    assert call({"url": site.url})["body"] == "(not shown: its Content-Type has an unknown charset)"
+    for check in ({"expect_text": "charset"}, {"expect_json": "ok=true"}):
+        failed = failure({"url": site.url, **check})
+        assert (failed.kind, failed.retryable) == ("bad-response", False)
+        assert "unknown charset" in str(failed)
+    site.default = reply(503, b"busy", Content_Type=content_type)
+    failed = failure({"url": site.url})
+    assert (failed.kind, failed.retryable) == ("http-503", True)
 
 
 @pytest.mark.parametrize(("own", "expected"), [({}, 600), ({"timeout_s": 30}, 30)])

@@ -33,16 +33,23 @@ def billed(done):
         b"\xef\xbb\xbf007\r\n\xef\xbb\xbfAcme\r\n",
         b"\n   007 \t\n\n Acme\xc2\xa0\n007\n\n",
         b"007\rAcme\r",
-        "007\r\nAcme\r\n".encode("utf-16"),
         b'["007", "Acme", "007"]',
         b'\xef\xbb\xbf\n[\r\n  "007",\r\n  "Acme"\r\n]\r\n',
-        '["007", "Acme"]'.encode("utf-16"),
     ],
 )
 async def test_line_ends_padding_and_stderr_do_not_matter(printed, tmp_path):
     (tmp_path / "ids").write_bytes(printed)
     done = await run('echo connecting >&2; cat "$FILE"', cwd=str(tmp_path), env={"FILE": "ids"})
     assert billed(done) == ["007", "Acme"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be"])
+@pytest.mark.parametrize("printed", ["007\r\nAcme\r\n", '["007", "Acme"]'])
+async def test_output_in_utf_16_starts_nothing(printed, encoding, tmp_path):
+    (tmp_path / "ids").write_text(printed, encoding)
+    done = await run("cat ids", cwd=str(tmp_path))
+    assert (done.error.kind, done.parts) == ("parts-invalid", {})
+    assert "in UTF-8" in done.error.message
 
 
 @pytest.mark.parametrize("command", ["true", "echo '[ ]'"])

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from tocsin._imports.handover import OldJob
-from tocsin._input.files import MIB, FileError, read_text
+from tocsin._input.files import MIB, FileError, read_text, require_valid
 from tocsin.schedule import At, Schedule
 
 FILE = "plan.json"
@@ -67,6 +67,7 @@ def _encoded(value: datetime | timedelta) -> str | float:
 def read_plan(folder: Path) -> Plan:
     """Raises FileError."""
     text = read_text(folder / FILE, "a handover plan", FILE_BYTES_MAX)
+    require_valid(text, folder / FILE)
     try:
         document = json.loads(text)
         if document["version"] != _VERSION:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import codecs
 import contextlib
+import json
 import os
 import re
 import sys
@@ -15,16 +15,8 @@ from pathlib import Path
 MIB = 1024 * 1024
 FILE_BYTES_MAX = 4 * MIB
 
-# UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
-_BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF32_LE, "UTF-32-LE"),
-    (codecs.BOM_UTF32_BE, "UTF-32-BE"),
-    (codecs.BOM_UTF16_LE, "UTF-16-LE"),
-    (codecs.BOM_UTF16_BE, "UTF-16-BE"),
-    (codecs.BOM_UTF8, "UTF-8"),
-)
 _YAML_SUFFIXES = (".yaml", ".yml")
-_COMMENT = re.compile(rb"#.*")
+INVALID_BYTE = re.compile("[\udc80-\udcff]")  # in the result of `read_text`
 
 Unreadable = Callable[[str, str], None]  # takes a path, and why it cannot be read
 
@@ -72,40 +64,29 @@ def read_bytes(name: str | Path, kind: str, limit: int = FILE_BYTES_MAX) -> byte
     return content
 
 
-def read_text(
-    name: str | Path, kind: str, limit: int = FILE_BYTES_MAX, *, keep_invalid: bool = False
-) -> str:
-    """Reads UTF-8, or UTF-16 or UTF-32 with a byte order mark.
+def read_text(name: str | Path, kind: str, limit: int = FILE_BYTES_MAX) -> str:
+    """Reads UTF-8, UTF-16 or UTF-32.
 
-    Comments may be in any 8-bit encoding. Their invalid bytes become lone surrogates, so that
-    a parser can reject one that turns out to be inside a value.
-
-    Args:
-        keep_invalid: treat all lines that way, for a parser that rejects single lines.
+    Invalid bytes become lone surrogates, so that comments may be in any 8-bit encoding. The caller
+    must reject them elsewhere, as the YAML reader and `require_valid` do.
     """
-    return decode(read_bytes(name, kind, limit), name, keep_invalid=keep_invalid)
+    return decode(read_bytes(name, kind, limit), name)
 
 
-def decode(content: bytes, name: str | Path, *, keep_invalid: bool = False) -> str:
+def decode(content: bytes, name: str | Path) -> str:
     """Decodes the content of a file as `read_text` does."""
-    mark, encoding = next(
-        (known for known in _BYTE_ORDER_MARKS if content.startswith(known[0])), (b"", "UTF-8")
-    )
-    if not mark and b"\0" in content[:2]:
-        raise FileError(name, "binary, or UTF-16 without a byte order mark; save it as UTF-8")
-    content = content.removeprefix(mark)
     try:
-        return content.decode(encoding)
+        return content.decode(json.detect_encoding(content), "surrogateescape")
     except UnicodeDecodeError as error:
-        if encoding != "UTF-8":
-            raise FileError(name, f"invalid {encoding}; save it as UTF-8") from error
-    if not keep_invalid:
-        try:
-            _COMMENT.sub(b"", content).decode()
-        except UnicodeDecodeError as error:
-            line = error.object.count(b"\n", 0, error.start) + 1
-            raise FileError(name, f"line {line} is not UTF-8; save the file as UTF-8") from None
-    return content.decode(errors="surrogateescape")
+        raise FileError(name, f"invalid {error.encoding.upper()}; save it as UTF-8") from error
+
+
+def require_valid(text: str, name: str | Path) -> str:
+    """Returns a result of `read_text`, or raises FileError if the file had an invalid byte."""
+    if invalid := INVALID_BYTE.search(text):
+        line = text.count("\n", 0, invalid.start()) + 1
+        raise FileError(name, f"line {line} is not UTF-8; save the file as UTF-8")
+    return text
 
 
 def parse_payload(text: str) -> bytes:

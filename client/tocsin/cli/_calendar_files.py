@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from tocsin._input.files import decode, read_bytes, source_name
+from tocsin._input.files import decode, read_bytes, require_valid, source_name
 from tocsin._specs.calendar_file import CalendarDocument, read_calendars
 from tocsin._specs.times import zone_name
 from tocsin.cli._files import BadInput, file_errors, list_files, warn
@@ -53,6 +53,8 @@ def _read(file: str, name: str, zone: str) -> Iterator[CalendarDocument]:
     if re.match(r"(?i)\s*BEGIN:VCALENDAR", text):
         from tocsin._specs.ics_file import read_ics  # noqa: PLC0415 - icalendar is slow to import
 
+        with file_errors():
+            require_valid(text, file)
         name = name or re.sub(r"[^a-z0-9._-]+", "-", Path(source).stem.lower()).strip("._-")
         yield read_ics(text, source, name=name, zone=zone, today=datetime.now(UTC).date())
         return

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._durable import write_private
+from tocsin._input.files import require_valid
 from tocsin.cli import _complete, _files, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_exists
@@ -137,7 +138,9 @@ def _load(path: Path) -> str:
         return ""
     if not path.is_file():
         raise click.UsageError(f"{path} is not a regular file")
-    return _files.read_text(str(path.absolute()), "a cursor file", CURSOR_BYTES_MAX).strip()
+    text = _files.read_text(str(path.absolute()), "a cursor file", CURSOR_BYTES_MAX)
+    with _files.file_errors():
+        return require_valid(text, path).strip()
 
 
 def _save(path: Path, cursor: str) -> None:

@@ -222,7 +222,7 @@ def _plans(name: str, options: dict[str, Any], *, is_folder: bool) -> list[Plan]
     all_users = options["all_users"] or (is_folder and not options["user"])
     plans = [
         parse_crontab(
-            read_text(file, "a crontab", keep_invalid=True),
+            read_text(file, "a crontab"),
             system=options["system"] or all_users or is_folder,
             default_zone=zone_name(options["tz"]) if options["tz"] else machine_zone(),
             worker_user=options["user"] or current_user(),

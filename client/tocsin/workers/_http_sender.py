@@ -242,7 +242,7 @@ class Sender:
             remark: any text of the server in it must have passed through `excerpt` or `display`.
         """
         status = f"{response.status} {http.client.responses.get(response.status, '')}".rstrip()
-        body = self.excerpt(request, response.text())
+        body = self.excerpt(request, response.shown())
         return f"{self.name(request)} returned {status}{self.mask(remark)}\n{body}".rstrip()
 
     def status_error(self, request: Request, response: Response) -> AttemptFailed:

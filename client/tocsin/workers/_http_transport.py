@@ -22,6 +22,7 @@ import httpcore
 from httpcore._backends.sync import SyncStream  # no public class wraps a given socket
 
 from tocsin._platform.tcp import byte_counts
+from tocsin.errors import AttemptFailed
 from tocsin.workers._addresses import (
     AddressPolicy,
     AddressRefused,
@@ -39,6 +40,7 @@ TAIL_BYTES = 64 * 1024
 EARLY_RESET_S = 2.0  # A later reset can be a gateway's timeout during the work.
 NEXT_ADDRESS_AFTER_S = 5.0
 _NOT_CHARSETS = ("idna", "punycode", "raw-unicode-escape", "unicode-escape")  # Python's own codecs
+_UNKNOWN_CHARSET = "its Content-Type has an unknown charset"
 _IDEMPOTENT = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PUT"})  # RFC 9110, section 9.2.2
 _ANY_ADDRESS = AddressPolicy(allow_private=True)
 
@@ -101,16 +103,31 @@ class Response:
         return any(composed(text) in composed(part.text()) for part in parts)
 
     def text(self) -> str:
-        """The body in its declared charset, or else as UTF-8."""
-        if "charset" not in self.headers.get("content-type", "").lower():
-            return self.body.decode("utf-8", "replace")
+        """The body in its declared charset, by default UTF-8. Raises AttemptFailed."""
         message = email.message.Message()
-        with contextlib.suppress(LookupError, ValueError):
+        try:
             message["content-type"] = self.headers.get("content-type", "")
-            charset = codecs.lookup(message.get_content_charset("utf-8")).name
-            if charset not in _NOT_CHARSETS:
-                return self.body.decode(charset, "replace")
-        return self.body.decode("utf-8", "replace")
+            return self.body.decode(_codec(message.get_content_charset() or "utf-8"), "replace")
+        except (LookupError, ValueError):
+            # After a success, a retry would repeat the work and get the same charset.
+            is_success = self.status // 100 == 2
+            problem = f"cannot read the response with status {self.status}: {_UNKNOWN_CHARSET}"
+            raise AttemptFailed(problem, kind="bad-response", retryable=not is_success) from None
+
+    def shown(self) -> str:
+        """The body for a result or an error message, which must not decide the outcome."""
+        try:
+            return self.text()
+        except AttemptFailed:
+            return f"(not shown: {_UNKNOWN_CHARSET})"
+
+
+def _codec(charset: str) -> str:
+    """The name of a charset's codec. Raises LookupError."""
+    name = codecs.lookup(charset).name
+    if name in _NOT_CHARSETS:
+        raise LookupError(name)
+    return name
 
 
 class _Request(NamedTuple):

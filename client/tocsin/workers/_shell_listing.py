@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import io
 import json
 import os
@@ -24,7 +23,7 @@ BASH = "/bin/bash"
 _STRICT = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; "
 # A missing value, as jq, mysql, Python or aws, and JavaScript print it.
 _NULLS = ("null", "NULL", "None", "undefined")
-_REMEDY = "print one ID per line, without headers or quotes, as psql -XqAt and jq -r do"
+_REMEDY = "print one ID per line in UTF-8, without headers or quotes, as psql -XqAt and jq -r do"
 
 
 def listing_payload(payload: ShellPayload) -> ShellPayload:
@@ -84,8 +83,7 @@ class PrintedList:
         return has_secret(name, self._masker)
 
     def _text(self) -> str:
-        is_utf16 = self.data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        return self.data.decode("utf-16" if is_utf16 else "utf-8-sig", "replace")
+        return self.data.decode("utf-8-sig", "replace")
 
 
 def _is_json(text: str) -> bool:

@@ -252,7 +252,7 @@ def _result(
     sender: Sender, request: Request, response: Response, elapsed_s: float
 ) -> dict[str, Any]:
     """Builds the result, with the body truncated until the JSON fits the result size limit."""
-    data = sender.mask(response.text()).encode()
+    data = sender.mask(response.shown()).encode()
     text, truncated = data[:BODY_BYTES_MAX].decode("utf-8", "ignore"), len(data) > BODY_BYTES_MAX
     url = sender.mask(request.url)
     url = url.partition("?")[0] if request.is_poll else url

@@ -10,7 +10,7 @@ from functools import cached_property
 from pathlib import Path
 
 from tocsin._imports.report import Refusal
-from tocsin._input.files import MIB, FileError, folder_entries, read_text
+from tocsin._input.files import INVALID_BYTE, MIB, FileError, folder_entries, read_text
 
 UNIT_CHARS_MAX = MIB  # of a unit with its drop-ins
 SETTINGS_MAX = 1_000  # likewise
@@ -194,6 +194,8 @@ def _parse(text: str, path: Path) -> Iterator[Setting]:
         key, equals, value = line.partition("=")
         if len(line) > LINE_CHARS_MAX:
             raise Refusal(f"{path}, line {number} is over the limit of {LINE_CHARS_MAX} characters")
+        if INVALID_BYTE.search(line):
+            raise Refusal(f"{path}, line {number} is not UTF-8; save the file as UTF-8")
         if line.startswith("[") and line.endswith("]"):
             section = line[1:-1]
         elif section and equals and key.strip():
