@@ -204,6 +204,8 @@ async def test_short_logs_share_requests_unless_the_batch_is_rejected(
     monkeypatch.setattr("tocsin.worker._capture._logs.FIRST_UPLOAD_S", 600)
     monkeypatch.setattr("tocsin.worker._capture._logs.TICK_S", 0.01)
     monkeypatch.setattr("tocsin_node.runlogs.cluster.PUT_PATIENCE_S", 60)
+    monkeypatch.setattr("tocsin.worker._capture._logs.TIMEOUT_S", 60)
+    monkeypatch.setattr("tocsin.worker._worker.FLUSH_S", 60)
     if not takes_batches:
         monkeypatch.setattr("tocsin.worker._capture._logs.APPEND_MANY_PATH", "/v1/logs/unknown")
     is_due = Uploader._is_due  # Nothing is uploaded until the worker stops.
