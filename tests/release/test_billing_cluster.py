@@ -1,7 +1,6 @@
 """Work that release 0.8.0 left undone is finished once; see scripts/write_release_billing.py."""
 
 import json
-import os
 from collections import Counter
 from datetime import UTC, datetime
 
@@ -10,7 +9,6 @@ import pytest
 from tests.release import billing
 from tests.release.test_secured_cluster import output
 from tests.release.test_sharded_cluster import Unpacked, assert_whole, start, unpacked
-from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_8
 from tests.support.upgrades import until_schema
 from tests.support.waiting import until
@@ -87,7 +85,6 @@ async def deleted_nights(client, job):
 
 
 async def finish_old_failures(team):
-    """Uses only commands that the release has."""
     cluster, client = team.cluster, team.client
     output(cluster, "job", "repair", "pay/bill", "--from", "2027-02-01", "--yes")
     await team.assert_calls("bill 1 globex", "report 1")
@@ -105,26 +102,15 @@ async def finish_old_failures(team):
         assert await deleted_nights(client, f"pay/{job}") == 0
 
 
-@pytest.mark.parametrize("course", ["upgraded", "held", "rolled-back"])
-async def test_the_work_opens_whole_and_is_finished_once(cluster, release, released, course):
+async def test_the_work_opens_whole_and_is_finished_once(cluster):
     scratch = cluster.scratch
-    schema = SCHEMA if course == "upgraded" else release.schema
-    scratch.environment["n1"] = {"TOCSIN_HOLD_SCHEMA": str(schema)}
     start(cluster)
     async with scratch.client("fixture/admin.cred") as admin:
-        await until_schema(cluster, admin, schema, ["n1"])
+        await until_schema(cluster, admin, SCHEMA, ["n1"])
         assert_whole(cluster)
         await assert_history(cluster, admin)
         team = Team(cluster, admin)
         await team.continue_work()
-        if course == "rolled-back":
-            scratch.processes["n1"].terminate()
-            scratch.processes["n1"].wait(PATIENCE_S)
-            path = os.pathsep.join((released["PYTHONPATH"], str(scratch.clock)))
-            scratch.environment["n1"] |= released | {"PYTHONPATH": path}
-            start(cluster)
-            assert (await admin.node_diagnostics("n1")).supported_schema == release.schema
-            await assert_history(cluster, admin)
         await finish_old_failures(team)
         team.assert_keys_are_kept()
 

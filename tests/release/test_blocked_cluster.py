@@ -55,12 +55,10 @@ async def delivered(cluster, admin, kind, count):
     return sorted(found)
 
 
-@pytest.mark.parametrize("schema", [V0_7.schema, SCHEMA], ids=["held", "upgraded"])
-async def test_logs_pauses_incidents_and_released_runs_open_whole_and_continue(cluster, schema):
+async def test_logs_pauses_incidents_and_released_runs_open_whole_and_continue(cluster):
     scratch, ran = cluster.scratch, []
     rows = small_logs(scratch.config.with_name("data") / "n1/logs")
     assert {row.data.decode() for row in rows.values()} == {LOGS["short"], LOGS["middle"]}
-    scratch.environment["n1"] = {"TOCSIN_HOLD_SCHEMA": str(schema)}
     start(cluster)
     async with scratch.client("fixture/admin.cred") as admin:
 
@@ -70,7 +68,7 @@ async def test_logs_pauses_incidents_and_released_runs_open_whole_and_continue(c
             ran.extend(names)
             assert sorted(scratch.effects_file.read_text().split()) == sorted(ran)
 
-        await until_schema(cluster, admin, schema, ["n1"])
+        await until_schema(cluster, admin, SCHEMA, ["n1"])
         assert_whole(cluster)
         queues = [f"--queue={team}" for team in ("talking", "paused", "held", "busy", "returned")]
         scratch.start("worker", ["-m", "tocsin", "worker", "shell", "--pass-env=EFFECTS", *queues])

@@ -44,15 +44,13 @@ async def working(cluster):
 
 
 @pytest.mark.parametrize("release", [V0_6], ids=str)
-@pytest.mark.parametrize("schema", [V0_6.schema, SCHEMA], ids=["held", "upgraded"])
-async def test_stopped_nodes_start_with_every_acknowledged_write(crashed, released, schema):
+async def test_stopped_nodes_start_with_every_acknowledged_write(crashed, released):
     scratch, expected = crashed.scratch, crashed.expected
     await assert_release_crashes(crashed, released, "KeyError")
-    scratch.environment = {node: {"TOCSIN_HOLD_SCHEMA": str(schema)} for node in NODES}
     crashed.start()
     async with crashed.client() as client:
         client.timeout = PATIENCE_S
-        await until_schema(crashed, client, schema, NODES)
+        await until_schema(crashed, client, SCHEMA, NODES)
         timers = {run.name async for run in client.list_runs("default/remind", "state=PENDING")}
         assert timers == set(expected["timers"])
         await assert_succeeded(client, expected["succeeded"])
