@@ -17,8 +17,13 @@ import pydantic
 from pydantic import AliasChoices, AliasPath, Field, SecretStr
 
 from tocsin import Worker
-from tocsin.worker._attempts._arguments import call_arguments
-from tocsin.worker._declaring._declared import as_handler
+
+try:
+    from tocsin.worker._attempts._arguments import call_arguments
+    from tocsin.worker._declaring._declared import as_handler
+except ImportError:  # tests/release/test_stored_arguments.py runs this under release 0.3.0
+    from tocsin.worker._attempt import call_arguments
+    from tocsin.worker._declared import as_handler
 
 Colour = enum.Enum("Colour", {"RED": "red", "SEVEN": "7"})
 SECRET = "hunter2"

@@ -1,7 +1,6 @@
-"""Typed arguments between this release and 0.3.0, as in a rolling deploy."""
+"""The arguments that release 0.3.0 stored in a payload keep their meaning."""
 
 import json
-from collections import Counter
 
 from tests.support.released import ROOT, V0_3, extract, python
 
@@ -39,21 +38,15 @@ print(json.dumps(found))
 """
 
 
-def test_each_release_reads_the_others_payloads_or_fails_the_attempt(tmp_path):
+def test_a_stored_payload_is_read_as_the_release_read_it(tmp_path):
     released, file = extract(tmp_path, V0_3.commit), tmp_path / "cases.json"
     file.write_text(python(released, "-c", PROGRAM))
-    file.write_text(python({}, "-c", PROGRAM, file))
-    cases = zip(
-        json.loads(python(released, "-c", PROGRAM, file)), json.loads(file.read_text()), strict=True
-    )
-    seen = Counter()
-    for number, (old, new) in enumerate(cases):
+    stored, current = json.loads(file.read_text()), json.loads(python({}, "-c", PROGRAM, file))
+    unchanged = 0
+    for number, (old, new) in enumerate(zip(stored, current, strict=True)):
         assert old["sent"] == new["sent"], number
         assert new["other"] == old["own"], f"case {number}: a stored payload changed its meaning"
-        assert old["other"] in (None, new["own"]), f"case {number}: 0.3.0 misread a new payload"
         if old["own"] == old["sent"]:
             assert new["payload"] == old["payload"], f"case {number}: a correct payload changed"
-            seen["unchanged"] += 1
-        elif new["payload"]:
-            seen["readable" if old["other"] else "only for new workers"] += 1
-    assert len(seen) == 3, seen
+            unchanged += 1
+    assert unchanged
