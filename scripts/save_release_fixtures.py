@@ -18,7 +18,9 @@ from scripts.write_release_blocked import write_blocked
 from scripts.write_release_cluster import write_cluster
 from scripts.write_release_crash import write_crash
 from scripts.write_release_shards import write_shards
+from scripts.write_release_shop import write_shop
 from scripts.write_release_turns import write_turns
+from scripts.write_release_unswitched import write_unswitched
 
 from tests.release.single_node import metrics_after_use, single_node
 from tests.support.cron_jobs import cron_job, manifest
@@ -30,6 +32,7 @@ from tests.support.released import (
     V0_6,
     V0_7,
     V0_8,
+    V0_9,
     Release,
     extract,
     python,
@@ -106,6 +109,16 @@ def save_billing(release: Release, released: dict[str, str], folder: Path) -> No
         write_billing(release.data / "billing.tar.gz", released, folder)
 
 
+def save_shop(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release == V0_9:
+        write_shop(release.data / "shop.tar.gz", released, folder)
+
+
+def save_unswitched(release: Release, released: dict[str, str], folder: Path) -> None:
+    if release == V0_9:
+        write_unswitched(release, released, folder)
+
+
 PARTS = {
     "interface": save_interface,
     "data": save_data,
@@ -116,6 +129,8 @@ PARTS = {
     "archive": save_archive,
     "blocked": save_blocked,
     "billing": save_billing,
+    "shop": save_shop,
+    "unswitched": save_unswitched,
 }
 
 

@@ -84,7 +84,8 @@ def assert_whole(cluster, expected=None):
     """Call it before a worker runs. Whether and why a run waits depends on the time."""
     expected = expected or cluster.scratch.expected
     assert output(cluster, "job", "export") == expected["jobs"]
-    found = {run["name"]: run for run in json.loads(output(cluster, "run", "list", "-o", "json"))}
+    runs = json.loads(output(cluster, "run", "list", "--limit=0", "-o", "json"))
+    found = {run["name"]: run for run in runs}
     assert found.keys() == {run["name"] for run in expected["runs"]}
     for old in expected["runs"]:
         kept = {key: value for key, value in old.items() if key not in ("stateReason", "deferred")}
