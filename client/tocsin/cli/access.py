@@ -27,7 +27,6 @@ from tocsin.cli._options import Function, Settings, global_options, pass_setting
 from tocsin.cli._paging_route import route_advice
 from tocsin.cli.token import expires_option, expiry, issue, show_changes
 from tocsin.client._access import generate_token, team_of
-from tocsin.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -324,10 +323,6 @@ def _prune_warnings(client: Client, stored: AccessPolicy, policy: AccessPolicy) 
     if not ended:
         return []
     undo = "for 24 hours, tocsin token reactivate --pruned undoes that"
-    try:
-        client.apply_access(AccessPolicy(), reinstate=True, validate_only=True)
-    except FailedPrecondition:
-        undo = "this is permanent, because not every node is upgraded"
     warnings = [f"tokens revoked: {len(ended)}; their workers exit; {undo}"]
     if client.whoami().token_id in ended:
         warnings.append("this revokes the token that you are using")
