@@ -245,6 +245,9 @@ def test_every_job_in_the_backup_of_a_release_comes_back(file, tmp_path):
     # Nor a subscription to successes that forbids overlap.
     successes = (name for state in states for name in state.successes.subscriptions & old.keys())
     invalid |= {name for name in successes if old[name].spec.overlap != "allow"}
+    # Nor `in_order` without a concurrency key.
+    in_order = (name for name, job in old.items() if job.spec.overlap == "in_order")
+    invalid |= {name for name in in_order if not old[name].spec.concurrency_key}
     last_ms = (now + timedelta(days=366)).timestamp() * 1_000
     runs = (run for state in states for run in state.runs.values() if run.is_for_later(last_ms))
     too_far = {run.job.partition("/")[0] for run in runs}
