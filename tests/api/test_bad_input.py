@@ -63,6 +63,7 @@ OWN = (
     commands.SendWithheld,
     commands.SwitchTimeouts,
     commands.BeginTzdata, commands.ReleaseRuns, commands.FailUnmet, commands.RerunTimes,
+    commands.ContinueRepair,
     commands.RepairTimes, commands.ReportIncident, commands.AdvanceParent, commands.HostsAbsent,
 )  # fmt: skip
 # These loops log what becomes of earlier requests' runs, during whichever call is in progress.

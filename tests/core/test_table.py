@@ -178,6 +178,7 @@ EraseHistory | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FOUND` | `JOB_NOT_FO
 SkipHandled | `STALE_PLAN` | CANCELLED | `STALE_PLAN` | `STALE_PLAN` | CANCELLED | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 DismissFailures                    | = | = | = | = | = | = | = | =
 BeginRepair, of no time            | = | = | = | = | = | = | = | =
+ContinueRepair, of a change that is over | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 RepairTimes, of a change that is over | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN` | `STALE_PLAN`
 EnableAuth                         | = | = | = | = | = | = | = | =
 ApplyAccess                        | = | = | = | = | = | = | = | =
@@ -607,6 +608,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "BeginRepair, of no time": lambda m: c.BeginRepair(
         m.request(), T0, T0, m.state.index, (RerunJob(NAME, m.state.jobs[NAME].uid, b""),)
     ),
+    "ContinueRepair, of a change that is over": lambda m: c.ContinueRepair(1, NAME, 0, 1),
     "RepairTimes, of a change that is over": lambda m: c.RepairTimes(1, NAME, 0, 1),
     "EnableAuth": lambda m: c.EnableAuth(),
     "ApplyAccess": lambda m: c.ApplyAccess(m.request(), namespaces=(NamespacePolicy("default"),)),

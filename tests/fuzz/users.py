@@ -9,6 +9,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 from tocsin_node.core import schemas
 from tocsin_node.core.access import ADMIN_NAMESPACE
+from tocsin_node.core.rerun import RestOfRepair
 from tocsin_node.core.rules.definitions import zones
 from tocsin_node.core.rules.pipelines import backfill as backfills
 from tocsin_node.core.rules.undone_work import undone
@@ -150,6 +151,12 @@ def trigger(s):
         s.apply(*(_trigger(s, job) for _ in range(s.pick(*s.cluster.bursts))))
 
 
+def _followed(s):
+    if s.state.schema < schemas.KEEPS_PLACES or not s.chance(0.1) or not (other := s.some_job()):
+        return ()
+    return ((other.name, other.version - s.pick(0, 1)),)
+
+
 def _trigger(s, job):
     spec, only = job.template, ()
     if spec.fan_out and s.chance(0.3):
@@ -166,6 +173,7 @@ def _trigger(s, job):
         delay_ms=s.maybe(0.3, s.pick(1, 2, 3) * MINUTE_MS, 0),
         params=_params(s, spec),
         version=job.version if spec.params or only else 0,
+        follows=_followed(s),
         default_args=s.maybe(0.5 * bool(payload), ("a",), ()),
         only=only,
         key=key,
@@ -303,7 +311,11 @@ def repair(s, job=None):
     if survey.run_count:
         runs = tuple(run for each in survey.jobs.values() for run in each.runs)
         plan = survey.parts(job), runs, survey.after_times()
-        s.apply(c.BeginRepair(s.key(), *period, s.state.index, *plan))
+        times = plan[0][0]
+        rest = None
+        if times.count and s.state.schema >= schemas.LONG_REPAIRS and s.chance(0.5):
+            rest = RestOfRepair(times.time_at(times.count - 1), s.now_ms, with_gaps=True)
+        s.apply(c.BeginRepair(s.key(), *period, s.state.index, *plan, rest=rest))
 
 
 def dismiss(s):

@@ -111,6 +111,7 @@ def commands_about_a(change):
         c.BeginBackfill(KEY, JOB, 1, 0, 1, 1, 1),
         c.BeginRepair(KEY, 0, 1, 1, (RerunJob(OTHER, 1, b""), RerunJob(JOB, 1, b""))),
         c.RepairTimes(change, JOB, 0, 1),
+        c.ContinueRepair(change, JOB, 0, 1),
     ]
 
 

@@ -89,8 +89,24 @@ class RerunJob(Record, frozen=True):
         start = at * _WIDTH
         return replace(self, packed=self.packed[:start] + value + self.packed[start + _WIDTH :])
 
+    def continued(self, times: Sequence[int]) -> Self:
+        """Lists later times, and forgets those whose runs have ended."""
+        results = self.between(-1, 2**53)
+        unfinished = [time_ms for time_ms, state in results.items() if state is RunState.PENDING]
+        both = self.of(self.job, self.uid, [*unfinished, *times])
+        return replace(both, created=len(unfinished))
+
     def _value(self, at: int) -> int:
         return int.from_bytes(self.packed[at * _WIDTH : (at + 1) * _WIDTH], "big", signed=True)
+
+
+class RestOfRepair(Record, frozen=True):
+    """The undone times in (after_ms, to_ms], which a repair will list once it has room."""
+
+    after_ms: int
+    to_ms: int
+    with_gaps: bool = False  # it includes the times at which the job was deleted
+    times: tuple[int, ...] = ()  # of the rows with a run that it includes
 
 
 class Rerun(Record, frozen=True):
@@ -100,6 +116,7 @@ class Rerun(Record, frozen=True):
     # The backfilled job comes first. Every other job is listed after the jobs that it needs.
     jobs: tuple[RerunJob, ...]
     is_repair: Annotated[bool, Since(7)] = False  # False for a backfill; see pipelines/repairs.py
+    rest: Annotated[RestOfRepair | None, Since(13)] = None  # of a long repair of one job
 
     @property
     def listed(self) -> tuple[RerunJob, ...]:

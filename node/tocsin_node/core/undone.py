@@ -9,11 +9,13 @@ from __future__ import annotations
 import enum
 import hashlib
 from collections.abc import Sequence
+from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
 from tocsin_node.core import payloads
+from tocsin_node.core.compat import Since
 from tocsin_node.core.model import (
     LISTING,
     Cause,
@@ -91,6 +93,8 @@ class Entry(Record, frozen=True):
     is_closed: bool = False  # a later skipped time was not listed, so no other may join it
     # What has cancelled a triggered run. The entry is hidden while its job keeps that policy.
     policy: Policy | None = None
+    # The due time and position that placed an `in_order` run in its line; see store/lines.py.
+    place: Annotated[tuple[int, int] | None, Since(13)] = None
 
     @property
     def part_names(self) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ from tocsin_node.core.rules.pipelines import backfill as rules
 from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.pipelines.backfill import Order
 from tocsin_node.leader.loop import RETRY_MS, LeaderLoop
+from tocsin_node.planning import long_repairs
 from tocsin_node.planning.backfill import piece, repair_step
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -65,7 +66,8 @@ class Backfills(LeaderLoop):
         for change in list(self._replica.state.wide_active.values()):
             if change.kind is not WideKind.BACKFILL:
                 continue
-            command, last = self._next(change), rejected.get(change.id)
+            command = await self._next_times(change, time_slice) or self._next(change)
+            last = rejected.get(change.id)
             last = last if last is not None and last.command == command else None
             if last is not None and clock.elapsed_ms() < last.retry_ms:
                 self._rejected[change.id] = last
@@ -89,6 +91,21 @@ class Backfills(LeaderLoop):
             log.error("a step of backfill %d was rejected: %s", change.id, result.message)
         retry_ms = self._replica.clock.elapsed_ms() + wait_ms
         self._rejected[change.id] = _Rejection(command, wait_ms, retry_ms)
+
+    async def _next_times(self, change: BulkOperation, time_slice: TimeSlice) -> Command | None:
+        """The command that continues a long repair, once all its listed times have runs."""
+        state = self._replica.state
+        rerun = state.reruns.get(change.id)
+        if rerun is None or rerun.rest is None or reruns.remaining(state, change.id):
+            return None
+        job = state.job(rerun.jobs[0].job)
+        if job is None or job.uid > change.id:
+            return None
+        for command in long_repairs.next_times(state, change.id, job, rerun.rest):
+            if command is not None:
+                return command
+            await time_slice.pause_if_expired()
+        return None
 
     def _next(self, change: BulkOperation) -> Command | None:
         """The next command of a backfill, or None if it must wait for runs to finish."""

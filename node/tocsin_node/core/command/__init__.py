@@ -35,6 +35,7 @@ from tocsin_node.core.command.bulk import (
     BeginRepair,
     BeginTzdata,
     CancelBackfills,
+    ContinueRepair,
     DeleteCalendar,
     EndBackfill,
     EndWide,

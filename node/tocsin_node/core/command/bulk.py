@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import Annotated, ClassVar
 
 from tocsin_node.core.command.base import Command, Decision, Plan, RequestKey
+from tocsin_node.core.command.runs import CountedTimes
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import (
     CalendarSpec,
     Schedule,
     ZoneRules,
 )
-from tocsin_node.core.rerun import RerunJob
+from tocsin_node.core.rerun import RerunJob, RestOfRepair
 
 
 class SetCalendar(Command, frozen=True, tag=30):
@@ -183,6 +184,7 @@ class BeginRepair(Command, frozen=True, tag=54):
     runs: tuple[str, ...] = ()
     # Unsuccessful times of `after` jobs that have no run to retry: job, upstream job and times.
     after_times: Annotated[tuple[tuple[str, str, tuple[int, ...]], ...], Since(8)] = ()
+    rest: Annotated[RestOfRepair | None, Since(13)] = None  # further times of the first job
 
     @property
     def name(self) -> str:
@@ -201,3 +203,16 @@ class RepairTimes(Command, frozen=True, tag=55):
     # Set if the times never had a run, because they were skipped or missed. They are then
     # backfilled with this command.
     skipped: BackfillRuns | None = None
+
+
+class ContinueRepair(Command, frozen=True, tag=251):
+    """Lists the times in (after_ms, until_ms] of a long repair. Its others all have runs."""
+
+    schema: ClassVar[int] = 13
+
+    change: int
+    job: str
+    after_ms: int
+    until_ms: int
+    times: tuple[int, ...] = ()
+    counted: tuple[CountedTimes, ...] = ()  # as in `RepairRuns`

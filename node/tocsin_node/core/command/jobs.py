@@ -128,6 +128,9 @@ class TriggerJob(Command, frozen=True, tag=7):
     has_own_params: Annotated[bool, Since(12)] = False
     own_env: Annotated[tuple[str, ...], Since(12)] = ()
     keep_unfinished: Annotated[bool, Since(12)] = False  # keep any unfinished run of the key
+    # The other `in_order` jobs whose triggers precede this one in its batch and may share its key,
+    # each with its version. If their triggers are stale, so is this one, which keeps their order.
+    follows: Annotated[tuple[tuple[str, int], ...], Since(13)] = ()
 
     @property
     def may_keep(self) -> bool:

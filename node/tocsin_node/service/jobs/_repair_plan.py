@@ -9,27 +9,32 @@ from __future__ import annotations
 import enum
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field, replace
-from itertools import groupby
 from typing import NamedTuple
 
+from msgspec import structs
+
+from tocsin_node.core import schemas
 from tocsin_node.core.command import CountedTimes
-from tocsin_node.core.model import Job, Period, Run, RunState
+from tocsin_node.core.model import Job, Overlap, Period, Run, RunState
+from tocsin_node.core.rerun import RestOfRepair
 from tocsin_node.core.result import Reason
-from tocsin_node.core.rules.by_request import finishing, relisting
+from tocsin_node.core.rules.by_request import finishing, recreating, relisting
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.hooks import stops
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.store import places
+from tocsin_node.core.store.lines import Place, place_of
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import TIMES_MAX, Entry, Kind
+from tocsin_node.core.undone import Entry, Kind
 from tocsin_node.leader.stalls.stuck import Stuck, StuckRuns, Why
-from tocsin_node.planning import advice, undone
+from tocsin_node.planning import advice, long_repairs, undone
 from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.overtaken import Overtaken
 from tocsin_node.planning.undone import Row
-from tocsin_node.planning.undone_times import UndoneTimes
+from tocsin_node.planning.undone_times import Found, UndoneTimes
 from tocsin_node.service.access.caller import Caller
 
 _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
@@ -63,11 +68,13 @@ class JobWork:
     job: Job
     stuck: list[tuple[str, int]] = field(default_factory=list)
     runs: list[str] = field(default_factory=list)
+    in_order: list[Place] = field(default_factory=list)  # like `runs`, and not counted in `size`
     relisted: list[str] = field(default_factory=list)
     times: list[int] = field(default_factory=list)  # its own, which have no run to retry
     upstream: str = ""
     after_times: list[int] = field(default_factory=list)  # inherited from `upstream`, in a gap
     counted: list[CountedTimes] = field(default_factory=list)
+    rest: RestOfRepair | None = None  # what the leader plans once all of `times` have runs
 
     @property
     def size(self) -> int:
@@ -101,6 +108,7 @@ class JobPlanner:
         self._room = room
         self._gap, self._relist = options
         self._busy = finishing.Busy(state, job)
+        self._continuing = long_repairs.of_job(state, job)
         self._times = UndoneTimes(state, job)
         self._causes = Causes(state)
         self._overtaken = Overtaken(state, job)
@@ -235,12 +243,16 @@ class JobPlanner:
             entry = relisting.without_parts(entry)
         reason = finishing.refusal(state, job, run, entry)
         if reason is Reason.RUN_LAPSED and row.period is not None:
-            return self._backfill(row, [row.period.nominal_time_ms])
+            return self._of_lapsed(row, row.period.nominal_time_ms)
         if reason is not None:
             return Step(row, Action.REFUSE, advice.why_refused(reason))
-        if self.work.size >= self._room:
+        is_ordered = job.template.overlap is Overlap.IN_ORDER
+        if self.work.size >= self._room and not is_ordered:
             return Step(row, Action.REFUSE, _TOO_MANY)
         warnings = tuple(advice.repair_warnings(state, job, run, entry, keeps_list=not relists))
+        if is_ordered and not relists:
+            self._add_in_order(run, entry)
+            return Step(row, Action.RETRY, run_count=1, warnings=warnings)
         if not relists:
             self.work.runs.append(row.run)
             return Step(row, Action.RETRY, run_count=1, warnings=warnings)
@@ -248,8 +260,32 @@ class JobPlanner:
         unlisted = row._replace(parts=(), part_count=0)
         return Step(unlisted, Action.RELIST, run_count=1, warnings=warnings)
 
+    def _add_in_order(self, run: Run | None, entry: Entry | None) -> None:
+        if entry is not None and recreating.is_needed(run):
+            run = recreating.pending(self._state, self._job, entry)
+        assert run is not None, "a row without an entry is a stored run"
+        time_ms = run.nominal_time_ms
+        if time_ms and self.work.times and places.are_kept(self._state, self._job.template):
+            self._add_time(time_ms)  # Earlier times get their runs gradually, so it must too.
+        else:
+            self.work.in_order.append(place_of(run))
+
+    def _add_time(self, time_ms: int) -> None:
+        """Adds the time of a row that has a run."""
+        if (rest := self.work.rest) is None:
+            self.work.times.append(time_ms)
+        else:
+            to_ms = max(rest.to_ms, time_ms)
+            self.work.rest = structs.replace(rest, to_ms=to_ms, times=(*rest.times, time_ms))
+
     def _of_times(self, row: Row, entry: Entry) -> Generator[None, None, Step]:
         """The step for skipped times, or for a gap."""
+        if any(long_repairs.includes(rest, entry) for rest in self._continuing):
+            return self._waiting(row, None)
+        rest = self.work.rest
+        if rest and entry.period and long_repairs.takes_kind(rest, entry):
+            self.work.rest = structs.replace(rest, to_ms=max(rest.to_ms, entry.period.to_ms))
+            return Step(row, Action.BACKFILL, run_count=row.count)
         found = yield from self._times.of(entry)
         busy, wanted = list[int](), list[int]()
         for time_ms in found.times:
@@ -263,22 +299,34 @@ class JobPlanner:
             return Step(row, Action.REFUSE, advice.for_entry(self._state, self._job, entry))
         if not wanted:
             return Step(row, Action.REFUSE, found.problem)
-        step = self._backfill(row, wanted, found.upstream)
-        if not entry.is_exact:
-            self.work.counted += _counted(found.all_times, set(wanted[: step.run_count]))
-        return step
+        return self._backfill(row, entry, found, wanted)
 
-    def _backfill(self, row: Row, times: list[int], upstream: str = "") -> Step:
+    def _backfill(self, row: Row, entry: Entry, found: Found, wanted: list[int]) -> Step:
         if (refused := reruns.params_refusal(self._state, row.job)) is not None:
             return Step(row, Action.REFUSE, refused.message)
-        if not (times := times[: max(0, self._room - self.work.size)]):
+        work = self.work
+        can_continue = not found.upstream and self._state.schema >= schemas.LONG_REPAIRS
+        # A repair that continues needs one time to begin with.
+        times = wanted[: max(1 if can_continue else 0, self._room - work.size)]
+        if not times:
             return Step(row, Action.REFUSE, _TOO_MANY)
-        if upstream:
-            self.work.upstream = upstream
-            self.work.after_times += times
+        if found.upstream:
+            work.upstream = found.upstream
+            work.after_times += times
         else:
-            self.work.times += times
+            work.times += times
+        if not entry.is_exact:
+            work.counted += long_repairs.counted(found.all_times, set(times))
+        if can_continue and entry.period and len(times) < len(wanted):
+            work.rest = RestOfRepair(times[-1], entry.period.to_ms, with_gaps=self._gap)
+            return Step(row, Action.BACKFILL, run_count=len(wanted))
         return Step(row, Action.BACKFILL, run_count=len(times))
+
+    def _of_lapsed(self, row: Row, time_ms: int) -> Step:
+        if (refused := reruns.params_refusal(self._state, row.job)) is not None:
+            return Step(row, Action.REFUSE, refused.message)
+        self._add_time(time_ms)
+        return Step(row, Action.BACKFILL, run_count=1)
 
     def _waiting(self, row: Row, run: Run | None) -> Step:
         """The step for work that has an unfinished run, or that a repair will give one (None)."""
@@ -311,14 +359,3 @@ def _stuck_row(job: Job, stuck: list[Stuck]) -> Row:
     return Row(
         job.name, Kind.STUCK, first.since_ms, "stuck", period, first.whole, parts, len(parts)
     )
-
-
-def _counted(all_times: list[int], started: set[int]) -> Iterator[CountedTimes]:
-    """Groups the started times of an entry into consecutive ones, each with its neighbours."""
-    padded = [0, *all_times, 0]
-    for is_started, group in groupby(range(1, len(padded) - 1), lambda at: padded[at] in started):
-        places = list(group) if is_started else []
-        for start in range(0, len(places), TIMES_MAX):
-            some = places[start : start + TIMES_MAX]
-            times = tuple(padded[at] for at in some)
-            yield CountedTimes(times, padded[some[0] - 1], padded[some[-1] + 1])

@@ -78,6 +78,7 @@ NAMES: dict[type, _Names] = {
     **_rows(lambda state, command: command.runs, c.EndChildren, Grants, Successes),
     **_rows(lambda state, command: command.runs, c.ReleaseRuns, c.SwitchTimeouts),
     **_rows(lambda state, command: [command.job], c.CancelDeleted, c.RerunTimes, c.RepairTimes),
+    c.ContinueRepair: lambda state, command: [command.job],
     **_rows(_gate, c.SetGate, c.PauseGate, c.DeleteGate),
     **_rows(_bulk_operation, c.AdvanceWide, c.EndWide, c.BackfillRuns, c.EndBackfill),
     c.BeginBackfill: _backfill,

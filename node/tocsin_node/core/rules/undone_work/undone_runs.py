@@ -26,7 +26,7 @@ from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.rules.undone_work import undone, undone_skips
-from tocsin_node.core.store import after_results
+from tocsin_node.core.store import after_results, places
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.runs import put_quietly
 from tocsin_node.core.store.state import State
@@ -271,6 +271,7 @@ def _of_run(state: State, run: Run, kind: Kind) -> Entry:
         key=run.origin.key,
         success_count=children.success_count(family) if family else 0,
         split=split_of(run.template),
+        place=places.to_record(state, run),
         listed_by=family.listed_by if family else "",
         is_exact=period is None or period.count < TIMES_MAX,
     )
