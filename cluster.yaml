@@ -67,11 +67,6 @@ raft:
 # Jobs can override the scheduler policies, the lease duration and the retry policy.
 scheduler:
   misfire_grace: 60s        # an occurrence later than this is a misfire
-  # After an outage: latest (one late run covers the rest), skip, or all (a run for each of the
-  # newest 100 times, if overlap is queue_all or allow).
-  misfire: latest
-  # For a scheduled time while a run is active: queue_one, queue_all, skip, allow or cancel_running.
-  overlap: queue_one
   # attempt_timeout: 1h     # for new jobs that set none, instead of 24h
 
 leases:

@@ -137,8 +137,8 @@ SAMPLES = {
     "all namespaces": {"name": "admin/all", "notify": {"all_namespaces": True}},
 }
 
-# Parts of a stored definition that the leader fills in when it plans the job.
-PLANNED = {"calendars"} | {
+# Parts of a stored definition that the leader fills in after it has read the job.
+PLANNED = {"calendars", "inferred.reason"} | {
     f"schedules.{name}" for name in ("rules", "decided_s", "late_s", "mark_s", "decided_by")
 }
 
@@ -151,7 +151,9 @@ OUTPUT_ONLY = set(
     )
 )
 FIELDS = job_pb2.Job.DESCRIPTOR.fields_by_name
-DEFINED = set(FIELDS) - OUTPUT_ONLY - {"name", "etag"}
+# An edit sends these back; see tests/features/test_inferred_settings.py.
+SENT_BACK = {"etag", "inferred", "has_earlier_defaults"}
+DEFINED = set(FIELDS) - OUTPUT_ONLY - SENT_BACK - {"name"}
 
 
 def message_of(fields):
@@ -243,10 +245,11 @@ def test_admission_sets_every_stored_field(config):
         notify=model.Notify(()),
         params=(model.Param(""),),
         fan_out=model.FanOut(),
+        inferred=(model.Inferred(""),),
     )
     defaults = leaves(blank) | leaves(JobSpec(""))
     expected = names(leaves(blank)) - PLANNED
-    assert names(found - defaults) == expected
+    assert names(found - defaults) == expected | {"inferred"}  # That list can be empty.
 
 
 def test_the_node_returns_what_it_admitted(sample, config):

@@ -5,10 +5,8 @@ from datetime import datetime
 import pytest
 
 from tests.docs.pages import ROOT
-from tocsin import Worker
 from tocsin._specs import relative_times
 
-MERGES = "one run may cover several scheduled times"
 NEW_YORK = "tz: America/New_York"
 
 
@@ -24,86 +22,6 @@ def applied(team, *jobs):
     )
     assert others == [first, first]
     return first
-
-
-@pytest.mark.parametrize(
-    ("policies", "advice"),
-    [
-        ("", "set misfire to all and overlap to queue_all"),
-        ("overlap: queue_all", "set misfire to all,"),
-        ("overlap: allow", "set misfire to all,"),
-        ("misfire: all, overlap: queue_all", None),
-        ("misfire: latest", None),
-        ("overlap: queue_one", None),
-        ("overlap: skip", None),
-    ],
-)
-async def test_a_needed_job_that_merges_times_by_default(team, policies, advice):
-    found = applied(
-        team,
-        "job: b, cron: 0 0 * * *, handler: work, needs: a",
-        f"job: a, cron: 0 * * * *, handler: work, {policies}",
-    )
-    assert len(found) == bool(advice)
-    for line in found:
-        assert line.startswith("warning: default/a: other jobs need its runs")
-        assert MERGES in line
-        assert advice in line
-
-
-@pytest.mark.parametrize(
-    ("work", "warns"),
-    [
-        ("every: 1h, command: 'load $TOCSIN_NOMINAL_TIME'", True),
-        ("every: 1h, url: 'https://example.com/{{nominal_time}}'", True),
-        ("every: 1h, handler: work, params: {day: {type: date, default: today}}", True),
-        ("every: 1h, command: 'load $TOCSIN_NOMINAL_TIME $TOCSIN_COVERS_TO'", False),
-        ("every: 1h, command: load", False),
-        ("at: '2028-01-01T00:00:00Z', command: 'load $TOCSIN_NOMINAL_TIME'", False),
-    ],
-)
-async def test_a_job_that_uses_its_scheduled_time(team, work, warns):
-    found = applied(team, f"job: a, {work}")
-    assert ["uses its scheduled time" in line for line in found] == [True] * warns
-
-
-async def test_commands_warn_when_a_need_is_added_to_a_job_that_merges(team):
-    assert not warnings(team.tocsin("job create a --every 1h --handler work"))
-    (line,) = warnings(team.tocsin("job create b --every 1h --handler work --needs a"))
-    assert "it needs default/a" in line
-    assert "job update default/a --misfire all" in line
-    assert not warnings(team.tocsin("job update b --priority 3"))
-    (line,) = warnings(team.tocsin("job create a --every 1h --handler work --update"))
-    assert MERGES in line
-    assert not warnings(team.tocsin("job create c --every 1h --handler work --needs a:only=last"))
-    team.tocsin("job update a --misfire all --overlap queue_all")
-    assert not warnings(team.tocsin("job update c --needs a"))
-
-
-async def test_a_sync_has_the_same_warnings_and_reads_the_functions(team):
-    worker = Worker(app="shop")
-
-    @worker.job(every="1h")
-    def needed(): ...
-
-    @worker.job(every="1h", needs=needed)
-    def timed(ctx):
-        return [ctx.nominal_time for _ in range(2)]
-
-    @worker.job(every="1h")
-    def covering(ctx):
-        return ctx.nominal_time, ctx.covers_to
-
-    @worker.job(every="1h", misfire="latest")
-    def decided(ctx):
-        return ctx.nominal_time
-
-    for dry_run in (True, False):
-        report = worker.sync(team.cluster.sync_client(), dry_run=dry_run)
-        assert sorted(line.partition(", but")[0] for line in report.warnings) == [
-            "default/needed: other jobs need its runs",
-            "default/timed: it uses its scheduled time",
-        ]
 
 
 async def with_history(team, job):

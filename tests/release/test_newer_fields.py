@@ -12,7 +12,11 @@ from tocsin_node.admission import RequestError
 from tocsin_node.service import newer_fields
 
 # Fields that an older leader may ignore, by the reason.
-EXEMPT: dict[str, str] = {}
+EXEMPT = {
+    "an older leader infers nothing": "Job.inferred Job.has_earlier_defaults",
+    "output only": "Job.outdated_defaults",
+    "doctor checks the kind of each result": "ListStallsRequest.outdated_defaults",
+}
 
 
 def short(descriptor):

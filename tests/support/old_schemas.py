@@ -1,6 +1,7 @@
 """Stand-ins that store data as releases before the floor did."""
 
 import contextlib
+import dataclasses
 from unittest import mock
 
 from msgspec import Struct
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 from tocsin_node.core import command as c
 from tocsin_node.core import schemas
 from tocsin_node.core.compat import for_schema, required_schema
+from tocsin_node.embedded import cluster as embedded
 from tocsin_node.replica import Replica
 from tocsin_node.runlogs.store import Store
 
@@ -23,6 +25,14 @@ def downgraded(value, schema):
         return value
     fields = {name: downgraded(getattr(value, name), schema) for name in value.__struct_fields__}
     return for_schema(replace(value, **fields), schema)
+
+
+def held_at(schema):
+    """Makes the embedded clusters that start within this context hold a schema."""
+    config = embedded._config
+    return mock.patch.object(
+        embedded, "_config", lambda nodes: dataclasses.replace(config(nodes), held_schema=schema)
+    )
 
 
 @contextlib.contextmanager

@@ -167,7 +167,6 @@ async def test_the_review_warns_and_the_pages_show_parameters(web):
     form["more"] = "params: {python: 3.10, day: {type: date, default: today}}"
     review = await page(web, "/editor/review", form)
     assert "params.python: 3.10 is read as the number 3.1" in review
-    assert "red/digest: it uses its scheduled time" in review
     params = [Param("day", "date", default="today")]
     await web.client.create_job(Job(name="red/digest", handler="h", queue="red", params=params))
     assert "Leave it empty for the day of the run" in await page(web, "/jobs/red/digest/trigger")

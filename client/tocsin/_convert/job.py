@@ -32,6 +32,7 @@ from tocsin.types import (
     After,
     Applied,
     EventKind,
+    InferredSetting,
     Job,
     JobAlert,
     JobChange,
@@ -82,6 +83,8 @@ def definition_of(job: Job) -> bytes:
         or job.each_host
         or job.retry_policy
         or job.payload_hidden
+        or job.inferred
+        or job.has_earlier_defaults
     ):
         message = job_pb2.Job()
         _write_definition(job, message)
@@ -95,6 +98,10 @@ def _write_definition(job: Job, message: job_pb2.Job) -> None:
         message.etag = job.etag
     if job.payload_hidden and not job.payload:
         message.payload_hidden = True  # so that the cluster rejects it
+    for each in job.inferred:
+        message.inferred.add(setting=each.setting, value=each.value)
+    if job.has_earlier_defaults:
+        message.has_earlier_defaults = True
     if job.labels:
         message.labels.update(job.labels)
     if job.params:
@@ -223,6 +230,9 @@ def from_job(message: job_pb2.Job) -> Job:
         effective_latest_only=message.effective_latest_only
         if message.HasField("effective_latest_only")
         else None,
+        inferred=tuple(read(InferredSetting, each) for each in message.inferred),
+        has_earlier_defaults=message.has_earlier_defaults,
+        outdated_defaults=tuple(message.outdated_defaults),
         undone_count=message.undone_count,
         quiet_undone_count=message.quiet_undone_count,
         params=tuple(map(from_param, message.params)),

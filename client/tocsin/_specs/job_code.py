@@ -22,7 +22,7 @@ from tocsin._specs.payload import check_params
 from tocsin._specs.times import parse_duration
 from tocsin.params import Param, today_zone
 from tocsin.schedule import Cron
-from tocsin.types import Job
+from tocsin.types import Job, MisfirePolicy, OverlapPolicy
 
 # The function is the work, and it takes JSON.
 _OTHER_WORK = {each.key for each in WORK_FIELDS if each.key != "handler"} | {
@@ -56,7 +56,6 @@ class Declaration:
     parameters: Parameters
     warnings: tuple[str, ...]
     assumes_utc: bool  # it has a cron schedule in UTC, and no `tz` option says so
-    uses_time: bool  # its code reads the run's nominal time, and not the times that it covers
 
 
 def read(
@@ -112,10 +111,23 @@ def read(
     in_utc = any(isinstance(each, Cron) and each.time_zone == "UTC" for each in job.schedules)
     written = [keys, *(each for each in keys.get("schedules", ()) if isinstance(each, Mapping))]
     assumes_utc = in_utc and not any(matching_key("tz", each) for each in written)
-    names = _names_in(code) if code else set()
-    uses_time = "nominal_time" in names and not any(each.startswith("covers_") for each in names)
-    document = Document(where, job, parsed.node)
-    return Declaration(document, parameters, warnings, assumes_utc, uses_time)
+    if code and _needs_every_time(job, code):
+        job = replace(job, latest_only=False)
+    return Declaration(Document(where, job, parsed.node), parameters, warnings, assumes_utc)
+
+
+def _needs_every_time(job: Job, code: CodeType) -> bool:
+    """Whether code reads a run's nominal time but not its period, and no option accepts merging.
+
+    The cluster infers the same from a definition, but cannot see the code.
+    """
+    merges = (
+        job.misfire_policy is MisfirePolicy.LATEST or job.overlap_policy is OverlapPolicy.QUEUE_ONE
+    )
+    if job.latest_only is not None or merges or not (job.schedules or job.after):
+        return False
+    names = _names_in(code)
+    return "nominal_time" in names and not any(each.startswith("covers_") for each in names)
 
 
 def check_arguments(function: Parameters, job: Job) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
@@ -111,7 +112,24 @@ def _changed_words(old: Job, new: Job) -> dict[str, tuple[str | None, str | None
     if not changed and old.payload != new.payload:
         # The bytes differ but display the same, such as JSON with different whitespace.
         changed["payload"] = (payload_words(old), payload_words(new))
-    return changed
+    return changed or _changed_origins(old, new, before)
+
+
+def _changed_origins(
+    old: Job, new: Job, words: Mapping[str, str]
+) -> dict[str, tuple[str | None, str | None]]:
+    """The settings that keep their values, but are now chosen or inferred."""
+    origins = [
+        dict.fromkeys(job.outdated_defaults, " (from before 0.10.0)")
+        | {each.setting: " (inferred)" for each in job.inferred if each.reason}
+        for job in (old, new)
+    ]
+    before, after = origins
+    return {
+        key: (words[key] + before.get(key, ""), words[key] + after.get(key, ""))
+        for key in sorted(before.keys() | after.keys())
+        if before.get(key) != after.get(key)
+    }
 
 
 def stored_job(client: Client, name: str) -> Job | None:

@@ -414,15 +414,14 @@ ATTRIBUTE_FIELDS = (
         "in_order, the runs of each concurrency key go one at a time, oldest first; that is the "
         "default if the key ends in a parameter.",
         attribute="overlap_policy",
-        default="queue_one",
+        default="queue_one, or queue_all if the job needs every time",
     ),
     Field(
         "misfire",
         Choice(MisfirePolicy),
-        "Policy for occurrences that are later than --misfire-grace. To run each one "
-        "separately, use all with --overlap queue_all or allow.",
+        "Policy for occurrences that are later than --misfire-grace.",
         attribute="misfire_policy",
-        default="latest",
+        default="latest, or all if the job needs every time",
     ),
     Field(
         "misfire_grace",
@@ -539,9 +538,10 @@ ATTRIBUTE_FIELDS = (
     Field(
         "latest_only",
         Flag(has_false=True),
-        "Whether a success makes up for earlier times that failed or were skipped.",
+        "Whether a success makes up for earlier times. If not, every time gets its own run, and "
+        "stays listed until it succeeds.",
         attribute="latest_only",
-        default="yes, unless each time matters, as in a pipeline",
+        default="yes, unless the job is given its time, has listed parts or is in a pipeline",
     ),
     Field(
         "paused",

@@ -24,7 +24,7 @@ from tocsin._specs.payload import check_params
 from tocsin._specs.values import PARAM, Pairs
 from tocsin.schedule import At, Every, Schedule, duration
 from tocsin.types import Job
-from tocsin.types._jobs import with_overlap_for_needs
+from tocsin.types._jobs import before_edit, with_overlap_for_needs
 from tocsin.workers import http_payload, shell_payload
 
 _KINDS = ("cron", "every_local", "every", "at")
@@ -73,6 +73,7 @@ class Patch:
     def apply(self, job: Job) -> Job:
         """The changed job, with the etag of the stored one."""
         stored = job
+        job = before_edit(job, self._given)
         blank = Job(name="", handler="")
         for field in self._among(ATTRIBUTE_FIELDS):
             parent, _, name = field.attribute.rpartition(".")

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from tocsin._losses import Losses
 from tocsin._owner_labels import APP_LABEL
-from tocsin._specs import job_merging as merging
 from tocsin._specs import losses
 from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import Declaration, check_arguments
@@ -37,7 +36,6 @@ from tocsin.errors import (
     NotFound,
     SyncError,
 )
-from tocsin.schedule import At
 from tocsin.sync_report import SyncReport
 from tocsin.types import Applied, Job, PauseCause
 
@@ -239,8 +237,7 @@ def _foreseen(
 ) -> list[str]:
     """The warnings that carrying out the plan would give, and the jobs that cannot be checked."""
     outcome = _predict(plan)
-    answers = list(map(_with_code_warnings, plan.declarations, plan.answers))
-    review = foresee(client, answers, move=move)
+    review = foresee(client, plan.answers, move=move)
     handled = plan.declared if move else review.stranded
     unfit = _unfit_warnings(client, plan, outcome, handled, handlers=handlers, queues=queues)
     report = _report(plan, outcome, review, unfit, dry_run=True)
@@ -264,8 +261,7 @@ def _apply(client: Client, plan: _Plan, *, keep_paused_times: bool) -> _Outcome:
 
 def _review_runs(client: Client, plan: _Plan, *, move: bool, dry_run: bool) -> Review:
     """Finds the runs that the edits leave behind, or moves them to their job's new definition."""
-    answers = map(_with_code_warnings, plan.declarations, plan.answers)
-    review = review_edits(client, answers, move=move, dry_run=dry_run)
+    review = review_edits(client, plan.answers, move=move, dry_run=dry_run)
     if dry_run or not move:
         return review
     # An unchanged job's runs are not stranded while an old worker still has their handler.
@@ -368,24 +364,6 @@ def _emptied_warning(app: str, namespace: str, *, dry_run: bool) -> str:
 def _owned(document: Document, app: str) -> Document:
     job = document.job
     return replace(document, job=replace(job, labels={**job.labels, APP_LABEL: app}))
-
-
-def _with_code_warnings(declaration: Declaration, answer: Applied) -> Applied:
-    """Adds the warning about merged times for a function, whose code the cluster cannot see."""
-    job = answer.job
-    repeats = any(not isinstance(each, At) for each in job.schedules)
-    written, effective = _policies(declaration.document.job), _policies(job)
-    found = merging.merge_warnings(merging.USES_TIME, written, effective)
-    is_reported = any(
-        each.startswith((merging.IS_NEEDED, merging.USES_TIME)) for each in job.warnings
-    )
-    if not (declaration.uses_time and repeats) or is_reported:
-        return answer
-    return replace(answer, job=replace(job, warnings=(*job.warnings, *found)))
-
-
-def _policies(job: Job) -> merging.Policies:
-    return merging.Policies(job.misfire_policy.lower(), job.overlap_policy.lower())
 
 
 def _differs(answer: Applied) -> bool:

@@ -9,7 +9,7 @@ import base64
 import contextlib
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -55,6 +55,7 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
 
     Args:
         defaults: a job with the cluster's defaults. Values that equal them are omitted.
+            Those that the cluster has inferred always are.
 
     Raises:
         ValueError: no document can express the job; the message says why.
@@ -62,10 +63,13 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     usual = _attributes(defaults) if defaults is not None else {}
     if job.needs:
         usual.pop("overlap", None)  # With needs, the default is another.
+    for key in _chosen_policies(job):
+        usual.pop(key, None)
+    left_out = {each.setting for each in job.inferred if each.reason or defaults is not None}
     written = {
         key: value
         for key, value in _attributes(job).items()
-        if value not in _UNSET and value != usual.get(key)
+        if value not in _UNSET and value != usual.get(key) and key not in left_out
     }
     for key, required in (("on_excluded", job.exclusions), ("max_per_key", job.concurrency_key)):
         if not required:
@@ -83,6 +87,11 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
         if (read.job.handler, read.job.payload) == (job.handler, job.payload):
             return document
     raise ValueError(f"job {job.name} cannot be written as a document: {why}")
+
+
+def _chosen_policies(job: Job) -> Sequence[str]:
+    """The policies to write even if they equal the defaults, since others might be inferred."""
+    return job.outdated_defaults if job.has_earlier_defaults else ("misfire", "overlap")
 
 
 def dumped(document: Mapping[str, Any]) -> str:

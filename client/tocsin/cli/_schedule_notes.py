@@ -11,7 +11,7 @@ from tocsin._specs.job_stranded import grouped
 from tocsin.cli import _output
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron, Schedule
-from tocsin.types import Job, MisfirePolicy, OverlapPolicy, Preview
+from tocsin.types import Job, Preview
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -58,20 +58,9 @@ def _warnings(preview: Callable[[Schedule], Preview], jobs: Iterable[Job]) -> li
     """Each distinct warning once, with the jobs that it applies to."""
     warnings: list[tuple[str, list[str]]] = []
     for job in jobs:
-        found = _policy_warnings(job)
+        found: list[str] = []
         for schedule in job.schedules:
             if isinstance(schedule, Cron):
                 found += preview(schedule).warnings
         warnings.append((job.name, found))
     return grouped(warnings)
-
-
-def _policy_warnings(job: Job) -> list[str]:
-    """A job with needs always has one of the two overlap policies."""
-    separating = OverlapPolicy.QUEUE_ALL, OverlapPolicy.ALLOW, OverlapPolicy.IN_ORDER
-    separate = job.overlap_policy in separating
-    if job.misfire_policy is not MisfirePolicy.ALL or separate or job.needs:
-        return []
-    return [
-        "misfire all runs each missed occurrence separately only with overlap queue_all or allow"
-    ]

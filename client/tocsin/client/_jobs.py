@@ -37,7 +37,7 @@ from tocsin.types import (
     PauseCause,
     Trigger,
 )
-from tocsin.types._jobs import with_overlap_for_needs
+from tocsin.types._jobs import before_edit, with_overlap_for_needs
 from tocsin.v1 import job_pb2, queue_pb2
 
 log = logging.getLogger("tocsin.client")
@@ -190,7 +190,8 @@ class JobCalls(RunCalls):
             old = await self.get_job(name)
             if cron is not None:
                 changes["schedules"] = _with_expression(old, cron)
-            wanted = dataclasses.replace(old, etag=given.etag or old.etag, **changes)
+            wanted = before_edit(old, [key.removesuffix("_policy") for key in changes])
+            wanted = dataclasses.replace(wanted, etag=given.etag or old.etag, **changes)
             if "overlap_policy" not in changes:
                 wanted = with_overlap_for_needs(wanted)
             edited = edit(wanted)

@@ -66,6 +66,7 @@ class StallCalls(ServiceCalls):
         failing: bool = False,
         undone_work: bool = False,
         single_host: bool = False,
+        outdated_defaults: bool = False,
     ) -> list[StallGroup]:
         """Returns up to 100 causes that keep work from starting, those with the most jobs first.
 
@@ -86,6 +87,7 @@ class StallCalls(ServiceCalls):
                 from before 0.9.0.
             single_host: Instead, list the scheduled jobs whose workers are all on one host, with a
                 group for each host.
+            outdated_defaults: Instead, list the jobs that have `Job.outdated_defaults`.
 
         Example:
             >>> queue = client.pause_queue("default")
@@ -103,6 +105,7 @@ class StallCalls(ServiceCalls):
             failing=failing,
             undone_work=undone_work,
             single_host=single_host,
+            outdated_defaults=outdated_defaults,
         )
         for tries_left in reversed(range(SCAN_TRIES)):
             found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)

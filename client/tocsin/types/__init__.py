@@ -32,7 +32,17 @@ from tocsin.types._enums import (
     NodeRole,
     QueueKind,
 )
-from tocsin.types._jobs import RetryPolicy, After, Notify, Incident, Event, JobAlert, Job, Applied
+from tocsin.types._jobs import (
+    RetryPolicy,
+    After,
+    Notify,
+    Incident,
+    Event,
+    JobAlert,
+    InferredSetting,
+    Job,
+    Applied,
+)
 from tocsin.types._runs import (
     AttemptError,
     ProcessExit,
@@ -100,6 +110,7 @@ __all__ = [
     "HandledJob",
     "Host",
     "Incident",
+    "InferredSetting",
     "ItemResult",
     "Job",
     "JobAlert",

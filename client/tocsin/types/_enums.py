@@ -9,11 +9,13 @@ class OverlapPolicy(enum.StrEnum):
     """What happens to an occurrence while an earlier run of the job is unfinished.
 
     Attributes:
-        DEFAULT: Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE. A job whose
-            concurrency key ends in a parameter gets IN_ORDER, or ALLOW if its limit is above 1.
+        DEFAULT: QUEUE_ALL if the job needs every time, and otherwise the cluster's
+            `scheduler.overlap`, which defaults to QUEUE_ONE. A job whose concurrency key ends in a
+            parameter gets IN_ORDER, or ALLOW if its limit is above 1.
         SKIP: Record the occurrence as skipped.
         QUEUE_ONE: Keep one pending run, which also covers any later occurrences.
-        QUEUE_ALL: Queue a run for each occurrence. Once 100 are pending, the last covers the rest.
+        QUEUE_ALL: Queue a run for each occurrence. Once 100 are pending, further ones get their
+            runs as the queue drains. If the job is latest-only, the last run covers them instead.
         CANCEL_RUNNING: Cancel the earlier run, and start the new one when it has ended.
         ALLOW: Let runs execute concurrently.
         PER_KEY: Run only the newest input of each trigger key, one run at a time. Different
@@ -36,7 +38,8 @@ class MisfirePolicy(enum.StrEnum):
     """What happens to occurrences that are noticed later than the job's `misfire_grace`.
 
     Attributes:
-        DEFAULT: Use the cluster's `scheduler.misfire`, which defaults to LATEST.
+        DEFAULT: ALL if the job needs every time, and otherwise the cluster's `scheduler.misfire`,
+            which defaults to LATEST.
         LATEST: Create one late run that covers them all.
         ALL: Create a run for each of the newest `catchup_limit`, and record older ones as missed.
         SKIP: Record them as missed.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
@@ -225,6 +225,21 @@ class JobAlert:
 
 
 @dataclass(frozen=True, kw_only=True)
+class InferredSetting:
+    """A setting that a job's definition left to the cluster.
+
+    Attributes:
+        setting: Its key in a job file, such as `overlap`.
+        value: Its value, as in a job file.
+        reason: Why the job has that value. Empty if it is the cluster's default.
+    """
+
+    setting: str
+    value: str
+    reason: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
 class Job:
     """A stored definition of what to run and when. None, 0, empty and DEFAULT select defaults.
 
@@ -321,10 +336,16 @@ class Job:
         pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to
             1,000. 0 for never.
         start_paused: Creates the job paused and held. It has no effect on a job that exists.
-        latest_only: Whether a success makes up for earlier times, so that `list_undone` keeps
-            only the newest one that failed. None for true, unless the job runs all missed times,
-            queues all, has listed parts, or is in a pipeline within its namespace.
+        latest_only: Whether a success makes up for earlier times. If false, each time gets its own
+            run, and stays in `list_undone` until it succeeds. None lets the cluster infer it.
         effective_latest_only: Output only. `latest_only`, or its default for this job.
+        inferred: The settings that the definition left to the cluster, which sets this. If you
+            change a job that you have read and store it, those that you left alone are inferred
+            again.
+        has_earlier_defaults: The job has the defaults of a release before 0.10.0. It keeps them
+            when you store it with this still set.
+        outdated_defaults: Output only. With `has_earlier_defaults`, the keys whose values change
+            if a definition without them replaces this one.
         undone_count, quiet_undone_count: Output only. How many items of `list_undone` need
             attention, and how many are quiet. Stuck runs are not counted.
         params: The values that an operator may set when triggering the job, at most 32.
@@ -467,6 +488,9 @@ class Job:
     fixed_delay: timedelta | None = None
     latest_only: bool | None = None
     effective_latest_only: bool | None = field(default=None, compare=False)
+    inferred: tuple[InferredSetting, ...] = field(default=(), compare=False)
+    has_earlier_defaults: bool = field(default=False, compare=False)
+    outdated_defaults: tuple[str, ...] = field(default=(), compare=False)
     undone_count: int = 0
     quiet_undone_count: int = 0
     min_parts: int = 0
@@ -541,8 +565,14 @@ class Applied:
     returned: bool = field(default=False, compare=False)
 
 
+def before_edit(job: Job, keys: Collection[str]) -> Job:
+    """Prepares a stored job for an edit that names these keys, so that they become its own."""
+    return replace(job, inferred=tuple(each for each in job.inferred if each.setting not in keys))
+
+
 def with_overlap_for_needs(job: Job) -> Job:
     """For an edit that names no overlap policy: adding `needs` replaces the usual default."""
-    if job.needs and job.overlap_policy is OverlapPolicy.QUEUE_ONE:
+    is_inferred = any(each.setting == "overlap" for each in job.inferred)
+    if job.needs and job.overlap_policy is OverlapPolicy.QUEUE_ONE and not is_inferred:
         return replace(job, overlap_policy=OverlapPolicy.QUEUE_ALL)
     return job

@@ -31,15 +31,18 @@ class _OverlapPolicy:
 class _OverlapPolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OverlapPolicy.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     OVERLAP_POLICY_UNSPECIFIED: _OverlapPolicy.ValueType  # 0
-    """Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE. A job whose concurrency key
-    ends in a parameter gets IN_ORDER instead, or ALLOW if its limit is above 1.
+    """QUEUE_ALL if the job needs every time (see `Job.latest_only`), and otherwise the cluster's
+    `scheduler.overlap`, which defaults to QUEUE_ONE. A job whose concurrency key ends in a parameter
+    gets IN_ORDER instead, or ALLOW if its limit is above 1.
     """
     OVERLAP_POLICY_SKIP: _OverlapPolicy.ValueType  # 1
     """Record the occurrence as skipped."""
     OVERLAP_POLICY_QUEUE_ONE: _OverlapPolicy.ValueType  # 2
     """Keep one pending run, which also covers any later occurrences."""
     OVERLAP_POLICY_QUEUE_ALL: _OverlapPolicy.ValueType  # 3
-    """Queue a run for each occurrence. Once 100 are pending, the last one covers the rest."""
+    """Queue a run for each occurrence. Once 100 are pending, further occurrences get their runs as the
+    queue drains. If the job is latest-only, the last run covers them instead.
+    """
     OVERLAP_POLICY_CANCEL_RUNNING: _OverlapPolicy.ValueType  # 4
     """Cancel the earlier run, and start the new one when it has ended."""
     OVERLAP_POLICY_ALLOW: _OverlapPolicy.ValueType  # 5
@@ -59,15 +62,18 @@ class OverlapPolicy(_OverlapPolicy, metaclass=_OverlapPolicyEnumTypeWrapper):
     """What happens to an occurrence while an earlier run of the job is unfinished."""
 
 OVERLAP_POLICY_UNSPECIFIED: OverlapPolicy.ValueType  # 0
-"""Use the cluster's `scheduler.overlap`, which defaults to QUEUE_ONE. A job whose concurrency key
-ends in a parameter gets IN_ORDER instead, or ALLOW if its limit is above 1.
+"""QUEUE_ALL if the job needs every time (see `Job.latest_only`), and otherwise the cluster's
+`scheduler.overlap`, which defaults to QUEUE_ONE. A job whose concurrency key ends in a parameter
+gets IN_ORDER instead, or ALLOW if its limit is above 1.
 """
 OVERLAP_POLICY_SKIP: OverlapPolicy.ValueType  # 1
 """Record the occurrence as skipped."""
 OVERLAP_POLICY_QUEUE_ONE: OverlapPolicy.ValueType  # 2
 """Keep one pending run, which also covers any later occurrences."""
 OVERLAP_POLICY_QUEUE_ALL: OverlapPolicy.ValueType  # 3
-"""Queue a run for each occurrence. Once 100 are pending, the last one covers the rest."""
+"""Queue a run for each occurrence. Once 100 are pending, further occurrences get their runs as the
+queue drains. If the job is latest-only, the last run covers them instead.
+"""
 OVERLAP_POLICY_CANCEL_RUNNING: OverlapPolicy.ValueType  # 4
 """Cancel the earlier run, and start the new one when it has ended."""
 OVERLAP_POLICY_ALLOW: OverlapPolicy.ValueType  # 5
@@ -91,7 +97,9 @@ class _MisfirePolicy:
 class _MisfirePolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_MisfirePolicy.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     MISFIRE_POLICY_UNSPECIFIED: _MisfirePolicy.ValueType  # 0
-    """Use the cluster's `scheduler.misfire`, which defaults to LATEST."""
+    """ALL if the job needs every time (see `Job.latest_only`), and otherwise the cluster's
+    `scheduler.misfire`, which defaults to LATEST.
+    """
     MISFIRE_POLICY_LATEST: _MisfirePolicy.ValueType  # 1
     """Create one late run that covers them all."""
     MISFIRE_POLICY_ALL: _MisfirePolicy.ValueType  # 2
@@ -103,7 +111,9 @@ class MisfirePolicy(_MisfirePolicy, metaclass=_MisfirePolicyEnumTypeWrapper):
     """What happens to occurrences that are noticed later than the job's `misfire_grace`."""
 
 MISFIRE_POLICY_UNSPECIFIED: MisfirePolicy.ValueType  # 0
-"""Use the cluster's `scheduler.misfire`, which defaults to LATEST."""
+"""ALL if the job needs every time (see `Job.latest_only`), and otherwise the cluster's
+`scheduler.misfire`, which defaults to LATEST.
+"""
 MISFIRE_POLICY_LATEST: MisfirePolicy.ValueType  # 1
 """Create one late run that covers them all."""
 MISFIRE_POLICY_ALL: MisfirePolicy.ValueType  # 2
@@ -330,6 +340,36 @@ AUDIT_FAULT_KIND_MATCHER: AuditFaultKind.ValueType  # 7
 Global___AuditFaultKind: _TypeAlias = AuditFaultKind  # noqa: Y015
 
 @_typing.final
+class InferredSetting(_message.Message):
+    """A setting that a job's definition left to the cluster."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SETTING_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    setting: _builtins.str
+    """Its key in a job file, such as `overlap`."""
+    value: _builtins.str
+    """Its value, as in a job file."""
+    reason: _builtins.str
+    """Why the job has that value. Empty if it is the cluster's default."""
+    def __init__(
+        self,
+        *,
+        setting: _builtins.str = ...,
+        value: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reason", b"reason", "setting", b"setting", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InferredSetting: _TypeAlias = InferredSetting  # noqa: Y015
+
+@_typing.final
 class Job(_message.Message):
     """A stored definition of what to run and when."""
 
@@ -435,6 +475,9 @@ class Job(_message.Message):
     FIXED_DELAY_FIELD_NUMBER: _builtins.int
     LATEST_ONLY_FIELD_NUMBER: _builtins.int
     EFFECTIVE_LATEST_ONLY_FIELD_NUMBER: _builtins.int
+    INFERRED_FIELD_NUMBER: _builtins.int
+    HAS_EARLIER_DEFAULTS_FIELD_NUMBER: _builtins.int
+    OUTDATED_DEFAULTS_FIELD_NUMBER: _builtins.int
     UNDONE_COUNT_FIELD_NUMBER: _builtins.int
     QUIET_UNDONE_COUNT_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
@@ -598,12 +641,19 @@ class Job(_message.Message):
     start_paused: _builtins.bool
     """Creates the job paused with a hold. It has no effect on a job that exists. Default: false."""
     latest_only: _builtins.bool
-    """Whether a success makes up for the job's earlier times, so that ListUndone keeps only the newest
-    one that failed. Default: true, unless the job has MISFIRE_POLICY_ALL, OVERLAP_POLICY_QUEUE_ALL or
-    listed parts, or is in a pipeline within its namespace.
+    """Whether a success makes up for the job's earlier times. If false, the job needs every time: each
+    gets its own run, and stays in ListUndone until that run succeeds. Default: false if the job has
+    a date parameter that defaults to the run's day, a placeholder for the nominal time, listed
+    parts, MISFIRE_POLICY_ALL, OVERLAP_POLICY_QUEUE_ALL or OVERLAP_POLICY_IN_ORDER, unless it names
+    MISFIRE_POLICY_LATEST or OVERLAP_POLICY_QUEUE_ONE. ListUndone also keeps each time of a job that
+    is in a pipeline within its namespace.
     """
     effective_latest_only: _builtins.bool
     """Output only. `latest_only`, or its default for this job."""
+    has_earlier_defaults: _builtins.bool
+    """The job has the defaults of a release before 0.10.0, and `inferred` is unknown. Send it back in
+    an edit, which then keeps them. Default: false.
+    """
     undone_count: _builtins.int
     """Output only. The number of items in ListUndone that are not quiet, without stuck runs."""
     quiet_undone_count: _builtins.int
@@ -813,6 +863,18 @@ class Job(_message.Message):
         """
 
     @_builtins.property
+    def inferred(self) -> _containers.RepeatedCompositeFieldContainer[Global___InferredSetting]:
+        """The settings that the definition left to the cluster. Send them back in an edit, which then
+        infers them again, unless it changes their values. Default: none.
+        """
+
+    @_builtins.property
+    def outdated_defaults(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Output only. With `has_earlier_defaults`, the settings that change if a definition without them
+        replaces this one, as keys of a job file.
+        """
+
+    @_builtins.property
     def resume_time(self) -> _timestamp_pb2.Timestamp:
         """Output only. When the pause ends by itself. Unset if it does not."""
 
@@ -938,6 +1000,9 @@ class Job(_message.Message):
         fixed_delay: _duration_pb2.Duration | None = ...,
         latest_only: _builtins.bool | None = ...,
         effective_latest_only: _builtins.bool | None = ...,
+        inferred: _abc.Iterable[Global___InferredSetting] | None = ...,
+        has_earlier_defaults: _builtins.bool = ...,
+        outdated_defaults: _abc.Iterable[_builtins.str] | None = ...,
         undone_count: _builtins.int = ...,
         quiet_undone_count: _builtins.int = ...,
         held: _builtins.bool = ...,
@@ -961,7 +1026,7 @@ class Job(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_latest_only", b"_latest_only", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "finish_within", b"finish_within", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_latest_only", b"_latest_only", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "listing_warning", b"listing_warning", "listing_warning_run", b"listing_warning_run", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_latest_only", b"_latest_only", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "listing_warning", b"listing_warning", "listing_warning_run", b"listing_warning_run", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__effective_latest_only: _TypeAlias = _typing.Literal["effective_latest_only"]  # noqa: Y015
     _WhichOneofArgType__effective_latest_only: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only"]  # noqa: Y015
@@ -1315,6 +1380,7 @@ class ListStallsRequest(_message.Message):
     FAILING_FIELD_NUMBER: _builtins.int
     UNDONE_WORK_FIELD_NUMBER: _builtins.int
     SINGLE_HOST_FIELD_NUMBER: _builtins.int
+    OUTDATED_DEFAULTS_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
@@ -1360,6 +1426,10 @@ class ListStallsRequest(_message.Message):
     """Instead of stalls, list the jobs that have a `GetJobResponse.single_host`. The kind is
     `single_host`, and the subject is the host. Default: false.
     """
+    outdated_defaults: _builtins.bool
+    """Instead of stalls, list the jobs that have `Job.outdated_defaults`. The kind is
+    `outdated_defaults`, and the subject is their namespace. Default: false.
+    """
     def __init__(
         self,
         *,
@@ -1373,10 +1443,11 @@ class ListStallsRequest(_message.Message):
         failing: _builtins.bool = ...,
         undone_work: _builtins.bool = ...,
         single_host: _builtins.bool = ...,
+        outdated_defaults: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "single_host", b"single_host", "stale_ok", b"stale_ok", "undone", b"undone", "undone_work", b"undone_work"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "outdated_defaults", b"outdated_defaults", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "single_host", b"single_host", "stale_ok", b"stale_ok", "undone", b"undone", "undone_work", b"undone_work"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

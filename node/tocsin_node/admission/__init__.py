@@ -3,6 +3,7 @@
 errors      RequestError; Violations collects every invalid field of a request
 fields      names, ids, sizes, durations and times
 jobs        a proto job to a JobSpec
+inference   the settings that a JobSpec leaves to the cluster
 calendars   a proto calendar to a CalendarSpec
 
 No client input raises anything other than `RequestError`.

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2, run_pb2
-from tocsin_node.admission import params
+from tocsin_node.admission import inference, params
 from tocsin_node.admission.enums import from_proto
 from tocsin_node.admission.errors import (
     Violations,
@@ -109,7 +109,9 @@ def job_spec(
     """Converts a job's user-defined fields. The result is invalid if violations were added.
 
     Fields that the server sets are ignored, so that a job that was read can be sent back.
+    Pass the result to `inference.completed` before it is stored.
     """
+    job = inference.as_written(job)
     if job.payload_hidden:
         faults.add(
             f"{field}.payload_hidden",
@@ -194,6 +196,7 @@ def job_spec(
         pause_after_failures=_pause_after_failures(job, field, faults),
         start_paused=job.start_paused,
         latest_only=job.latest_only if job.HasField("latest_only") else None,
+        inferred=inference.unset(job),
         fixed_delay_ms=_fixed_delay(job, field, faults),
         params=params.declared(job, field, faults),
         max_runs=_max_runs(job.max_runs, f"{field}.max_runs", faults),

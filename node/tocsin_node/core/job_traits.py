@@ -72,6 +72,7 @@ TRAITS = {
     "fan_out": Trait.EXECUTION | Trait.GATE,
     "fixed_delay_ms": Trait.LINK,
     "latest_only": Trait.NONE,
+    "inferred": Trait.NONE,
 }
 
 

@@ -30,6 +30,7 @@ _SCANS: dict[str, dict[str, bool]] = {
     "undone": {"undone_work": True},
     "leases": {"short_leases": True},
     "scripts": {"script_warnings": True},
+    "defaults": {"outdated_defaults": True},
 }
 _TEAM_SCANS = _SCANS | {"jobs": {"failing": True}}
 _NOTE_SCANS = {"redundancy": {"single_host": True}}
@@ -53,6 +54,11 @@ def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Findi
         yield from _checks.failing(groups.get("jobs", []))
         for check in "notifications", "leases", "scripts":
             yield from _checks.job_warnings(check, groups.get(check, []))
+        # A leader of the previous release ignores this option, and lists its stalls instead.
+        outdated = [
+            each for each in groups.get("defaults", []) if each.stall.kind == "outdated_defaults"
+        ]
+        yield from _checks.job_warnings("defaults", outdated)
         yield from _checks.undone(groups.get("undone", []), level)
         yield from _checks.job_warnings("redundancy", groups.get("redundancy", []), Level.NOTE)
         try:

@@ -139,8 +139,8 @@ def _print_job(
             *_snooze_fields(job),
             ("queue", job.queue),
             ("priority", _shown_priority(job.priority, priority_cap)),
-            ("overlap", job.overlap_policy.lower()),
-            ("misfire", misfire),
+            ("overlap", job.overlap_policy.lower() + _origin(job, "overlap")),
+            ("misfire", misfire + _origin(job, "misfire")),
             *_catchup_fields(job),
             *_retry_fields(job.retry_policy or RetryPolicy()),
             *([("uncounted drains", str(job.uncounted_drains))] if job.uncounted_drains else []),
@@ -181,7 +181,16 @@ def _latest_only_field(job: Job) -> list[tuple[str, str]]:
         return [("latest only", "yes" if job.latest_only else "no")]
     if job.effective_latest_only is None:
         return []
-    return [("latest only", "yes (default)" if job.effective_latest_only else "no (default)")]
+    origin = _origin(job, "latest_only") or " (default)"
+    return [("latest only", ("yes" if job.effective_latest_only else "no") + origin)]
+
+
+def _origin(job: Job, key: str) -> str:
+    """What follows a value that the job's author did not choose, unless it is a plain default."""
+    if key in job.outdated_defaults:
+        return " (from before 0.10.0; the next deploy may change it)"
+    reasons = (each.reason for each in job.inferred if each.setting == key and each.reason)
+    return next((f" (because {reason})" for reason in reasons), "")
 
 
 def _schedule_with_options(schedule: Schedule) -> str:

@@ -90,6 +90,13 @@ class RetryPolicy(Record, frozen=True):
     non_retryable_errors: tuple[str, ...] = ()
 
 
+class Inferred(Record, frozen=True):
+    """A setting that a definition left to the cluster; see admission/inference.py."""
+
+    setting: str  # its key in a job file
+    reason: str = ""  # a key of `inference.REASONS`; empty if the cluster's default applies
+
+
 class JobSpec(Record, frozen=True):
     """A job's definition. Each version of a job has one, which never changes."""
 
@@ -136,6 +143,21 @@ class JobSpec(Record, frozen=True):
     fan_out: Annotated[FanOut | None, Since(6)] = None  # splits each run into child runs
     fixed_delay_ms: Annotated[int, Since(9)] = 0  # see rules/definitions/chains.py; 0: none
     latest_only: Annotated[bool | None, Since(12)] = None  # None: see rules/undone_work/undone.py
+    # Sorted. None if the job has the defaults from before schema 13, which did not record these.
+    inferred: Annotated[tuple[Inferred, ...] | None, Since(13)] = None
+
+    def infers(self, setting: str) -> bool:
+        return any(each.setting == setting for each in self.inferred or ())
+
+    @property
+    def needs_every_time(self) -> bool:
+        """Whether the definition shows that one run cannot do the work of several times."""
+        if self.latest_only is not None:
+            return not self.latest_only
+        # `needs` implies `queue_all`, but a slow follower of a frequent job must still merge.
+        queues_all = self.overlap in (Overlap.QUEUE_ALL, Overlap.IN_ORDER) and not self.needs
+        runs_all = queues_all or self.misfire is Misfire.ALL
+        return runs_all or self.is_listed or self.infers("latest_only")
 
     @property
     def max_parallel(self) -> int:

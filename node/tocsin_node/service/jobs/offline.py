@@ -10,8 +10,9 @@ from pathlib import Path
 from tocsin import _scripts
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
-from tocsin_node.admission import RequestError, Violations
+from tocsin_node.admission import RequestError, Violations, inference
 from tocsin_node.config import Config, parse
+from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.model import JobSpec
 from tocsin_node.core.store.state import State
 from tocsin_node.schedule import Fire, describe, preview, surprises
@@ -44,10 +45,11 @@ def warnings(
     if members and (wanted := _scripts.wanted_shebang(members, is_edit=False)):  # as a client would
         job.payload = json.dumps(members | {"shebang": wanted}).encode()
     others: dict[str, JobSpec] = {}
-    for parsed in read_related(related, faults, config):
+    for parsed in read_related(related, faults, config, SCHEMA):
         others |= parsed
     review = Review(State(), others, lambda _: True, now_ms, knows_stored=False)
-    return review.warnings(name, job, admission.job_spec(job, faults, config))
+    spec = inference.completed_with_payload(admission.job_spec(job, faults, config), SCHEMA)
+    return review.warnings(name, job, spec)
 
 
 def preview_schedules(

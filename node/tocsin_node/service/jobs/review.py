@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -11,13 +10,12 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from tocsin import _advice
-from tocsin._specs import job_merging as merging
 from tocsin._specs.payload import check_built_in
 from tocsin._specs.times import shown_duration
 from tocsin.v1 import job_pb2
 from tocsin.workers.http_payload import HttpPayload
 from tocsin_node import admission
-from tocsin_node.admission import Violations
+from tocsin_node.admission import Violations, inference
 from tocsin_node.config import Config
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
@@ -49,16 +47,13 @@ from tocsin_node.schedule import BadSchedule
 from tocsin_node.service.jobs import key_review, rollback_review, script_review
 
 RELATED_MAX = 32
-_DEPENDANTS_MAX = 100  # most jobs examined among those that need the reviewed job
 _RUNS_MAX = 1_000  # most waiting runs of the reviewed job that are examined
 _JUST_PASSED_MS = 60_000
 _PAYLOAD_BYTES_MAX = 16 * 1024  # largest payload that is parsed, on the event loop
-_NOMINAL_TIME = re.compile(rb"TOCSIN_NOMINAL_TIME|\{\{\s*nominal_time\s*\}\}")
-_COVERED_TIMES = re.compile(rb"TOCSIN_COVERS_|\{\{\s*covers_")
 
 
 def read_related(
-    jobs: Sequence[job_pb2.Job], faults: Violations, config: Config
+    jobs: Sequence[job_pb2.Job], faults: Violations, config: Config, schema: int
 ) -> Iterator[dict[str, JobSpec]]:
     """Parses the other definitions that the caller is about to store, and yields each by name.
 
@@ -70,7 +65,7 @@ def read_related(
     for job in jobs:
         own = Violations()
         name, spec = admission.job_name(job.name, "name", own), admission.job_spec(job, own, config)
-        yield {} if own.found else {name: spec}
+        yield {} if own.found else {name: inference.completed_with_payload(spec, schema)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +93,7 @@ class Review:
             spec = replace(spec, needs=own.needs, after=own.after)
         stored = self.state.job(name)
         before = None if stored is None else stored.template
-        found = [*self._of_merging(name, written, spec), *self._of_after(written, spec, before)]
+        found = list(self._of_after(written, spec, before))
         found += self._of_start(name, spec, before)
         found += self._of_success_window(name, spec)
         found += (*_of_payload(written, spec), *self._of_bare_names(name, written))
@@ -125,7 +120,6 @@ class Review:
         if spec.notify is not None and self.knows_stored:
             found += self._of_subscription(name, spec.notify)
         for need in spec.needs:
-            found += self._of_new_need(need, before)
             try:
                 found += self._of_pairing(name, spec, need)
             except BadSchedule:
@@ -301,48 +295,6 @@ class Review:
                 f"or hosts; if those fail or hang, run: {_advice.repair(name)}"
             )
 
-    def _of_merging(self, name: str, written: job_pb2.Job, spec: JobSpec) -> list[str]:
-        if not _repeats(spec) or _COVERED_TIMES.search(spec.payload):
-            return []
-        if self._is_needed(name):
-            reason = merging.IS_NEEDED
-        elif _NOMINAL_TIME.search(spec.payload) or any(
-            param.today_zone is not None for param in spec.params
-        ):
-            reason = merging.USES_TIME
-        else:
-            return []
-        effective = _policies(spec)
-        chosen = merging.Policies(
-            effective.misfire if written.misfire_policy else "",
-            effective.overlap if written.overlap_policy else "",
-        )
-        return merging.merge_warnings(reason, chosen, effective)
-
-    def _is_needed(self, name: str) -> bool:
-        stored = islice(self.state.needed_by.get(name, ()), _DEPENDANTS_MAX)
-        specs = filter(None, map(self._spec, chain(self.related, stored)))
-        return any(_needs_every_time(spec, name) for spec in specs)
-
-    def _of_new_need(self, need: Need, before: JobSpec | None) -> Iterator[str]:
-        """Warns if a newly needed job may merge several scheduled times into one run.
-
-        A stored job does not record whether its author chose that policy on purpose. So the warning
-        is given only once, when the need is added.
-        """
-        is_known = before is not None and _needs_every_time(before, need.job)
-        if need.only_last or is_known or need.job in self.related:
-            return
-        upstream = self._spec(need.job)
-        if upstream is None or not _repeats(upstream) or _COVERED_TIMES.search(upstream.payload):
-            return
-        if changes := merging.changes_to_separate(_policies(upstream)):
-            flags = " ".join(f"--{key} {value}" for key, value in changes.items())
-            yield (
-                f"it needs {need.job}, where {merging.RISK}; to give each time its own run: "
-                f"tocsin job update {need.job} {flags}"
-            )
-
     def _of_pairing(self, name: str, spec: JobSpec, need: Need) -> list[str]:
         if (upstream := self._spec(need.job)) is None or not upstream.schedules:
             return []
@@ -404,7 +356,7 @@ class Review:
             return
         if written.overlap_policy and spec.overlap in (Overlap.SKIP, Overlap.CANCEL_RUNNING):
             yield (
-                f"overlap {_policies(spec).overlap} applies only to scheduled runs; every run that "
+                f"overlap {spec.overlap} applies only to scheduled runs; every run that "
                 "after starts is queued, and none is dropped"
             )
         zones = {zone_of(each).key for each in filter(None, map(self._spec, names))} - {"UTC"}
@@ -420,16 +372,8 @@ def _runs_keep(count: int, kind: str) -> str:
     return f"1 {kind} run keeps" if count == 1 else f"{count} {kind} runs keep"
 
 
-def _policies(spec: JobSpec) -> merging.Policies:
-    return merging.Policies(spec.misfire.name.lower(), spec.overlap.name.lower())
-
-
 def _repeats(spec: JobSpec) -> bool:
     return any(each.kind is not ScheduleKind.AT for each in spec.schedules)
-
-
-def _needs_every_time(spec: JobSpec, upstream: str) -> bool:
-    return any(need.job == upstream and not need.only_last for need in spec.needs)
 
 
 def _of_payload(job: job_pb2.Job, spec: JobSpec) -> Iterator[str]:

@@ -87,9 +87,10 @@ def is_latest_only(state: State, job: Job) -> bool:
 
 
 def _wants_each_time(job: Job) -> bool:
+    """Unlike `needs_every_time`, it counts any policy that runs all times."""
     spec = job.template
     runs_all = spec.misfire is Misfire.ALL or spec.overlap in (Overlap.QUEUE_ALL, Overlap.IN_ORDER)
-    return runs_all or spec.is_listed or spec.latest_only is False
+    return runs_all or spec.is_listed or spec.needs_every_time
 
 
 def is_skip_quiet(state: State, job: Job) -> bool:

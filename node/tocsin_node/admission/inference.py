@@ -1,0 +1,139 @@
+"""Infers the settings that a definition leaves out from those that it has, and records which.
+
+The job's own setting wins, then the inferred one, then the cluster file's. A write takes two steps:
+
+1. `job_spec` reads a job `as_written`, gives it the cluster's defaults, and lists what is `unset`.
+2. `completed` infers better values for those, once the cluster's schema can store the result.
+
+A job that is read names its inferred settings. An edit sends them back, so they are inferred again.
+A job from before schema 13 has no such list. It keeps its settings until it is deployed whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tocsin.v1 import job_pb2
+from tocsin_node.admission import every_time
+from tocsin_node.config import Config
+from tocsin_node.core import schemas
+from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
+
+REASONS = {"": "", **every_time.REASONS}
+
+
+class _Setting(NamedTuple):
+    text: Callable[[job_pb2.Job], str]  # its value as in a job file; "" if it is unset
+    clear: Callable[[job_pb2.Job], None]
+
+
+def _policy(field: str, values: Iterable[tuple[str, int]]) -> _Setting:
+    words = {number: name.lower().removeprefix(f"{field}_") for name, number in values}
+    words[0] = ""
+    return _Setting(
+        lambda job: words.get(getattr(job, field), "unknown"), lambda job: setattr(job, field, 0)
+    )
+
+
+# The settings whose inferred values are stored in their own fields, by their keys in a job file.
+_SETTINGS = {
+    "misfire": _policy("misfire_policy", job_pb2.MisfirePolicy.items()),
+    "overlap": _policy("overlap_policy", job_pb2.OverlapPolicy.items()),
+}
+
+
+def as_written(job: job_pb2.Job) -> job_pb2.Job:
+    """Returns a job without the inferred values that an edit has sent back unchanged."""
+    if not job.inferred:
+        return job
+    written = job_pb2.Job()
+    written.CopyFrom(job)
+    values = {each.setting: each.value for each in job.inferred}
+    for key, setting in _SETTINGS.items():
+        if setting.text(job) == values.get(key):
+            setting.clear(written)
+    return written
+
+
+def unset(written: job_pb2.Job) -> tuple[Inferred, ...] | None:
+    """The settings that a job leaves to the cluster. None if it keeps its earlier defaults."""
+    if written.has_earlier_defaults:
+        return None
+    return tuple(Inferred(key) for key in sorted(_SETTINGS) if not _SETTINGS[key].text(written))
+
+
+def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
+    """Infers the settings that a result of `job_spec` leaves unset.
+
+    Args:
+        uses_time: the result of `every_time.has_placeholder` for the job's payload.
+    """
+    if schema < schemas.INFERRED_SETTINGS or spec.inferred is None:
+        return replace(spec, inferred=None)
+    return every_time.applied(spec, uses_time=uses_time)
+
+
+def completed_with_payload(spec: JobSpec, schema: int) -> JobSpec:
+    return completed(spec, schema, uses_time=every_time.has_placeholder(spec.payload))
+
+
+def after_edit(spec: JobSpec, before: JobSpec, schema: int, config: Config) -> JobSpec:
+    """Infers the policies of a job with earlier defaults, if an edit changes which times matter."""
+    if schema < schemas.INFERRED_SETTINGS or spec.inferred is not None:
+        return spec
+    uses_time = every_time.has_placeholder(spec.payload)
+    is_needed = every_time.reason(spec, uses_time=uses_time)
+    was_needed = every_time.reason(before, uses_time=every_time.has_placeholder(before.payload))
+    if spec.latest_only == before.latest_only and (was_needed or not is_needed):
+        return spec
+    # Any other value was chosen, or has just been.
+    misfires, overlaps = [Misfire.LATEST], [Overlap.QUEUE_ONE]
+    if spec.latest_only:
+        misfires.append(Misfire.ALL)
+        overlaps.append(Overlap.QUEUE_ALL)
+    defaults = []
+    if spec.misfire is before.misfire and spec.misfire in misfires:
+        spec = replace(spec, misfire=Misfire(config.scheduler.misfire))
+        defaults.append(Inferred("misfire"))
+    if spec.overlap is before.overlap and spec.overlap in overlaps and not spec.needs:
+        spec = replace(spec, overlap=Overlap(config.scheduler.overlap))
+        defaults.append(Inferred("overlap"))
+    return every_time.applied(replace(spec, inferred=tuple(defaults)), uses_time=uses_time)
+
+
+def outdated(spec: JobSpec) -> list[str]:
+    """The settings of a stored job that its next deploy changes, unless it names them."""
+    if spec.inferred is not None:
+        return []
+    return every_time.outdated(spec, uses_time=every_time.has_placeholder(spec.payload))
+
+
+def is_same_choice(stored: JobSpec, spec: JobSpec) -> bool:
+    """Whether a write need not store its list of inferred settings, if all values are equal.
+
+    Naming a default, or leaving it out, is no change. So neither an export nor an upgrade makes
+    every job differ from its file.
+    """
+    if spec.inferred is not None and outdated(stored):
+        return False  # The deploy shows that the job's author wants the earlier values.
+    is_same_need = stored.needs_every_time == spec.needs_every_time
+    return is_same_need and _with_reason(stored) == _with_reason(spec)
+
+
+def _with_reason(spec: JobSpec) -> list[str]:
+    inferred = (each.setting for each in spec.inferred or () if each.reason)
+    return [key for key in inferred if key in _SETTINGS]
+
+
+def describe(proto: job_pb2.Job, spec: JobSpec) -> None:
+    """Adds what was inferred to the message that has a definition's values."""
+    if spec.inferred is None:
+        proto.has_earlier_defaults = True
+        proto.outdated_defaults.extend(outdated(spec))
+    for each in spec.inferred or ():
+        # `latest_only` stays the job's own setting, and is only ever inferred to be false.
+        value = "false" if each.setting == "latest_only" else _SETTINGS[each.setting].text(proto)
+        proto.inferred.add(setting=each.setting, value=value, reason=REASONS[each.reason])
