@@ -55,10 +55,10 @@ def test_a_success_does_not_hide_failed_runs(tocsin, reminders):
     assert (event.kind, event.failed_run_count, event.undone_count) == (EventKind.RECOVERED, 3, 3)
 
 
-def test_a_retry_a_newer_run_of_the_key_or_a_dismissal_settles_a_run(tocsin, reminders):
+def test_a_retry_a_newer_run_of_the_key_or_a_dismissal_lowers_the_count(tocsin, reminders):
     first, *_ = reminders.send(*"abcd", fail=True)
     reminders.send("b")
-    assert reminders.job.failed_run_count == 3
+    assert (reminders.job.failed_run_count, reminders.job.undone_count) == (3, 4)
     tocsin(f"run retry {first.name}")
     tocsin.advance("1m")
     assert reminders.job.failed_run_count == 2

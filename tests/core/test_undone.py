@@ -229,3 +229,46 @@ def test_an_evicted_triggered_run_stays_as_a_count_unless_it_was_dismissed(m, is
     loud = [row.kind for row in m.rows() if not row.quiet]
     assert loud == (["failed"] if is_dismissed else ["failed", "dropped"])
     assert undone.count(m.state, NAME) == len(loud) == len(m.rows())
+
+
+@pytest.mark.parametrize("fan_out", [None, PARTS])
+def test_alike_failures_beyond_the_bound_stay_repairable(fan_out):
+    m = at_schema(13)
+    m.create(latest_only=False, fan_out=fan_out, keep_runs=1)
+    with lowered({"rules.undone_work.undone.ENTRIES_MAX": 2}):
+        runs = [m.fails_part() if fan_out else m.fails() for _ in range(5)]
+        assert [row.run for row in m.rows()] == runs
+        assert (len(m.state.undone[NAME].entries), undone.count(m.state, NAME)) == (2, 5)
+        m.done(c.DismissRuns(m.request(), NAME, (runs[1],)))
+        assert m.done(c.RepairRuns(m.request(), NAME, (runs[1], runs[2]))) == (runs[2],)
+        left = f"{m.start(runs[2])}@globex" if fan_out else runs[2]
+        m.succeed(left, m.grant(left))
+    assert sorted(row.run for row in m.rows()) == [runs[0], *runs[3:]]
+
+
+def test_more_dismissed_periods_than_the_bound_bring_no_earlier_failure_back():
+    m = at_schema(11)
+    m.create(overlap=Overlap.QUEUE_ALL)
+    runs = [m.fails() for _ in range(6)]
+    m.done(c.UseSchema(13))
+    with lowered({"rules.pipelines.unrepaired.PERIODS_MAX": 1}):
+        m.done(c.DismissRuns(m.request(), NAME, tuple(runs[::2])))
+    assert [row.run for row in m.rows()] == runs[1::2]
+
+
+def test_an_upgrade_lists_no_run_that_was_dismissed_or_superseded_before(m):
+    def fails_key(key):
+        run = m.done(c.TriggerJob(m.request(), NAME, None, key=key)).name
+        m.fail(run, m.grant(run), retryable=False)
+        return run
+
+    m.create(every_s=0, overlap=Overlap.ALLOW)
+    fails_key("dismissed")
+    m.dismiss()
+    m.passes(1_000)
+    fails_key("acme")
+    second = fails_key("acme")
+    m.done(c.UseSchema(13))
+    m.dismiss(from_ms=1)
+    third = fails_key("acme")
+    assert sorted(row.run for row in m.rows()) == [second, third]

@@ -127,7 +127,7 @@ async def test_a_cancelled_time_enters_if_it_was_stuck_or_matters(
     assert (nights.done, await nights.listed()) == ([], expected)
 
 
-async def test_a_stuck_trigger_that_is_cancelled_stays_until_its_key_is_used_again(nights):
+async def test_a_stuck_trigger_that_is_cancelled_stays_until_its_key_is_cancelled(nights):
     await nights.job("mail", cron="")
     nights.hanging.add("mail -")
     run = await nights.client.trigger("pay/mail", key="order-7")
@@ -135,10 +135,10 @@ async def test_a_stuck_trigger_that_is_cancelled_stays_until_its_key_is_used_aga
     await nights.client.cancel_runs([run.name])
     await nights.to("01T08:00")
     nights.hanging.clear()
-    await nights.client.trigger("pay/mail", key="order-8")
+    await nights.client.trigger("pay/mail", key="order-7")
     await nights.to("01T09:00")
     assert await nights.listed() == ["mail -: cancelled"]
-    await nights.client.trigger("pay/mail", key="order-7")
+    await nights.client.cancel_by_key("pay/mail", "order-7")
     assert await nights.listed() == []
 
 

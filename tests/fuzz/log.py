@@ -109,10 +109,11 @@ def _indexes(state):
     keys = {(run.job, run.origin.key) for run in state.runs.values()}
     return derived(state) | {
         "leases": (state.leases, state.strays, held_in(state)),
-        "extras": (extras.aged, extras.undone, extras.bytes.total),
+        "extras": (extras.aged, extras.undone, extras.cancelled, extras.bytes.total),
         "finished lists": state.usage.finished_lists.total,
         "failed runs": {
-            job: (ends.by_run, list(ends.times)) for job, ends in state.failed_runs.jobs.items()
+            job: (ends.by_run, list(ends.failed.times), ends.listed.names, ends.superseded)
+            for job, ends in state.failed_runs.jobs.items()
         },
         "retries": {
             job: (each.by_run, list(each.times)) for job, each in state.failed_runs.retries.items()

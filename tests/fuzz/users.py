@@ -323,7 +323,8 @@ def dismiss(s):
         for minutes in s.some(range(8), 2):
             from_ms = s.now_ms - minutes * MINUTE_MS
             period = s.maybe(0.2, (None, None), (from_ms, from_ms + MINUTE_MS))
-            s.apply(c.DismissFailures(s.key(), job.name, *period))
+            keeps = s.state.schema >= 13 and s.state.index % 4 == 0
+            s.apply(c.DismissFailures(s.key(), job.name, *period, keeps_earlier=keeps))
 
 
 def _listed_runs(s, job):

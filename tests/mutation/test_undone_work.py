@@ -1,12 +1,15 @@
-"""Each oracle for undone work finds a fault of release 0.8.0 in random histories."""
+"""Each oracle for undone work finds a fault of an earlier release in random histories."""
 
 import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught
+from tests.product_sim.undone import sizes
 from tests.product_sim.undone.simulation import play
 from tests.scheduler_sim.simulation import Violation
+from tocsin_node.core import endings
 from tocsin_node.core.rules.by_request import recreating
-from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.rules.undone_work import dismissals, folding, same_work, undone
+from tocsin_node.core.store import runs
 from tocsin_node.service.paging.problems import ProblemScan
 
 SEEDS_MAX = 200
@@ -27,7 +30,64 @@ def _by(oracle):
     return search
 
 
+def _by_sizes(rule):
+    """Plays the swarm's seeds with many rows, until one breaks that rule."""
+
+    def search():
+        for seed in range(40, 64 * SEEDS_MAX, 64):
+            try:
+                sizes.play(seed, scale=sizes.SMALL)
+            except Violation as violation:
+                print(violation)
+                if f" {rule}: " in str(violation):
+                    raise
+
+    return search
+
+
 MUTATIONS = (
+    Mutation(
+        "a cancelled retry loses its input",
+        runs._outlives_history,
+        "if is_undone(run):",
+        "if is_undone(run) and run.state is _FAILED:",
+        noticed_by=_by_sizes("Repairable"),
+    ),
+    Mutation(
+        "failed times beyond the bound become a count",
+        folding.folded,
+        "if len(entries) <= most:",
+        "if True:",
+        noticed_by=_by_sizes("Repairable"),
+    ),
+    Mutation(
+        "a period with a start dismisses triggered runs",
+        dismissals.dismiss,
+        "if not (period.from_ms or command.keeps_earlier):",
+        "if True:",
+        noticed_by=_by_sizes("Dismissed"),
+    ),
+    Mutation(
+        "the next timer settles a failed one",
+        same_work._newest_input_wins,
+        "return is_per_key or",
+        "return True or",
+        noticed_by=_by_sizes("Settled"),
+    ),
+    Mutation(
+        "one customer's trigger settles a scheduled time",
+        same_work._has_other_input,
+        "return params.has_own_input(",
+        "return False and params.has_own_input(",
+        noticed_by=_by_sizes("Settled"),
+    ),
+    Mutation(
+        "a user's reason passes for a policy",
+        endings.of,
+        "if stage.ending is not Ending.UNRECORDED:",
+        "if False:",
+        noticed_by=_by_sizes("Worded"),
+    ),
     Mutation(
         "a later success takes a failed time off the list",
         undone.is_latest_only,

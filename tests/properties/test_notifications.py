@@ -27,6 +27,7 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Result
 from tocsin_node.core.rules.events import notifications
+from tocsin_node.core.rules.undone_work import same_work
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 
@@ -164,7 +165,7 @@ class Told(World):
     ) -> list[tuple[EventKind, str, str]]:
         """What happened in this entry, told from the records before and after it."""
         state, found = self.state, []
-        failed, well, unseen = set(), set(), False
+        failed, well, other_work, unseen = set(), set(), set(), False
         for name in state.changed_runs:
             run, before = state.runs.get(name), runs.get(name)
             if run is None and before is not None and before.state not in FINAL_STATES:
@@ -173,7 +174,10 @@ class Told(World):
                 continue
             job = state.job(run.job)
             if run.state is RunState.SUCCEEDED and run.end_index == state.index:
-                well.add(run.job)  # of a deleted job too
+                if self._leaves_time_failed(run):
+                    other_work.add(name)
+                else:
+                    well.add(run.job)  # of a deleted job too
             if job is None or job.template.notify is not None or job.version == state.index:
                 continue
             ended = run.state in FINAL_STATES and run.end_index == state.index
@@ -182,7 +186,7 @@ class Told(World):
                 failed.add(run.job)
             elif ended and run.state is RunState.SUCCEEDED:
                 old = jobs[run.job].watch
-                if run.job in self.failing and run.job not in failed:
+                if run.job in self.failing and run.job not in failed and name not in other_work:
                     found.append((EventKind.RECOVERED, run.job, name))
                 if old is not None and old.alert_time_ms is not None and job.watch is not None:
                     found.append((EventKind.ALERT_CLEARED, run.job, name))
@@ -213,6 +217,10 @@ class Told(World):
             for kind, job, run in found
             if not (kind in single and (once[kind, job] > 1 or {job} <= failed & well))
         ]
+
+    def _leaves_time_failed(self, run):
+        """A success with other input is no recovery from the failure of a scheduled time."""
+        return run.job in self.state.jobs and not same_work.ends_failures(self.state, run)
 
 
 def play(seed: int) -> Told:

@@ -235,6 +235,7 @@ def from_job(message: job_pb2.Job) -> Job:
         outdated_defaults=tuple(message.outdated_defaults),
         undone_count=message.undone_count,
         quiet_undone_count=message.quiet_undone_count,
+        hidden_undone_count=message.hidden_undone_count,
         params=tuple(map(from_param, message.params)),
         parts=tuple(message.parts.names) or message.parts.count,
         each_host=dict(message.each_host.labels) or message.HasField("each_host"),

@@ -348,6 +348,8 @@ class Job:
             if a definition without them replaces this one.
         undone_count, quiet_undone_count: Output only. How many items of `list_undone` need
             attention, and how many are quiet. Stuck runs are not counted.
+        hidden_undone_count: Output only. The items that `undone_count` leaves out because only
+            admins may see them, as they are from before the namespace lost its grant.
         params: The values that an operator may set when triggering the job, at most 32.
         parts: Splits each run into children: a number up to 10,000, or up to 1,000 names.
             With `["_list"]`, each run lists its own parts.
@@ -493,6 +495,7 @@ class Job:
     outdated_defaults: tuple[str, ...] = field(default=(), compare=False)
     undone_count: int = 0
     quiet_undone_count: int = 0
+    hidden_undone_count: int = 0
     min_parts: int = 0
     listing_warning_run: str = ""
     listing_warning: str = ""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Annotated
 
 import msgspec
@@ -18,13 +18,17 @@ from tocsin_node.core import payloads
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import (
     LISTING,
+    CalendarSpec,
     Cause,
     JobSpec,
     Overlap,
     Period,
     Record,
     RunState,
+    Schedule,
+    counts_as_triggered,
     periods,
+    utc_name,
 )
 from tocsin_node.core.model.periods import single, span
 
@@ -95,6 +99,24 @@ class Entry(Record, frozen=True):
     policy: Policy | None = None
     # The due time and position that placed an `in_order` run in its line; see store/lines.py.
     place: Annotated[tuple[int, int] | None, Since(13)] = None
+    blamed: Annotated[str | None, Since(13)] = None  # the part that `reason` is about, if recorded
+    # For times without a run, the version of their `Source`; 0 while the job has that schedule.
+    version: Annotated[int, Since(13)] = 0
+    # Later times whose entries differed only in the time, sorted; see undone_work/folding.py.
+    repeats: Annotated[tuple[int, ...], Since(13)] = ()
+
+    @property
+    def is_triggered(self) -> bool:
+        return counts_as_triggered(self.cause, self.period)
+
+    @property
+    def is_count(self) -> bool:
+        return self.kind is Kind.OLDER
+
+    @property
+    def lacks_run(self) -> bool:
+        """Whether it stands for skipped times or a gap."""
+        return not (self.run or self.is_count)
 
     @property
     def part_names(self) -> tuple[str, ...]:
@@ -118,7 +140,28 @@ class Entry(Record, frozen=True):
     @property
     def weight(self) -> int:
         """How many entries it stands for."""
-        return self.open_count if self.kind is Kind.OLDER else 1
+        return self.open_count if self.kind is Kind.OLDER else 1 + len(self.repeats)
+
+    @property
+    def bounds_ms(self) -> tuple[int, int]:
+        """Its first and last scheduled time. Without any, when it entered."""
+        if self.period is None:
+            return self.time_ms, self.time_ms
+        return self.period.from_ms, self.repeats[-1] if self.repeats else self.period.to_ms
+
+    @property
+    def place_ms(self) -> int:
+        """What a job's entries are sorted by."""
+        if self.kind is Kind.OLDER:
+            return 0
+        return self.time_ms if self.period is None else self.period.from_ms
+
+    def is_hidden_by(self, spec: JobSpec) -> bool:
+        return self.policy is not None and self.policy.is_kept_by(spec)
+
+    def touches(self, period: Period) -> bool:
+        """Whether its own period overlaps another."""
+        return self.period is not None and overlaps(self.period, period)
 
     def has(self, time_ms: int) -> bool:
         """Whether one of the job's nominal times is among those that it leaves undone."""
@@ -127,12 +170,22 @@ class Entry(Record, frozen=True):
         return not any(_has(each, time_ms) for each in self.settled)
 
 
+class Source(Record, frozen=True):
+    """What decided a job's times before an edit or a deletion, for the entries without a run."""
+
+    version: int  # of the job
+    schedules: tuple[Schedule, ...]
+    anchor_time_ms: int
+    calendars: tuple[CalendarSpec, ...]  # only those that skip times
+
+
 class Undone(Record, frozen=True):
     """The entries of one job. A job without entries has no record."""
 
     job: str
     entries: tuple[Entry, ...]  # those with a `policy`, and then the others; each oldest first
     deleted_ms: int = 0  # when the job was deleted, if it has not returned
+    sources: Annotated[tuple[Source, ...], Since(13)] = ()  # those that an entry names
 
 
 class Remainder(Record, frozen=True):
@@ -194,6 +247,25 @@ def _without_piece(entry: Entry, own: Period, done: Period) -> Entry | None:
     if entry.is_exact and sum(each.count for each in settled) >= own.count:
         return None
     return replace(entry, settled=settled)
+
+
+def at_time(entry: Entry, time_ms: int) -> Entry:
+    """The entry of a single time's run, as it would be for another time. It has no `repeats`."""
+    assert entry.period is not None, f"{entry.run} has no scheduled time"
+    old, new = utc_name(entry.period.nominal_time_ms), utc_name(time_ms)
+    run, upstream = entry.run.replace(old, new), entry.upstream.replace(old, new)
+    if entry.place is not None:
+        due_ms, position = entry.place
+        entry = replace(entry, place=(due_ms + time_ms - entry.period.nominal_time_ms, position))
+    return replace(entry, period=single(time_ms), run=run, upstream=upstream, repeats=())
+
+
+def unfolded(entries: Iterable[Entry]) -> Iterator[Entry]:
+    """Yields an entry for each row, so also one for each time in `Entry.repeats`."""
+    for entry in entries:
+        yield replace(entry, repeats=()) if entry.repeats else entry
+        for time_ms in entry.repeats:
+            yield at_time(entry, time_ms)
 
 
 def with_parts(entry: Entry, names: Sequence[str], done_count: int) -> Entry:

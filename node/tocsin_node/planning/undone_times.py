@@ -11,16 +11,24 @@ from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 
-from tocsin_node.core.model import Condition, Job, Period, RunState, ScheduleKind, namespace_of
+from tocsin_node.core.model import (
+    SECOND_MS,
+    Condition,
+    Job,
+    Period,
+    RunState,
+    ScheduleKind,
+    namespace_of,
+)
 from tocsin_node.core.model.periods import span
-from tocsin_node.core.rules.pipelines.backfill import Order
-from tocsin_node.core.rules.undone_work.undone import entries
+from tocsin_node.core.rules.undone_work.undone import entries, source_of
+from tocsin_node.core.rules.undone_work.undone_jobs import current_source
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Entry, Kind, Remainder, overlaps
-from tocsin_node.planning.backfill import candidates
+from tocsin_node.core.undone import Entry, Kind, Remainder, Source, overlaps
 from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.states import JobStates
+from tocsin_node.schedule import Timetable, exclusion_of
 
 _DONE = ("succeeded", "handled")
 _NOT_DONE = ("failed", "cancelled", "skipped", "missed", "unknown", "excluded")
@@ -57,13 +65,16 @@ class UndoneTimes:
 
     def of(self, entry: Entry) -> Generator[None, None, Found]:
         period = entry.period
-        if period is None or self._state.job(self._job.name) is None:
+        job = self._state.job(self._job.name)
+        if period is None or job is None:
             return Found()
-        if not self._job.template.schedules:
+        source = source_of(self._state, job.name, entry) or current_source(self._state, job)
+        if not source.schedules:
             return (yield from self._inherited(entry, period))
         found = Found()
-        if entry.kind is Kind.GAP or period.from_ms <= self._state.ledger[self._job.name].floor_ms:
-            found.all_times = yield from self._of_schedule(entry, period)
+        is_forgotten = period.from_ms <= self._state.ledger[job.name].floor_ms
+        if entry.kind is Kind.GAP or is_forgotten or not job.template.schedules:
+            found.all_times = yield from self._of_schedule(entry, period, source)
         else:
             states = yield from self._states_of(self._job)
             for each in islice(states.times(period.from_ms, period.to_ms), 2 * RUNS_MAX):
@@ -105,29 +116,33 @@ class UndoneTimes:
             yield from self._states[job.name].load()
         return self._states[job.name]
 
-    def _of_schedule(self, entry: Entry, period: Period) -> Generator[None, None, list[int]]:
-        """The times that the ledger lacks. They are known only if the schedule still has them."""
+    def _of_schedule(
+        self, entry: Entry, period: Period, source: Source
+    ) -> Generator[None, None, list[int]]:
+        """The times that the ledger lacks. An edit before schema 13 can have made them unknown."""
         if entry.is_exact and period.count == 1:
             return [period.from_ms]
         times = []
-        for time_ms in islice(self._scheduled(period), 2 * RUNS_MAX):
+        for time_ms in islice(self._scheduled(period, source), 2 * RUNS_MAX):
             times.append(time_ms)
             yield
         ends = times[:1] + times[-1:]
         fits = len(times) == period.count and ends == [period.from_ms, period.to_ms]
         return times if fits or not entry.is_exact else []
 
-    def _scheduled(self, period: Period) -> Iterator[int]:
-        schedules = self._job.template.schedules
-        only = schedules[0] if len(schedules) == 1 else None
+    def _scheduled(self, period: Period, source: Source) -> Iterator[int]:
+        only = source.schedules[0] if len(source.schedules) == 1 else None
         if only and only.kind is ScheduleKind.EVERY and not only.start_time_ms:
             # Such an interval counts from the job's creation, which a deletion changes.
             step_ms = only.every_ms
-            if (period.from_ms - self._job.anchor_time_ms) % step_ms:
+            if (period.from_ms - source.anchor_time_ms) % step_ms:
                 return iter(range(period.from_ms, period.to_ms + 1, step_ms))
-        order = Order(self._job.name, period.from_ms, period.to_ms, 1, again="all")
-        found = candidates(self._state, order, period.from_ms - 1)
-        return (time_ms for time_ms, _, is_allowed in found if is_allowed)
+        table = Timetable.build(source.schedules, anchor_time_ms=source.anchor_time_ms)
+        times = table.between(period.from_ms - 1, min(period.to_ms, self._job.mark_time_ms))
+        if not source.calendars:
+            return times
+        exclusion = exclusion_of(source.calendars)
+        return (time_ms for time_ms in times if not exclusion.excluded(time_ms // SECOND_MS))
 
     def _inherited(self, entry: Entry, period: Period) -> Generator[None, None, Found]:
         """A follower may run only for the times that its upstream job has done."""

@@ -102,7 +102,7 @@ async def _finished(
     """Yields the retained runs after a position, up to those that had ended when the scan began."""
     until_index, from_index, count = state.index, after[0], 0
     while from_index <= until_index:
-        if parent.job and not with_children and parent.job not in state.extras.undone:
+        if parent.job and not with_children and not state.extras.has_kept(parent.job):
             own = state.run_indexes.get(parent.job)
             names = [*own.done, *own.failed] if own else []
             from_index = until_index + 1

@@ -15,7 +15,8 @@ class DroppedRuns(Check):
 
     def evicted(self, run):
         is_one_shard = hasattr(self.sim.replicas.witness, "dropped_runs")
-        if is_one_shard and (run.cause, run.state) == ("TRIGGER", "FAILED"):
+        is_listed = run.shown.stage.disposal.name == "KEEP"  # also a follower or a cancelled retry
+        if is_one_shard and (is_listed or (run.cause, run.state) == ("TRIGGER", "FAILED")):
             self._counts[run.life] += 1
             self._changed.append(run.life)
 

@@ -52,9 +52,17 @@ class Notifications(Check):
                 self._was_silent.add(life)
             self._note(life, ("DEAD_LETTER", run.name, now_ms))
         elif run.state == "SUCCEEDED" and life in self._failing and not run.only:
+            if not run.times and self._still_fails(life):
+                return
             self._failing.remove(life)
             self._note(life, ("RECOVERED", run.name, now_ms))
             self._was_silent.discard(life)
+
+    def _still_fails(self, life):
+        """undone.md: other input ends no failure of a time. `undone/sizes.py` judges which does."""
+        state = self.sim.replicas.state_of(site.team_of(life.name))
+        may_owe_time = life.name in state.undone
+        return may_owe_time and state.failing.get(life.name, state.index) < state.index
 
     def _note(self, life, cause):
         self._causes[life].append(cause)

@@ -41,6 +41,7 @@ from tests.product_sim.swarm.regrants import Regrants
 from tests.product_sim.swarm.repairing import Repairing
 from tests.product_sim.swarm.restarts import Restarting
 from tests.product_sim.undone import simulation as undone
+from tests.product_sim.undone import sizes
 from tests.product_sim.users import User
 from tests.scheduler_sim.pacing import crowded, paced
 from tocsin import Calendar
@@ -82,6 +83,7 @@ def play(seed, *, verbose=False):
     In half of the paced seeds, one team makes a crowd. One in 32 plays twins of a larger crowd.
     One in 32 plays twins with and without a bad deploy, and one in 32 has a flood of events.
     One in 32 checks the limit and order of each key. One in 64 plays twins with bare names.
+    One in 64, instead of a usual history of undone work, has sizes around the bounds of the list.
     """
     if seed % 64 == 62:
         return twins.play(seed, BareNames, verbose=verbose)
@@ -93,6 +95,8 @@ def play(seed, *, verbose=False):
         return bad_deploys.play(seed // 32, verbose=verbose)
     if seed % 32 == 5:
         return floods.play(seed, verbose=verbose)
+    if seed % 64 == 40:
+        return sizes.play(seed, verbose=verbose)
     if seed % 16 == 8:
         return undone.play(seed, verbose=verbose)
     if seed % 8 == 1:

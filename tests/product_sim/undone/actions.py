@@ -7,8 +7,10 @@ from tests.product_sim.undone import advice, jobs
 from tests.product_sim.undone.listed import NAMES_KEPT
 from tests.product_sim.undone.model import LISTING
 from tests.scheduler_sim import faults
+from tocsin_node.core import endings
 
 REPAIRED = (0, 10)  # exit codes
+REASONS = "not needed", endings.REPLACED, endings.LAPSED  # The text must change nothing.
 
 
 # Deploys
@@ -164,7 +166,8 @@ def cancel(sim, job):
 def _cancel(sim, work, part=""):
     name = f"{work.run}@{part}" if part else work.run
     sim.note_cancellation(name)
-    sim.terminals[work.job.partition("/")[0]].run(f"run cancel {name}")
+    reason = REASONS[len(sim.history.starts) % len(REASONS)]
+    sim.terminals[work.job.partition("/")[0]].run(f"run cancel {name} --reason '{reason}'")
 
 
 # The two verbs

@@ -72,7 +72,7 @@ class Work:
     was_tolerated: bool = False  # it has had a success with tolerated parts
     is_stuck: bool = False  # the list showed it as stuck when it was last read
     is_retried: bool = False  # the list showed it as being retried when it was last read
-    is_superseded: bool = False  # its key was cancelled, or got a newer run
+    is_superseded: bool = False  # its key was cancelled
     is_written_off: bool = False
     may_await_repair: bool = False
     may_be_restarted: bool = False  # it was stuck when its team asked for a repair in this step
@@ -304,8 +304,7 @@ class Model:
                 work.may_be_restarted = work.is_stuck
 
     def triggered(self, name, run, key=""):
-        if key:
-            self.key_settled(name, key)
+        """No job has `per_key`, so a newer run settles no earlier one of its key."""
         work = self.jobs[name].of_run(run)
         work.key = key
         work.is_superseded = False
@@ -315,10 +314,7 @@ class Model:
         for work in self.jobs[name].work.values():
             if work.key == key:
                 work.is_superseded = True
-                if work.entry and work.entry.why == "failed":
-                    work.entry = None
-                elif work.entry:
-                    work.entry.is_certain = False
+                work.entry = None
 
     def cancelled(self, work, *, only_part=False):
         job = self.jobs[work.job]

@@ -200,3 +200,28 @@ async def test_a_backfill_still_ignores_the_earlier_teams_runs_after_a_slip(site
     first = await session.lease()
     await session.report(items=[{"lease": first, "result": b""}])
     assert (await session.lease()).run != first.run
+
+
+async def test_a_returning_team_counts_lists_repairs_and_dismisses_the_same_rows(site, user):
+    async def failed_run():
+        run = await user.trigger(JOB)
+        lease = await session.lease()
+        await session.report(items=[{"lease": lease, "error": {"kind": "declined"}}])
+        return run
+
+    async def seen_by(caller):
+        job = (await caller.call("GetJob", name=JOB)).job
+        rows = (await caller.call("ListUndone", parent=JOB)).work
+        plan = (await caller.call("RepairUndone", parent=JOB, validate_only=True)).plan
+        assert job.undone_count == len(rows) == plan.step_count
+        return [row.run for row in rows], job.hidden_undone_count
+
+    session = await site.root.work("red")
+    earlier = await failed_run()
+    await slip(site)
+    later = await failed_run()
+    assert await seen_by(user) == ([later], 1)
+    assert await seen_by(site.root) == ([earlier, later], 0)
+    await user.call("DismissFailures", name=JOB)
+    assert await seen_by(user) == ([], 1)
+    assert await seen_by(site.root) == ([earlier], 0)

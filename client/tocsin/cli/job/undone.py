@@ -64,6 +64,12 @@ def _notes(rows: Sequence[UndoneWork]) -> Iterator[str]:
 
 def fields(client: Client, job: Job, *, stale: bool) -> Iterator[tuple[str, str]]:
     """The lines of `job get`."""
+    if job.hidden_undone_count:
+        items = _advice.counted(job.hidden_undone_count, "item")
+        yield (
+            "undone",
+            f"{items} that only admins can see, from before the namespace lost its grant",
+        )
     if not (job.undone_count or job.quiet_undone_count):
         yield from dismiss.undone_fields(job)
         return

@@ -8,6 +8,7 @@ from tocsin_node.core.command.base import Command, RequestKey
 from tocsin_node.core.compat import Since
 from tocsin_node.core.model import (
     AttemptOutcome,
+    Ending,
     Record,
 )
 from tocsin_node.core.undone import Remainder
@@ -22,6 +23,7 @@ class CancelRuns(Command, frozen=True, tag=9):
     stuck: Annotated[
         tuple[str, ...], Since(12)
     ] = ()  # those of `names` that the leader found stuck
+    ending: Annotated[Ending, Since(13)] = Ending.OTHER  # only the leader sends another
 
 
 class Grant(Command, frozen=True, tag=10):
@@ -256,6 +258,7 @@ class EndChildren(Command, frozen=True, tag=106):
     # If True, the next child run on the same host takes over the occurrences of each ended child.
     # Children that a worker has leased are then left alone.
     hand_over: bool = False
+    ending: Annotated[Ending, Since(13)] = Ending.OTHER  # of the cancelled children
 
 
 class RescheduleRun(Command, frozen=True, tag=210):
@@ -283,6 +286,9 @@ class DismissFailures(Command, frozen=True, tag=247):
     to_ms: int | None
     note: Annotated[str, Since(12)] = ""  # for the access log
     remainders: Annotated[tuple[Remainder, ...], Since(12)] = ()
+    # Work from before an offboarding stays, because the caller cannot see it. So do all triggered
+    # runs without an entry, of which the leader has dismissed the others by name.
+    keeps_earlier: Annotated[bool, Since(13)] = False
 
 
 class DismissRuns(Command, frozen=True, tag=249):

@@ -13,6 +13,7 @@ from tocsin_node.core.model.features import (
     CHILD_MARK,
     Child,
     Disposal,
+    Ending,
     Event,
     Extra,
     Family,
@@ -48,6 +49,14 @@ class Cause(enum.StrEnum):
 
 # A run with one of these causes executes scheduled (nominal) times of its own job.
 SCHEDULED_CAUSES = frozenset({Cause.SCHEDULE, Cause.MISFIRE, Cause.BACKFILL})
+
+
+def counts_as_triggered(cause: Cause | None, period: Period | None) -> bool:
+    """Whether work has no scheduled time, so that only its own run can do it.
+
+    That is a run that a trigger created, or one that follows such a run through `after`.
+    """
+    return period is None and cause in (Cause.TRIGGER, Cause.AFTER)
 
 
 class AttemptOutcome(enum.StrEnum):
@@ -188,6 +197,10 @@ class Origin(Record, frozen=True):
         return Period(time_ms, first_ms, last_ms, self.covers_count)
 
     @property
+    def is_triggered(self) -> bool:
+        return counts_as_triggered(self.cause, self.inherited)
+
+    @property
     def is_superseded(self) -> bool:
         return self.key_state in (KeyState.SUPERSEDED, KeyState.REPLACED)
 
@@ -240,6 +253,7 @@ class RunProgress(Record, frozen=True):
     disposal: Annotated[Disposal, Since(12)] = Disposal.USUAL
     # A repair is stopping the attempt, and then retries the run; see by_request/restarts.py.
     is_restarting: Annotated[bool, Since(12)] = False
+    ending: Annotated[Ending, Since(13)] = Ending.UNRECORDED  # read it with `endings.of`
 
     @property
     def must_stop(self) -> bool:

@@ -1,8 +1,8 @@
 """Indexes the "extra" runs: finished runs that are stored beyond the limits on history.
 
-An undone run is a failed triggered run for which its job's history has no room. It is in
-`RunIndex.runs`, but not in `RunIndex.failed` or on a shelf. An aged run has outlived
-`run_retention`, and stays in all those indexes.
+An undone run is a triggered run whose work can be retried, and for which its job's history has no
+room. It is in `RunIndex.runs`, but not in `RunIndex.failed`, in `RunIndex.done` or on a shelf. An
+aged run has outlived `run_retention`, and stays in all those indexes.
 
 Extra runs must not cause a write to be refused. Their inputs, checkpoints and past job versions
 are therefore taken out of `Usage`, and counted here against a limit of their own.
@@ -11,21 +11,22 @@ are therefore taken out of `Usage`, and counted here against a limit of their ow
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from itertools import chain
 
-from tocsin_node.core.model import Cause, Extra, Job, Run, RunState, namespace_of
+from tocsin_node.core.model import Cause, Disposal, Extra, Job, Run, RunState, namespace_of
 from tocsin_node.core.store.tally import Tally
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
 
 def is_undone(run: Run) -> bool:
-    """Whether a run is the only record of failed work that can be retried."""
-    return (
-        run.stage.state is RunState.FAILED
-        and run.origin.cause is Cause.TRIGGER
-        and run.stage.extra is not Extra.AGED_INPUT
-    )
+    """Whether a run is the only record of unsuccessful work that can be retried."""
+    stage = run.stage
+    if stage.extra is Extra.AGED_INPUT:
+        return False
+    is_failed_trigger = stage.state is RunState.FAILED and run.origin.cause is Cause.TRIGGER
+    return is_failed_trigger or stage.disposal is Disposal.KEEP
 
 
 class Extras:
@@ -33,27 +34,53 @@ class Extras:
 
     Attributes:
         aged: by job, how many aged runs it has. They are the first of its finished runs.
-        undone: by job, its undone runs in order of their end.
+        undone: by job, its failed undone runs in order of their end.
+        cancelled: likewise, its cancelled undone runs.
         counts: the number of undone runs.
         bytes: the size of what extra runs keep in memory, without their outputs.
     """
 
-    __slots__ = ("_past", "_usage", "_uses", "_versions", "aged", "bytes", "counts", "undone")
+    __slots__ = (
+        "_past",
+        "_usage",
+        "_uses",
+        "_versions",
+        "aged",
+        "bytes",
+        "cancelled",
+        "counts",
+        "undone",
+    )
 
     def __init__(self, usage: Usage, versions: PastVersions) -> None:
         self.aged = Counter[str]()
         self.undone: dict[str, OrderedDict[str, None]] = {}
+        self.cancelled: dict[str, OrderedDict[str, None]] = {}
         self.counts, self.bytes = Tally(), Tally()
         self._usage, self._versions = usage, versions
         self._uses = Counter[tuple[str, int]]()  # extra runs by job and version
         self._past: dict[tuple[str, int], int] = {}  # the payload sizes of their past versions
 
     def undone_of(self, job: str) -> Collection[str]:
+        """A job's failed undone runs."""
         return self.undone.get(job, ())
+
+    def has_kept(self, job: str) -> bool:
+        return job in self.undone or job in self.cancelled
+
+    def kept_count(self, job: str) -> int:
+        return len(self.undone.get(job, ())) + len(self.cancelled.get(job, ()))
+
+    def kept(self, job: str) -> Iterator[str]:
+        """All of a job's undone runs, in the order in which they are evicted."""
+        return chain(self.cancelled.get(job, ()), self.undone.get(job, ()))
+
+    def _table_for(self, run: Run) -> dict[str, OrderedDict[str, None]]:
+        return self.undone if run.stage.state is RunState.FAILED else self.cancelled
 
     def add(self, run: Run) -> None:
         if run.stage.extra is Extra.UNDONE:
-            self.undone.setdefault(run.job, OrderedDict())[run.name] = None
+            self._table_for(run).setdefault(run.job, OrderedDict())[run.name] = None
             self.counts.add(run.job, 1)
         else:
             self.aged[run.job] += 1
@@ -65,9 +92,10 @@ class Extras:
 
     def remove(self, run: Run) -> None:
         if run.stage.extra is Extra.UNDONE:
-            del self.undone[run.job][run.name]
-            if not self.undone[run.job]:
-                del self.undone[run.job]
+            table = self._table_for(run)
+            del table[run.job][run.name]
+            if not table[run.job]:
+                del table[run.job]
             self.counts.add(run.job, -1)
         else:
             self.aged[run.job] -= 1

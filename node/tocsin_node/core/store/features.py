@@ -39,7 +39,7 @@ from tocsin_node.core.store.by_namespace import ByNamespace
 from tocsin_node.core.store.children import Families, Roster
 from tocsin_node.core.store.counters import LeaseCounters
 from tocsin_node.core.store.extras import Extras
-from tocsin_node.core.store.failed_runs import FailedRuns
+from tocsin_node.core.store.failed_runs import FailedRuns, first_period_end_ms
 from tocsin_node.core.store.keyed import KeyedRuns
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.lines import Lines
@@ -74,7 +74,8 @@ class FeatureState:
         "needed_by",
         "outages", "owed", "pause_times", "pauses", "prefix_jobs", "queue_leases", "relay",
         "removed", "reported",
-        "reruns", "restored", "retention", "roster", "run_drops_left", "sharding", "snoozed_count",
+        "reruns", "restored", "retention", "roster", "run_drops_left", "runs_dismissed_until",
+        "sharding", "snoozed_count",
         "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "undelivered",
         "undone", "unlisted_until", "usage",
         "used_keys", "wide", "wide_active", "withheld", "witnesses", "zone_rules", "zones",
@@ -125,6 +126,8 @@ class FeatureState:
         # By job, its newest failed time from before the list existed, or 0. It is stored at the
         # job's first failure since. Until then, all its failed times are from before.
         self.unlisted_until: dict[str, int] = {}
+        # By job, the time before which its triggered runs must have ended to count as dismissed.
+        self.runs_dismissed_until: dict[str, int] = {}
 
         # -- fan-out
         self.roster = Roster()
@@ -264,6 +267,11 @@ class FeatureState:
 
     def drop_wide(self, id_: int) -> None:
         del self.wide[id_]
+
+    def runs_dismissed_until_ms(self, job: str) -> int:
+        """Triggered runs that ended earlier are dismissed. Schema 12 did not store this time."""
+        until_ms = self.runs_dismissed_until.get(job)
+        return first_period_end_ms(self.dismissed.get(job, ())) if until_ms is None else until_ms
 
     def put_zone_rules(self, rules: ZoneRules) -> None:
         named = rules.key, rules.release

@@ -51,4 +51,5 @@ JOB_TABLES = (
     ),
     JobTable("last_edits", tuple[str, tuple[int, int]]),
     JobTable("unlisted_until", tuple[str, int]),
+    JobTable("runs_dismissed_until", tuple[str, int]),
 )

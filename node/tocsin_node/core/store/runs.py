@@ -38,6 +38,7 @@ _BACKFILL = Cause.BACKFILL  # a global is faster than an enum attribute
 _TRIGGER = Cause.TRIGGER
 _SUCCEEDED = RunState.SUCCEEDED
 _FAILED = RunState.FAILED
+_UNSUCCESSFUL = RunState.FAILED, RunState.CANCELLED
 _IN_ORDER = Overlap.IN_ORDER
 
 
@@ -68,7 +69,7 @@ def put_run(state: State, run: Run) -> None:
         if run.origin.cause is _TRIGGER and not len(state.waiting) % STAGGER_EVERY and own.pending:
             stagger(state.runs, state.waiting, own.runs, own.pending, state.keyed.of_job(run.job))
     elif before.stage.state is run.stage.state:
-        if run.stage.state is _FAILED:
+        if run.stage.state in _UNSUCCESSFUL:
             state.failed_runs.put(run)
         return
     else:
@@ -144,7 +145,7 @@ def _may_be_last(state: State, own: RunIndex, run: Run) -> bool:
 def count_dropped(state: State, run: Run) -> None:
     job = run.job
     before = state.dropped_runs.get(job) or Dropped(job, 0, 0, 0)
-    is_undone_work = is_listed(run, state.dismissed.get(job, ()))
+    is_undone_work = is_listed(run, state.runs_dismissed_until_ms(job))
     is_settled = run.stage.disposal is not Disposal.USUAL and not is_undone_work
     state.dropped_runs[job] = Dropped(
         job,
@@ -159,23 +160,36 @@ def count_dropped(state: State, run: Run) -> None:
 def leave_history(state: State, name: str) -> None:
     """Evicts a run for which history has no room, or keeps it as an extra run if it is undone."""
     run = state.runs[name]
-    if (
-        run.stage.state is _SUCCEEDED
-        or state.schema < schemas.EXTRA_RUNS
-        or run.stage.extra
-        or not is_undone(run)
-        or state.jobs[run.job].template.keep_runs
-    ):
+    if run.stage.state is _SUCCEEDED or not _outlives_history(state, run):
         retire_run(state, name)
         return
     own = state.run_indexes[run.job]
-    own.failed = without(own.failed, name)
+    if run.stage.state is _FAILED:
+        own.failed = without(own.failed, name)
+    else:
+        own.done = without(own.done, name)
+        note_eviction(state, run)  # A job's last result is not read from cancelled extra runs.
     if run.stage.end_index < state.usage.finished.next_index:
         state.usage.finished[own.namespace.scope[1]].remove(name)
     # Without a limit on outputs, nothing else would bound the memory that these errors take.
     stage = run.stage if state.byte_limits.outputs else without_output(run.stage, False)
     put_extra(state, replace(run, stage=replace(stage, extra=Extra.UNDONE)))
     index_failed(state, run.job)
+
+
+def _outlives_history(state: State, run: Run) -> bool:
+    """Whether an unsuccessful run is kept beyond its job's history, as a repair needs its input."""
+    if state.schema < schemas.EXTRA_RUNS or run.stage.extra:
+        return False
+    if state.jobs[run.job].template.keep_runs:
+        return False
+    if is_undone(run):
+        return True
+    # A policy has cancelled it, or it entered the list before schema 13.
+    record = state.undone.get(run.job)
+    if record is None or state.schema < schemas.KEEPS_LISTED_RUNS or not run.origin.is_triggered:
+        return False
+    return any(entry.run == run.name for entry in record.entries)
 
 
 def put_extra(state: State, run: Run) -> None:
@@ -189,7 +203,7 @@ def put_quietly(state: State, run: Run) -> None:
     """Stores a run that keeps its state and revision, so that watches do not report it."""
     state.usage.change_run(state.run_indexes[run.job].namespace, state.runs[run.name], run)
     state.runs[run.name] = run
-    if run.stage.state is _FAILED:
+    if run.stage.state in _UNSUCCESSFUL:
         state.failed_runs.put(run)
     if run.stage.hand_retry_count:
         state.failed_runs.put_retried(run)
@@ -228,11 +242,11 @@ def retain(state: State, own: RunIndex) -> None:
     spec = state.jobs[own.name].template
     most = spec.keep_runs or state.limits.runs_per_job
     if spec.keep_runs:
-        while (undone := state.extras.undone.get(own.name)) and state.run_drops_left > 0:
-            if len(undone) + len(own.failed) + bool(own.done) <= most:
-                most -= len(undone)
+        while (kept_count := state.extras.kept_count(own.name)) and state.run_drops_left > 0:
+            if kept_count + len(own.failed) + bool(own.done) <= most:
+                most -= kept_count
                 break
-            retire_run(state, next(iter(undone)))
+            retire_run(state, next(state.extras.kept(own.name)))
     elif own.name in state.extras.aged:
         while (aged := oldest_aged(state, own)) and state.run_drops_left > 0:
             retire_run(state, aged)
@@ -266,6 +280,8 @@ def _oldest_after_partial(state: State, own: RunIndex) -> str:
     `last_stored` reports. If there is no such run, it returns the partial run.
     """
     newest, last = next(reversed(own.done)), last_stored(state, own.name)
+    if last is not None and last.state is RunState.CANCELLED and _outlives_history(state, last):
+        last = None  # Extra runs must leave in the order of their end, which a snapshot restores.
     kept = newest, last and last.name
     return next((name for name in chain(own.done, own.failed) if name not in kept), newest)
 
@@ -508,13 +524,37 @@ def _leave_done(state: State, own: RunIndex, run: Run) -> None:
         _leave_extra(state, run)
 
 
-def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
+def _enter_cancelled(state: State, own: RunIndex, run: Run) -> None:
+    if run.stage.extra is Extra.UNDONE:
+        _count_finished(state, own, run)
+        _enter_extra(state, run)
+    else:
+        enter_done(state, own, run)
+    if run.stage.disposal is Disposal.KEEP:
+        state.failed_runs.put(run)
+
+
+def _leave_cancelled(state: State, own: RunIndex, run: Run) -> None:
+    state.failed_runs.remove(run)
+    if run.stage.extra is Extra.UNDONE:
+        state.finished.drop(run.name, run.stage.end_index)
+        own.namespace.finished_count -= 1
+        _leave_extra(state, run)
+    else:
+        _leave_done(state, own, run)
+
+
+def _count_finished(state: State, own: RunIndex, run: Run) -> None:
     state.finished.add(run.name, run.stage.end_index)
     state.run_drops_left += 1
     counter = own.namespace
     counter.finished_count += 1
     if counter.is_ranked:
         state.usage.grew(counter)
+
+
+def _enter_failed(state: State, own: RunIndex, run: Run) -> None:
+    _count_finished(state, own, run)
     if run.stage.extra is not Extra.UNDONE:
         own.failed = added(own.failed, run.name)
     if run.stage.extra:
@@ -563,7 +603,7 @@ def shelve_runs(state: State, before_index: int) -> int:
                 break
             names = names[at : bisect_right(names, index, key=end_index)]
             shelved = names
-            if state.extras.undone:
+            if state.extras.counts.total:
                 shelved = [n for n in names if state.runs[n].stage.extra is not Extra.UNDONE]
             shelves.shelve(shelved, index)
             return len(names)
@@ -585,7 +625,7 @@ ENTER = {
     RunState.LEASED: _enter_running,
     RunState.RETRY_WAIT: _enter_retry_wait,
     RunState.SUCCEEDED: enter_done,
-    RunState.CANCELLED: enter_done,
+    RunState.CANCELLED: _enter_cancelled,
     RunState.FAILED: _enter_failed,
 }
 LEAVE = {
@@ -593,6 +633,6 @@ LEAVE = {
     RunState.LEASED: _leave_running,
     RunState.RETRY_WAIT: _leave_retry_wait,
     RunState.SUCCEEDED: _leave_done,
-    RunState.CANCELLED: _leave_done,
+    RunState.CANCELLED: _leave_cancelled,
     RunState.FAILED: _leave_failed,
 }

@@ -243,7 +243,7 @@ class State(FeatureState):
         names: Iterable[str] = self.runs_by_job.get(job, ())
         if names and self.schema >= schemas.TIMERS:
             own = self.run_indexes[job]
-            if job in self.extras.undone or len(own.untriggered) < len(own.pending):
+            if self.extras.has_kept(job) or len(own.untriggered) < len(own.pending):
                 names = chain(own.failed, own.done, own.active, own.untriggered)
         return map(self.runs.__getitem__, names)
 

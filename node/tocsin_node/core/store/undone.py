@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from tocsin_node.core.store.by_namespace import ByNamespace
 from tocsin_node.core.store.pruned_heap import PrunedHeap
 from tocsin_node.core.store.tally import Tally
@@ -28,10 +30,14 @@ class Ages:
             self._times[job] = time_ms
             self._heap.push((time_ms, job), most=2 * len(self._times))
 
-    def oldest(self) -> tuple[int, str] | None:
+    def time_ms(self, job: str) -> int:
+        return self._times[job]
+
+    def before(self, time_ms: float) -> str:
+        """The job with the oldest time, if that is before `time_ms`; otherwise ""."""
         while (first := self._heap.first()) is not None and not self._is_current(first):
             self._heap.pop()
-        return first
+        return first[1] if first is not None and first[0] < time_ms else ""
 
     def _is_current(self, item: tuple[int, str]) -> bool:
         time_ms, job = item
@@ -73,3 +79,9 @@ class UndoneTable(ByNamespace[Undone]):
 
 def name_bytes(record: Undone) -> int:
     return sum(len(entry.parts) + len(entry.key) for entry in record.entries)
+
+
+def rough_bytes(record: Undone) -> int:
+    repeat_count = sum(len(entry.repeats) for entry in record.entries)
+    source_bytes = len(msgspec.msgpack.encode(record.sources)) if record.sources else 0
+    return 400 * len(record.entries) + 9 * repeat_count + name_bytes(record) + source_bytes

@@ -46,7 +46,7 @@ from tocsin_node.core.store.job_tables import JOB_TABLES
 from tocsin_node.core.store.retention import EVERY_NAMESPACE, Results
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.transfers import Manifest
-from tocsin_node.core.store.undone import name_bytes
+from tocsin_node.core.store.undone import rough_bytes
 from tocsin_node.core.store.usage import output_size
 
 PIECE_BYTES = 256 * 1024
@@ -76,7 +76,7 @@ _WEIGHTS: dict[str, Callable[[Any], int]] = {
     "jobs": lambda job: len(job.payload),
     **{table.name: table.size for table in JOB_TABLES if table.size},
     "ledger": lambda row: 100 * len(row[2]),
-    "undone": lambda record: 400 * len(record.entries) + name_bytes(record),
+    "undone": rough_bytes,
     "results": lambda results: results.size,
     "runs": lambda run: (
         len(run.payload or b"") + len(run.origin.parts) + len(run.checkpoint) + output_size(run)
@@ -244,7 +244,7 @@ class _Reader:
             if (ledger := own.ledger) is not None:
                 rows["ledger"].append((name, ledger.floor_ms, ledger.ranges, ledger.spans))
                 versions.update(dict.fromkeys(ledger.versions()))
-            rows["finished"] += map(state.runs.__getitem__, state.extras.undone_of(name))
+            rows["finished"] += map(state.runs.__getitem__, state.extras.kept(name))
             for index in filter(None, (own, own.children)):
                 runs = list(map(state.runs.__getitem__, index.runs))
                 rows["runs"] += runs

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import ScopeKind
 from tocsin_node.core.rules.sharding import fence_ties
-from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.rules.undone_work import undone_jobs
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.store.history import drop_calendar
 from tocsin_node.core.store.jobs import drop_job
@@ -106,7 +106,7 @@ def _removals(state: State, namespace: str) -> Iterator[None]:
     state.requests.floors.pop(namespace, None)
     state.removed.drop(prefix)
     state.deleted_schedules.drop(prefix)
-    undone.erase(state, prefix)
+    undone_jobs.erase(state, prefix)
     state.transfers.halts.pop(namespace, None)
     state.incidents.by_namespace.pop(namespace, None)
     state.retention.evicted.pop(namespace, None)

@@ -20,6 +20,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning.undone import newest_result
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service.access import hidden_work
 from tocsin_node.service.access.caller import ALL, Caller, Role
 from tocsin_node.service.context import CallContext
 
@@ -51,7 +52,7 @@ def hides_last(state: State, run: Run | EvictedRun, caller: Caller) -> bool:
 def hides_failed_runs(state: State, job: str, caller: Caller) -> Iterator[bool]:
     """Yields whether each of a job's still failed runs is hidden, or nothing if none can be."""
     if state.access.offboarded_ms(namespace_of(job)) and not caller.has(Role.ADMIN):
-        for run in map(state.runs.get, failed_runs.names(state, job)):
+        for run in map(state.runs.get, failed_runs.still_failed(state, job)):
             yield run is not None and caller.is_hidden(state, run)
 
 
@@ -100,6 +101,12 @@ class _Hider:
         if not job.failed_run_count:
             job.ClearField("first_failed_run_time")
             job.ClearField("failed_runs_outdated")
+        if (stored := state.job(job.name)) and (job.undone_count or job.quiet_undone_count):
+            hidden = hidden_work.Hidden()
+            yield from hidden.count(state, stored, self._caller)
+            job.hidden_undone_count = hidden.loud
+            job.undone_count = max(0, job.undone_count - hidden.loud)
+            job.quiet_undone_count = max(0, job.quiet_undone_count - hidden.quiet)
         if job.dead_letter_count:
             for name in [*state.failed.get(job.name, ()), *state.extras.undone_of(job.name)]:
                 job.dead_letter_count = max(0, job.dead_letter_count - self._is_hidden(name))

@@ -35,6 +35,7 @@ from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.overtaken import Overtaken
 from tocsin_node.planning.undone import Row
 from tocsin_node.planning.undone_times import Found, UndoneTimes
+from tocsin_node.service.access import hidden_work
 from tocsin_node.service.access.caller import Caller
 
 _TOO_MANY = f"one repair starts at most {RUNS_MAX:,} runs; repeat it when those have ended"
@@ -118,13 +119,15 @@ class JobPlanner:
             if not caller.is_hidden(state, each.run):
                 self._stuck.setdefault(each.whole, []).append(each)
         self.work = JobWork(job)
+        self.hidden_count = 0  # of the work that needs attention, and that the caller may not see
 
     def steps(self, only: set[str] | None = None) -> Iterator[Step | None]:
         """Yields a step for each row, or for those of the runs in `only`."""
         unlisted, without_row = dict(self._stuck), set(only or ())
         for row in undone.rows(self._state, self._job):
             run = self._state.runs.get(row.run)
-            is_hidden = run is not None and self._caller.is_hidden(self._state, run)
+            is_hidden = hidden_work.is_hidden(self._state, row, self._caller)
+            self.hidden_count += row.weight if is_hidden and not row.quiet else 0
             if is_hidden or (only is not None and row.run not in only):
                 yield None
                 continue
@@ -171,7 +174,7 @@ class JobPlanner:
         run = self._state.runs.get(name)
         if run is None or run.job != self._job.name or checks.ended(run):
             return None
-        if not failed_runs.is_retried(self._state, run):
+        if not failed_runs.is_retried(self._state, run) or self._caller.is_hidden(self._state, run):
             return None
         return self._waiting(Row(run.job, Kind.FAILED, run.create_time_ms, run=name), run)
 

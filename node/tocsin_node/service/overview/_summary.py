@@ -11,6 +11,7 @@ from heapq import nlargest
 
 from tocsin._display import last_line
 from tocsin.v1.overview_pb2 import GetOverviewResponse
+from tocsin_node.core import endings
 from tocsin_node.core.model import Job, Run, RunState, namespace_of
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pipelines import needs
@@ -125,7 +126,7 @@ class Summary:
         if isinstance(run, EvictedRun):
             return "run-evicted", "the run is no longer kept"
         if needs.unmet_cause(run):
-            return needs.UNMET, "an upstream job did not succeed in time"
+            return endings.UNMET, "an upstream job did not succeed in time"
         kind, message = children.error_of(run)[0], ""
         failure = children.first_failure(self._state, run)
         if attempt := failure[1] if failure else next(reversed(run.attempts), None):

@@ -24,7 +24,7 @@ async def of_job(state: State, job: Job, caller: Caller, pace: TimeSlice) -> job
     if failing := failure_since_success(state, job.name, caller):
         found.failing_run = failing.name
     _put_times(found, state, job, caller)
-    has_times, from_ms = unrepaired.has_times(job), unrepaired.runs_from_ms(state, job.name)
+    has_times, from_ms = unrepaired.has_times(job), state.runs_dismissed_until_ms(job.name)
     newest, names = list[tuple[int, int, str]](), state.failed.get(job.name, ())
     async for part in pace.parts([*names, *state.extras.undone_of(job.name)]):
         ends = [

@@ -19,11 +19,12 @@ from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.undone import Row
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
+from tocsin_node.service.access import hidden_work
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.access.earlier import hides_failed_runs
 from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
-from tocsin_node.service.stalls.undone import candidates, is_hidden
+from tocsin_node.service.stalls.undone import candidates
 
 SAMPLE_MAX = 20  # failed triggered runs of a job that its advice is based on
 
@@ -51,7 +52,9 @@ async def scan(
         if job is None:
             continue
         if as_list:
-            stalls = list(_of_list(state, job, caller))
+            hidden = hidden_work.Hidden()
+            await pace.run(hidden.count(state, job, caller))
+            stalls = [*_of_list(state, job, caller, hidden), *_of_hidden(job, hidden)]
         else:
             stalls = [*_of_job(state, job), *await _still_failed(state, name, caller, pace)]
         response.job_count += bool(stalls)
@@ -70,11 +73,20 @@ async def scan(
     return response
 
 
-def _of_list(state: State, job: Job, caller: Caller) -> Iterator[job_pb2.Stall]:
-    counts = undone.counts(state, job)
+def _of_hidden(job: Job, hidden: hidden_work.Hidden) -> Iterator[job_pb2.Stall]:
+    if hidden.loud:
+        message = hidden_work.message(job.name, hidden.loud)
+        yield job_pb2.Stall(kind="undone", subject=job.name, message=message, fix=hidden_work.FIX)
+
+
+def _of_list(
+    state: State, job: Job, caller: Caller, hidden: hidden_work.Hidden
+) -> Iterator[job_pb2.Stall]:
+    total = undone.counts(state, job)
+    counts = undone.Counts(max(0, total.loud - hidden.loud), max(0, total.quiet - hidden.quiet))
     if not (counts.loud or counts.quiet):
         return
-    rows = (row for row in undone.rows(state, job) if not is_hidden(state, row, caller))
+    rows = (row for row in undone.rows(state, job) if not hidden_work.is_hidden(state, row, caller))
     sample = list(islice(rows, ENTRIES_MAX + SAMPLE_MAX))
     loud = [row for row in sample if not row.quiet]
     if counts.loud and (loud or len(sample) >= SAMPLE_MAX):

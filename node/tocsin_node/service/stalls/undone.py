@@ -29,6 +29,7 @@ from tocsin_node.service._pages import (
     decode_token,
     encode_token,
 )
+from tocsin_node.service.access import hidden_work
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
@@ -144,6 +145,10 @@ def _key_of(row: Row) -> str:
     return _key(row.job, row.period.from_ms if row.period else row.time_ms, row.run, row.kind)
 
 
+def _key_of_run(run: Run) -> str:
+    return _key(run.job, run.end_time_ms or 0, run.name, undone.kind_of(run))
+
+
 class Reader:
     """Reads the list at one instant. The state may change whenever it pauses."""
 
@@ -183,7 +188,7 @@ class Reader:
             found: dict[str, Row] = {}
             failed = await self._failed_runs(name, after, most, is_wanted)
             for row in await self.of_job(job, failed):
-                for piece in undone.pieces(job, row) if is_wanted(row.quiet) else ():
+                for piece in undone.pieces(self._state, job, row) if is_wanted(row.quiet) else ():
                     if piece is not None and (key := _key_of(piece)) > after:
                         found[key] = piece
                     await self._pace.pause_if_expired()
@@ -201,7 +206,7 @@ class Reader:
         return [
             row
             for row in (*found, *stuck.values())
-            if not is_hidden(self._state, row, self._caller)
+            if not hidden_work.is_hidden(self._state, row, self._caller)
         ]
 
     async def _failed_runs(
@@ -210,7 +215,8 @@ class Reader:
         """The first failed triggered runs after a position. `is_wanted` selects by `quiet`."""
         state, first = self._state, list[tuple[str, str]]()
         async for part in self._pace.parts(failed_runs.end_times(state, job)):
-            keyed = ((_key(job, end_ms, name, Kind.FAILED), name) for name, end_ms in part)
+            stored = filter(None, (state.runs.get(name) for name, _ in part))
+            keyed = ((_key_of_run(run), run.name) for run in stored)
             wanted = (
                 (key, name)
                 for key, name in keyed
@@ -255,13 +261,6 @@ async def candidates(state: State, scope: JobScope, pace: TimeSlice) -> SortedNa
             for name in filter(scope.covers, part):
                 found.add(name)
     return found
-
-
-def is_hidden(state: State, row: Row, caller: Caller) -> bool:
-    """Whether a row is an earlier team's."""
-    if (run := state.runs.get(row.run)) is not None:
-        return caller.is_hidden(state, run)
-    return state.access.is_earlier(row.job, row.time_ms) and not caller.has(Role.ADMIN)
 
 
 def _fix_of_stuck(state: State, stuck: list[Stuck]) -> str:

@@ -18,7 +18,7 @@ from tocsin_node.core.rules.by_request import recreating, requeueing
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks, runs
 from tocsin_node.core.rules.pipelines import unrepaired
-from tocsin_node.core.rules.undone_work import undone, undone_runs
+from tocsin_node.core.rules.undone_work import dismissals, undone, undone_runs
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
@@ -58,20 +58,24 @@ def dismiss_runs(state: State, command: DismissRuns) -> Result:
 def _dismiss_run(state: State, job: Job, name: str, *, is_stuck: bool) -> Effect | None:
     run, entry = state.runs.get(name), undone.entry_of_run(state, job.name, name)
     if entry is not None:
-        undone.remove(state, job.name, entry)
+        dismissals.dismiss_entry(state, job.name, entry)
     if run is not None and is_stuck and not checks.ended(run):
         if (period := run.origin.period) is not None:
             unrepaired.mark(state, job.name, period.from_ms, period.to_ms, is_dismissed=True)
         runs.cancel(state, undone_runs.marked(state, run, Disposal.DISMISS), REASON)
         return _stopping_or_dismissed(state, name)
-    if run is None or run.state is not RunState.FAILED:
+    if run is None or not _is_own_record(run):
         return None if entry is None else Effect.DISMISSED
-    # A failed run has no entry if it was triggered, or if it failed before the list existed.
     if (period := run.origin.period) is None:
         undone_runs.marked(state, run, Disposal.DISMISS)
     else:
         unrepaired.mark(state, job.name, period.from_ms, period.to_ms, is_dismissed=True)
     return Effect.DISMISSED
+
+
+def _is_own_record(run: Run) -> bool:
+    """A listed run has no entry if it was triggered, or if it failed before the list existed."""
+    return run.state is RunState.FAILED or run.stage.disposal is Disposal.KEEP
 
 
 def _stopping_or_dismissed(state: State, name: str) -> Effect:
@@ -84,11 +88,11 @@ def _dismiss_part(state: State, job: Job, name: str, part: str) -> Effect | None
     is_in_entry = entry is not None and part in entry.part_names
     if run is not None and not checks.ended(run):
         if entry is not None and is_in_entry:
-            _take_from(state, job, entry, part)
+            dismissals.dismiss_part(state, job.name, entry, part)
         return _of_unfinished(state, run, part) or (Effect.DISMISSED if is_in_entry else None)
     if entry is not None and is_in_entry and recreating.is_needed(run):
         return _of_gone(state, job, entry, part)
-    if run is None or not (is_in_entry or run.state is RunState.FAILED):
+    if run is None or not (is_in_entry or _is_own_record(run)):
         return None
     if (family := _with_dismissed(state, run, part)) is None:
         return None
@@ -98,18 +102,12 @@ def _dismiss_part(state: State, job: Job, name: str, part: str) -> Effect | None
     ended = replace(family, cancelled=left_count - family.failed)
     if children.outcome(state, retried, ended)[0] is RunState.SUCCEEDED:
         return _succeed(state, retried, ended)
-    _, reason = children.outcome(state, run, family)
-    put_run(state, changed(run, family=family, reason=reason, revision=state.index))
+    end, reason = children.outcome(state, run, family)
+    ending = children.ending(state, run, end)
+    put_run(state, changed(run, family=family, reason=reason, ending=ending, revision=state.index))
     if entry is not None:
-        _take_from(state, job, entry, part)
+        dismissals.dismiss_part(state, job.name, entry, part)
     return Effect.DISMISSED
-
-
-def _take_from(state: State, job: Job, entry: Entry, part: str) -> None:
-    if rest := [name for name in entry.part_names if name != part]:
-        undone.set_parts(state, job.name, entry, rest)
-    else:
-        undone.remove(state, job.name, entry)
 
 
 def _of_unfinished(state: State, parent: Run, part: str) -> Effect | None:
@@ -142,7 +140,7 @@ def _of_gone(state: State, job: Job, entry: Entry, part: str) -> Effect:
         if family and children.outcome(state, run, family)[0] is RunState.SUCCEEDED:
             recreating.replace_gone(state, run)
             return _succeed(state, run, family)
-    _take_from(state, job, entry, part)
+    dismissals.dismiss_part(state, job.name, entry, part)
     return Effect.DISMISSED
 
 

@@ -147,6 +147,17 @@ def dropped(run: Run, spec: JobSpec) -> str:
     return next((param.name for param in gone if _was_given(param, values)), "")
 
 
+def has_own_input(run: Run, spec: JobSpec) -> bool:
+    """Whether a run's trigger gave it other input than a scheduled run of `spec`, its own, gets."""
+    values = msgspec.json.decode(run.origin.params or b"{}")
+    if any(_was_given(param, values) for param in spec.params):
+        return True
+    if run.payload in (None, spec.payload):
+        return False
+    arguments = payloads.members(run.payload, object)
+    return arguments is None or arguments != payloads.members(spec.payload, object)
+
+
 def possibly_defaulted(run: Run, spec: JobSpec) -> str:
     """The first parameter whose stored value may be a default that `spec` lacks; "" if none."""
     if run.origin.has_own_params or not run.origin.params or spec.params == run.template.params:

@@ -36,7 +36,7 @@ def is_needed(run: Run | None) -> bool:
 
 def refusal(job: Job, entry: Entry) -> Reason | None:
     """Why an entry's run cannot be rebuilt; None if it can."""
-    if entry.period is None and entry.cause is not Cause.FIXED_DELAY:
+    if entry.is_triggered:
         return Reason.RUN_NOT_FOUND  # Only the run had the input of its trigger.
     if entry.split != split_of(job.template):
         return Reason.PARTS_CHANGED

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from tocsin_node.core import schemas
 from tocsin_node.core.command import NOTIFY_SCHEMA
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Disposal, Extra, KeyState, Run, RunState, changed
+from tocsin_node.core.model import Disposal, Ending, Extra, KeyState, Run, RunState, changed
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
@@ -70,6 +70,7 @@ def anew(state: State, run: Run) -> Run:
         is_restarting=False,
         is_handled=False,
         reason="",
+        ending=Ending.UNRECORDED,
         end_time_ms=None,
         end_index=0,
         extra=Extra.NO,

@@ -1,18 +1,17 @@
-"""Defines the triggered runs that are still failed, for events, lists and metrics.
+"""Reads the triggered runs that are their own record of undone work, for events, lists and metrics.
 
 Another run's success does not do their work. Each counts until it is retried or dismissed, or its
-key is cancelled or gets a newer run. One that is evicted counts as dropped instead.
+key settles it (undone_work/same_work.py). One that is evicted counts as dropped instead.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Disposal, Job, Run, namespace_of
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.store import failed_runs as index
 from tocsin_node.core.store.state import State
 
@@ -20,18 +19,25 @@ EXAMINED_MAX = 100
 
 
 def count(state: State, job: str) -> int:
+    """How many of them are "still failed", so that a retry by filter repeats them."""
     ends = state.failed_runs.jobs.get(job)
-    return 0 if ends is None else ends.times.count_above(from_ms(state, job) - 1)
+    return 0 if ends is None else ends.failed.times.count_above(from_ms(state, job) - 1)
 
 
 def listed_count(state: State, job: str) -> int:
-    """How many of them failed since the list of undone work exists."""
+    """How many of them ended since the list of undone work exists."""
     ends = state.failed_runs.jobs.get(job)
-    return 0 if ends is None else ends.listed.count_above(from_ms(state, job) - 1)
+    return 0 if ends is None else ends.listed.times.count_above(from_ms(state, job) - 1)
+
+
+def earlier_count(state: State, job: str) -> int:
+    """How many of them failed before that."""
+    ends = state.failed_runs.jobs.get(job)
+    return 0 if ends is None else ends.earlier.times.count_above(from_ms(state, job) - 1)
 
 
 def is_listed(state: State, run: Run) -> bool:
-    return index.is_listed(run, state.dismissed.get(run.job, ()))
+    return index.is_listed(run, state.runs_dismissed_until_ms(run.job))
 
 
 def retried_count(state: State, job: str) -> int:
@@ -55,8 +61,8 @@ def dropped_count(state: State, job: str) -> int:
 
 
 def last_end_ms(state: State, job: str) -> int:
-    """When the newest of them failed; 0 if there is none."""
-    return state.failed_runs.jobs[job].times.last() if count(state, job) else 0
+    """When the newest that is still failed ended; 0 if there is none."""
+    return state.failed_runs.jobs[job].failed.times.last() if count(state, job) else 0
 
 
 def names(state: State, job: str) -> Iterator[str]:
@@ -66,10 +72,25 @@ def names(state: State, job: str) -> Iterator[str]:
         yield from (name for name, end_ms in ends.by_run.copy().items() if end_ms >= first_ms)
 
 
+def still_failed(state: State, job: str) -> Iterator[str]:
+    """Like `names`, for the runs that `count` includes."""
+    if (ends := state.failed_runs.jobs.get(job)) is not None:
+        yield from filter(ends.failed.names.__contains__, names(state, job))
+
+
 def end_times(state: State, job: str) -> list[tuple[str, int]]:
     """The names and end times of them, and of the dismissed ones, which `has` rejects."""
     found = state.failed_runs.jobs.get(job)
-    return list(found.by_run.items()) if found is not None and count(state, job) else []
+    if found is None or not (listed_count(state, job) or earlier_count(state, job)):
+        return []
+    return list(found.by_run.items())
+
+
+def at_instant(state: State, job: str, time_ms: int) -> list[str]:
+    """The sorted names of the runs that ended, or were retried, then. Dismissed ones count too."""
+    tables = state.failed_runs.jobs.get(job), state.failed_runs.retries.get(job)
+    times = chain.from_iterable(table.by_run.items() for table in tables if table is not None)
+    return sorted(name for name, own_ms in times if own_ms == time_ms)
 
 
 def has(state: State, job: str, run: str) -> bool:
@@ -79,7 +100,7 @@ def has(state: State, job: str, run: str) -> bool:
 
 def first_end_ms(state: State, job: str) -> int | None:
     ends = state.failed_runs.jobs.get(job)
-    return None if ends is None else ends.times.first_from(from_ms(state, job))
+    return None if ends is None else ends.failed.times.first_from(from_ms(state, job))
 
 
 def are_outdated(state: State, job: Job) -> bool:
@@ -97,4 +118,4 @@ def are_outdated(state: State, job: Job) -> bool:
 def from_ms(state: State, job: str) -> int:
     """Runs that failed before this time were dismissed, or are an earlier team's."""
     handover_ms = offboarding.handover_ms(state, namespace_of(job))
-    return max(unrepaired.runs_from_ms(state, job), handover_ms + 1)
+    return max(state.runs_dismissed_until_ms(job), handover_ms + 1)

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from tocsin_node.core import schemas
+from tocsin_node.core import endings, schemas
 from tocsin_node.core.cluster_records import Alarm
 from tocsin_node.core.command import ReportAlarms
 from tocsin_node.core.model import (
@@ -54,6 +54,7 @@ from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.rules.undone_work import same_work
 from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -129,7 +130,8 @@ def run_ended(state: State, run: Run, streak: int) -> None:
         if watched_job(state, run.job) is not None:
             state.failing.setdefault(run.job, state.index)
             _tell(state, EventKind.DEAD_LETTER, run, streak)
-    elif run.state is RunState.SUCCEEDED and state.failing.pop(run.job, None) is not None:
+    elif run.job in state.failing and same_work.ends_failures(state, run):
+        del state.failing[run.job]
         _tell(state, EventKind.RECOVERED, run, streak)
         state.reported.pop(run.job, None)
 
@@ -278,7 +280,7 @@ def run_event(state: State, kind: EventKind, run: Run, streak: int = 0) -> Event
     if run.stage.family is not None and (error := children.error_of(run))[0]:
         event = _with_child_error(state, replace(event, error_kind=error[0]), run, error[1])
     if run.template.needs and (cause := needs.unmet_cause(run)):
-        event = replace(event, token=0, error_kind=needs.UNMET, error_message=cause)
+        event = replace(event, token=0, error_kind=endings.UNMET, error_message=cause)
     if kind is EventKind.RECOVERED:
         event = failed_times.added_to(state, event)
     elif (

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core import allowances, schemas
+from tocsin_node.core import allowances, endings, schemas
 from tocsin_node.core.allowances import Baseline, Loss, Owed
 from tocsin_node.core.command import Decision
-from tocsin_node.core.model import Job, KeyState, Origin, Run, RunState, changed
+from tocsin_node.core.model import Ending, Job, KeyState, Origin, Run, RunState, changed
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.kernel import lease
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.baselines import (
     baseline_of,
@@ -140,7 +139,7 @@ def is_held_by_pause(state: State, run: Run) -> bool:
 def run_superseded(state: State, run: Run) -> None:
     """Hands an ended run's clock to its key's newest run, which other keys do not settle."""
     heir = state.runs.get(state.keyed.newest(run.job, run.origin.key))
-    if heir is None or heir.end_index or run.reason != lease.SUPERSEDED:
+    if heir is None or heir.end_index or endings.of(run) is not Ending.SUPERSEDED:
         return
     if 0 < (since_ms := inherited_ms(state, run, heir.origin)) < due_since_ms(heir):
         put_quietly(state, changed(heir, due_since_ms=since_ms))

@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain, takewhile
 
+from tocsin_node.core import endings
 from tocsin_node.core.command import FailUnmet, NeededTimes, ReleaseRuns, SwitchTimeouts
-from tocsin_node.core.model import DAY_MS, SCHEDULED_CAUSES, Need, Run, RunState, changed
+from tocsin_node.core.model import DAY_MS, SCHEDULED_CAUSES, Ending, Need, Run, RunState, changed
 from tocsin_node.core.result import Applied, Reason, Rejected, Result
 from tocsin_node.core.rules.recovery import outages, restores
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-UNMET = "upstream-unmet"  # the error kind that starts the `reason` of a run with an unmet need
 # The most that a time zone's clock change can lengthen a need's offset that is given in days.
 _CLOCK_CHANGE_MS = 3 * 3_600_000
 
@@ -71,8 +71,8 @@ def switch_timeouts(state: State, command: SwitchTimeouts) -> Result:
 
 def unmet_cause(run: Run) -> str:
     """Which unmet need made a run fail; "" if it did not fail for that reason."""
-    kind, _, cause = run.reason.partition(": ")
-    return cause if kind == UNMET and run.awaits_needs and run.state is RunState.FAILED else ""
+    is_unmet = run.state is RunState.FAILED and run.awaits_needs and endings.of(run) is Ending.UNMET
+    return run.reason.partition(": ")[2] if is_unmet else ""
 
 
 def released(state: State, run: Run) -> Run:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Extra, KeyState, Run, RunProgress, RunState
-from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.rules.undone_work import undone_jobs
 from tocsin_node.core.store import used_keys
 from tocsin_node.core.store.extras import is_undone
 from tocsin_node.core.store.runs import (
@@ -67,7 +67,7 @@ def evict_runs(state: State) -> None:
     if state.usage.finished_lists.total and state.schema >= schemas.UNCOUNTED_LISTS:
         _evict_lists(state)
     if state.undone.named or state.undone.deleted:
-        undone.expire(state, _extra_bytes_max(state))
+        undone_jobs.expire(state, _extra_bytes_max(state))
     if len(finished) > most and state.run_drops_left > 0:
         for name in _victims(state, state.usage.finished, partial(shelve_runs, state)):
             leave_history(state, _in_job_order(state, name))
@@ -85,7 +85,7 @@ def _evict_extra_bytes(state: State) -> None:
     while extras.bytes.total > most and state.run_drops_left > 0:
         job = extras.bytes.largest_job()
         aged = oldest_aged(state, state.run_indexes[job])
-        retire_run(state, aged or next(iter(extras.undone[job])))
+        retire_run(state, aged or next(extras.kept(job)))
 
 
 def _evict_lists(state: State) -> None:
@@ -118,10 +118,10 @@ def _in_job_order(state: State, name: str) -> str:
     """
     run = state.runs[name]
     own = state.index_for(run)
-    if run.stage.state in _EVICTED_FIRST:
-        return next(iter(own.done))
     if run.stage.extra is Extra.UNDONE:
         return name
+    if run.stage.state in _EVICTED_FIRST:
+        return next(iter(own.done))
     firsts = [next(iter(names)) for names in (own.done, own.failed) if names]
     return min(firsts, key=lambda each: state.runs[each].end_index)
 
@@ -221,7 +221,7 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
             and shelves is state.usage.finished
             and 2 * extras.held_by(shelf.name) > shelf.held
         ):
-            yield next(iter(state.extras.undone[extras.largest_job(shelf.name)]))
+            yield next(state.extras.kept(extras.largest_job(shelf.name)))
             continue
         name = shelf.oldest()
         first = name or (next(iter(shelf.spared), None) if is_all_shelved else None)

@@ -1,82 +1,106 @@
-"""Keeps the list of each job's undone work. No other module writes `State.undone`.
+"""Reads and stores the entries of each job's undone work, and keeps them within their bounds.
 
-An entry leaves when its work succeeds or a person dismisses it. The exceptions are that a
-"latest-only" job keeps only its newest time, and that a key settles its earlier triggered runs.
+An entry leaves when its work succeeds or a person dismisses it. The modules of this folder decide
+what enters and leaves, and no others write `State.undone`:
 
-undone_runs.py and undone_skips.py decide what runs and skipped times add.
+    undone_runs.py    the end, cancellation or retry of a run
+    undone_skips.py   times that get no run
+    undone_jobs.py    the edit, deletion and return of a job; retention
+    same_work.py      when one run makes up for another
+    dismissals.py     what a person writes off
+
 docs/internals/undone.md has the design.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from tocsin_node.core.command import DismissFailures
+from tocsin_node.core import schemas
 from tocsin_node.core.model import (
-    DAY_MS,
     Job,
     Misfire,
     Overlap,
     namespace_of,
 )
 from tocsin_node.core.model.periods import single, span
-from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.events import failed_runs, outcomes
-from tocsin_node.core.rules.kernel import checks
+from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.undone_work import folding
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import (
-    Entry,
-    Kind,
-    Remainder,
-    Undone,
-    narrowed,
-    outside,
-    overlaps,
-    with_parts,
-)
+from tocsin_node.core.undone import Entry, Kind, Source, Undone
 
-ENTRIES_MAX = 1_000  # of one job; older entries become one count
+ENTRIES_MAX = 1_000  # of one job; older entries are folded, or else become one count
 CANCELLED_MAX = 100  # further entries of one job, for triggered runs that a policy has cancelled
-DELETED_KEPT_MS = 30 * DAY_MS
-DELETED_MAX = 100_000  # deleted jobs that keep their entries
-EXPIRED_MAX = 20  # jobs whose names or entries one log entry erases
 
 
 # -- reading
 
 
+def record_of(state: State, job: str) -> Undone:
+    return state.undone.get(job) or Undone(job, ())
+
+
+def all_entries(state: State, job: str) -> tuple[Entry, ...]:
+    record = state.undone.get(job)
+    return () if record is None else record.entries
+
+
 def entries(state: State, job: str) -> tuple[Entry, ...]:
     """A job's entries, without those of an earlier team, or of a policy that it still has."""
     stored = all_entries(state, job)
-    if stored and stored[0].policy is not None and (owner := state.jobs.get(job)) is not None:
-        spec = owner.template
-        stored = tuple(
-            each for each in stored if not (each.policy and each.policy.is_kept_by(spec))
-        )
-    if not stored or not (handover_ms := offboarding.handover_ms(state, namespace_of(job))):
+    if not stored:
+        return ()
+    if stored[0].policy is not None and job in state.jobs:
+        spec = state.jobs[job].template
+        stored = tuple(entry for entry in stored if not entry.is_hidden_by(spec))
+    handover_ms = offboarding.handover_ms(state, namespace_of(job))
+    if not handover_ms:
         return stored
     return tuple(entry for entry in stored if entry.time_ms > handover_ms)
 
 
 def entry_of_run(state: State, job: str, run: str) -> Entry | None:
-    return next((entry for entry in entries(state, job) if entry.run == run), None)
+    for entry in folding.opened_for_run(entries(state, job), run):
+        if entry.run == run:
+            return entry
+    return None
 
 
 def entry_at(state: State, job: str, time_ms: int, upstream_job: str = "") -> Entry | None:
     """The entry that leaves a nominal time undone. An inherited time needs its `upstream_job`."""
-    own = (entry for entry in entries(state, job) if is_of_series(entry, upstream_job))
-    return next((entry for entry in own if entry.has(time_ms)), None)
+    for entry in folding.opened(entries(state, job), single(time_ms)):
+        if entry.has(time_ms) and is_of_series(entry, upstream_job):
+            return entry
+    return None
+
+
+def source_of(state: State, job: str, entry: Entry) -> Source | None:
+    """The schedule of an entry's times; None if the job still has it."""
+    sources = {source.version: source for source in record_of(state, job).sources}
+    return sources.get(entry.version)
 
 
 def count(state: State, job: str) -> int:
-    """How many entries, failed triggered runs and dropped runs of a job need attention."""
+    """How many entries, triggered runs and dropped runs of a job need attention."""
     stored = sum(entry.weight for entry in entries(state, job) if not entry.quiet)
     triggered = failed_runs.listed_count(state, job) + failed_runs.retried_count(state, job)
     return stored + triggered + failed_runs.dropped_count(state, job)
+
+
+def precedes_offboarding(state: State, job: str, run: str, time_ms: int) -> bool:
+    """Whether only admins may see a row. Counts, lists, repairs and dismissals all ask this.
+
+    Args:
+        run: the row's run, if it has one. A row is hidden together with its stored run.
+        time_ms: when the row entered the list.
+    """
+    if run in state.runs:
+        return offboarding.is_earlier(state, state.runs[run])
+    return state.access.is_earlier(job, time_ms)
 
 
 def is_latest_only(state: State, job: Job) -> bool:
@@ -107,204 +131,95 @@ def is_skip_quiet(state: State, job: Job) -> bool:
 
 def is_of_series(entry: Entry, upstream_job: str) -> bool:
     """Whether an entry's times are the job's own, or those inherited from `upstream_job`."""
-    if entry.period is None or entry.kind is Kind.OLDER:
+    if entry.period is None or entry.is_count:
         return False
     return entry.kind is Kind.GAP or entry.upstream_job == upstream_job
 
 
-def all_entries(state: State, job: str) -> tuple[Entry, ...]:
-    record = state.undone.get(job)
-    return () if record is None else record.entries
-
-
-# -- dismissals
-
-
-def dismiss(state: State, command: DismissFailures) -> Result:
-    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
-        return known
-    if (job := state.job(command.name)) is None:
-        return checks.no_job(command.name)
-    if command.from_ms is None and command.to_ms is None:
-        state.dropped_runs.pop(job.name, None)
-    from_ms = command.from_ms or 0
-    to_ms = state.time_ms if command.to_ms is None else command.to_ms
-    unrepaired.mark(state, job.name, from_ms, to_ms, is_dismissed=True)
-    outcomes.dismiss(state, job.name, from_ms, to_ms)
-    remove_period(state, job.name, from_ms, to_ms, command.remainders)
-    checks.remember(state, command.request, job.name)
-    return Applied()
-
-
-def remove_period(
-    state: State, job: str, from_ms: int, to_ms: int, remainders: Iterable[Remainder] = ()
-) -> None:
-    known = {each.period: each.pieces for each in remainders}
-    left: list[Entry] = []
-    for entry in all_entries(state, job):
-        if entry.period is not None and entry.period in known and not entry.run:
-            left += (narrowed(entry, piece) for piece in known[entry.period])
-        else:
-            left += _left_by(entry, from_ms, to_ms)
-    put(state, job, left)
-
-
-def _left_by(entry: Entry, from_ms: int, to_ms: int) -> list[Entry]:
-    """What is left of an entry once a period is dismissed."""
-    period = entry.period
-    if period is None:  # As for a failed triggered run, only a period without a start covers it.
-        return [] if not from_ms and entry.time_ms <= to_ms else [entry]
-    if entry.run:
-        return [] if from_ms <= period.nominal_time_ms <= to_ms else [entry]
-    if from_ms <= period.from_ms and period.to_ms <= to_ms:
-        return []
-    if entry.kind is Kind.OLDER or not overlaps(period, span(from_ms, to_ms, 1)):
-        return [entry]
-    return outside(entry, from_ms - 1, to_ms + 1)
-
-
-def remove(state: State, job: str, entry: Entry) -> None:
-    """Dismisses one entry."""
-    put(state, job, [each for each in all_entries(state, job) if each != entry])
-    if entry.period is not None and entry.kind is not Kind.OLDER:
-        unrepaired.mark(state, job, entry.period.from_ms, entry.period.to_ms, is_dismissed=True)
-
-
-def set_parts(state: State, job: str, entry: Entry, names: Sequence[str]) -> None:
-    """Dismisses all parts of an entry but `names`."""
-    new = with_parts(entry, names, entry.done_count + entry.part_count - len(names))
-    blamed = entry.reason.partition(": ")[0]
-    if blamed in entry.part_names and blamed not in names:
-        new = replace(new, reason="")
-    change(state, job, entry, new)
-
-
-def change(state: State, job: str, old: Entry, new: Entry) -> None:
-    put(state, job, [new if each == old else each for each in all_entries(state, job)])
-
-
-# -- jobs
-
-
-def job_deleted(state: State, job: str) -> None:
-    """Keeps a job's entries for its return. Its failed triggered runs go, and leave a count."""
-    stored = list(all_entries(state, job))
-    if lost_count := failed_runs.listed_count(state, job) + failed_runs.dropped_count(state, job):
-        lost = Entry(Kind.OLDER, span(state.time_ms, state.time_ms, lost_count), state.time_ms)
-        older = [each for each in stored if each.kind is Kind.OLDER and each.policy is None]
-        stored = [each for each in stored if each not in older]
-        stored.append(_counted([*older, lost]))
-    if stored:
-        put(state, job, stored)
-
-
-def job_created(state: State, job: Job, gap: Sequence[Entry]) -> None:
-    """Returns a deleted job's entries to the list, and adds the times that it has missed since."""
-    if gap:
-        new = [replace(entry, time_ms=state.time_ms, uid=job.uid) for entry in gap]
-        put(state, job.name, [*all_entries(state, job.name), *new])
-    elif job.name in state.undone:
-        put(state, job.name, all_entries(state, job.name))
-
-
-def erase(state: State, name: str) -> None:
-    """Forgets the entries of a deleted job, or of every job in `namespace/`."""
-    if name.endswith("/"):
-        for job in list(state.undone.within(namespace_of(name))):
-            del state.undone[job]
-    elif state.job(name) is None:
-        state.undone.pop(name)
-
-
-# -- bounds
-
-
-def expire(state: State, bytes_max: int) -> None:
-    """Erases part names and keys that are too old or too large, and long deleted jobs' entries."""
-    table = state.undone
-    for _ in range(EXPIRED_MAX):
-        deleted, named = table.deleted.oldest(), table.named.oldest()
-        oldest_ms = state.time_ms - state.limits.run_retention_ms
-        if deleted and (
-            deleted[0] + DELETED_KEPT_MS < state.time_ms or len(table.deleted) > DELETED_MAX
-        ):
-            # A job that was created in a batch has returned without a call of `job_created`.
-            job = deleted[1]
-            put(state, job, all_entries(state, job) if state.job(job) else ())
-        elif named and named[0] < oldest_ms:
-            _erase_names(state, named[1], oldest_ms - 1)
-        elif table.name_bytes.total > bytes_max:
-            job = table.name_bytes.largest_job()
-            times = (entry.time_ms for entry in all_entries(state, job) if entry.parts or entry.key)
-            _erase_names(state, job, min(times))
-        else:
-            return
-
-
-def _erase_names(state: State, job: str, until_ms: int) -> None:
-    erased = (
-        replace(entry, parts="", key="") if entry.time_ms <= until_ms else entry
-        for entry in all_entries(state, job)
-    )
-    state.undone[job] = replace(state.undone[job], entries=tuple(erased))
+# -- writing
 
 
 def add(state: State, job: str, new: Entry) -> None:
+    """Adds an entry. Of a latest-only job's times, only the newest stays."""
     stored = all_entries(state, job)
     if new.latest_only:
-        if any(each.latest_only and _order(each) > _order(new) for each in stored):
+        rivals = (entry.place_ms for entry in stored if entry.latest_only)
+        if max(rivals, default=0) > new.place_ms:
             return
-        stored = tuple(each for each in stored if not each.latest_only)
+        stored = tuple(entry for entry in stored if not entry.latest_only)
     put(state, job, [*stored, new])
 
 
-def put(state: State, job: str, unsorted: Iterable[Entry]) -> None:
-    kept = sorted(unsorted, key=_order)
+def change(state: State, job: str, old: Entry, *new: Entry) -> None:
+    """Replaces an entry with others, or with none."""
+    changed: list[Entry] = []
+    for entry in folding.opened(all_entries(state, job), old.period):
+        changed += new if entry == old else (entry,)
+    put(state, job, changed)
+
+
+def put_if_changed(state: State, job: str, new: list[Entry]) -> None:
+    if tuple(new) != all_entries(state, job):
+        put(state, job, new)
+
+
+def put(state: State, job: str, unsorted: Iterable[Entry], *new_sources: Source) -> None:
+    """Stores all of a job's entries, with the sources that they name."""
+    by_policy: list[Entry] = []
+    others: list[Entry] = []
+    for entry in sorted(unsorted, key=lambda entry: entry.place_ms):
+        (others if entry.policy is None else by_policy).append(entry)
+    kept = (*_bounded_by_policy(by_policy), *_bounded(state, job, others))
     if not kept:
         state.undone.pop(job)
         return
+    sources = _named(kept, (*record_of(state, job).sources, *new_sources))
+    state.undone[job] = Undone(job, kept, _deleted_ms(state, job), tuple(sources))
+
+
+def _named(kept: tuple[Entry, ...], sources: Iterable[Source]) -> Iterator[Source]:
+    versions = {entry.version for entry in kept}
+    return (source for source in sources if source.version in versions)
+
+
+def _deleted_ms(state: State, job: str) -> int:
     owner = state.jobs.get(job)  # A new job is not stored yet.
-    deleted_ms = owner.update_time_ms if owner is not None and owner.deleted else 0
-    cancelled = _bounded_by_policy([entry for entry in kept if entry.policy is not None])
-    others = _bounded([entry for entry in kept if entry.policy is None])
-    state.undone[job] = Undone(job, (*cancelled, *others), deleted_ms)
+    return owner.update_time_ms if owner is not None and owner.deleted else 0
 
 
-def _order(entry: Entry) -> int:
-    if entry.kind is Kind.OLDER:
-        return 0
-    return entry.time_ms if entry.period is None else entry.period.from_ms
-
-
-def _bounded(kept: list[Entry]) -> tuple[Entry, ...]:
-    """Replaces the oldest entries beyond the bound with one count. Quiet ones go first."""
-    older = [kept.pop(0)] if kept and kept[0].kind is Kind.OLDER else []
+def _bounded(state: State, job: str, kept: list[Entry]) -> list[Entry]:
+    """Folds the entries beyond the bound. If that is not enough, the oldest become one count."""
+    older = [kept.pop(0)] if kept and kept[0].is_count else []
+    if state.schema >= schemas.FOLDS_ROWS:
+        kept = folding.folded(kept, ENTRIES_MAX, state.access.offboarded_ms(namespace_of(job)))
     if len(kept) <= ENTRIES_MAX:
-        return (*older, *kept)
+        return older + kept
     while len(kept) > ENTRIES_MAX:
-        older.append(kept.pop(next((at for at, each in enumerate(kept) if each.quiet), 0)))
-    return (_counted(older), *kept)
+        first_quiet = next((at for at, entry in enumerate(kept) if entry.quiet), 0)
+        older.append(kept.pop(first_quiet))
+    return [counted(older), *kept]
 
 
-def _bounded_by_policy(kept: list[Entry]) -> tuple[Entry, ...]:
+def _bounded_by_policy(kept: list[Entry]) -> list[Entry]:
     """Replaces the oldest entries beyond their own bound with one count for each policy."""
-    counts = {entry.policy: entry for entry in kept if entry.kind is Kind.OLDER}
-    runs = [entry for entry in kept if entry.kind is not Kind.OLDER]
+    counts = {entry.policy: entry for entry in kept if entry.is_count}
+    runs = [entry for entry in kept if not entry.is_count]
     while len(runs) > CANCELLED_MAX:
         oldest = runs.pop(0)
         earlier = [counts.pop(oldest.policy)] if oldest.policy in counts else []
-        count = _counted([*earlier, oldest])
-        counts[oldest.policy] = replace(count, reason=oldest.reason, policy=oldest.policy)
-    return (*list(counts.values())[-CANCELLED_MAX:], *runs)
+        total = counted([*earlier, oldest])
+        counts[oldest.policy] = replace(total, reason=oldest.reason, policy=oldest.policy)
+    return list(counts.values())[-CANCELLED_MAX:] + runs
 
 
-def _counted(older: list[Entry]) -> Entry:
-    periods = [entry.period or single(entry.time_ms) for entry in older]
-    period = span(
-        min(each.from_ms for each in periods),
-        max(each.to_ms for each in periods),
-        sum(entry.weight for entry in older),
-    )
-    is_quiet = all(entry.quiet for entry in older)
-    time_ms = max(entry.time_ms for entry in older if is_quiet or not entry.quiet)
-    return Entry(Kind.OLDER, period, time_ms, quiet=is_quiet)
+def counted(older: list[Entry]) -> Entry:
+    """One entry that only counts these. It is quiet if they all are."""
+    first_ms, last_ms, total = older[0].bounds_ms[0], 0, 0
+    for entry in older:
+        from_ms, to_ms = entry.bounds_ms
+        first_ms = min(first_ms, from_ms)
+        last_ms = max(last_ms, to_ms)
+        total += entry.weight
+    # The newest entry that needs attention decides when the team is paged again.
+    newest = max(older, key=lambda entry: (not entry.quiet, entry.time_ms))
+    return Entry(Kind.OLDER, span(first_ms, last_ms, total), newest.time_ms, quiet=newest.quiet)

@@ -12,14 +12,14 @@ from tocsin_node.core.command import Behind, Decision
 from tocsin_node.core.model import (
     Job,
     Outcome,
-    Range,
+    Period,
 )
 from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.undone_work import undone
-from tocsin_node.core.store.ledger import EXCLUDED, HANDLED
+from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, outside, overlaps
+from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, outside
 
 _EDIT = "edit"  # The ledger has "pause" for these times, as for those of `resume --skip`.
 # The reasons of skipped times, by the ledger's reason. The ledger's other reasons add no entry.
@@ -71,9 +71,11 @@ def time_skipped(state: State, job: Job, time_ms: int, reason: str) -> None:
 
 def _close_last(state: State, job: str, reason: str) -> None:
     """Follows a skip that is not listed. The ledger may keep it in one range with listed ones."""
-    stored = undone.all_entries(state, job) if job in state.undone and reason in _SKIPS else ()
-    if stored and stored[-1].kind is Kind.SKIPPED and not stored[-1].is_closed:
-        undone.put(state, job, [*stored[:-1], replace(stored[-1], is_closed=True)])
+    if job not in state.undone or reason not in _SKIPS:
+        return
+    *others, last = undone.all_entries(state, job)
+    if last.kind is Kind.SKIPPED:
+        undone.put_if_changed(state, job, [*others, replace(last, is_closed=True)])
 
 
 def _lists_skips(state: State, job: Job, reason: str) -> bool:
@@ -99,34 +101,34 @@ def add_times(state: State, job: Job, times: Behind, reason: str, *, is_exact: b
 
 
 def _joined(state: State, job: Job, last: Entry, new: Entry) -> Entry | None:
-    """One entry for two skips, if the job had no other time between them."""
+    """One entry for two skips, if they are alike and the job had no other time between them."""
     left, right = last.period, new.period
-    if left is None or right is None or left.to_ms >= right.from_ms:
+    if left is None or right is None:
         return None
-    is_alike = replace(last, period=right, time_ms=new.time_ms) == new
     total = left.count + right.count
-    if (
-        not is_alike
-        or total >= TIMES_MAX
-        or offboarding.precedes_handover(state, job.name, last.time_ms)
-    ):
+    if total >= TIMES_MAX or replace(last, period=right, time_ms=new.time_ms) != new:
         return None
-    ledger = state.ledger[job.name]
-    later = ledger.ranges_after(left.to_ms, len(ledger.older) + 1)
-    between = (kept for kept in later if kept.from_ms < right.from_ms and kept.reason != EXCLUDED)
-    # The only range that may reach between them is the one that records both.
-    if ledger.floor_ms > left.to_ms or any(kept.from_ms > left.to_ms for kept in between):
+    if offboarding.precedes_handover(state, job.name, last.time_ms):
         return None
-    if (kept := ledger.range_at(left.to_ms)) is None or left.to_ms < kept.to_ms < right.to_ms:
-        return None
-    if _is_dismissed_between(state, job.name, left.to_ms, right.from_ms):
+    if not _are_neighbours(state, job.name, left, right):
         return None
     return replace(new, period=span(left.from_ms, right.to_ms, total))
 
 
-def _is_dismissed_between(state: State, job: str, after_ms: int, before_ms: int) -> bool:
+def _are_neighbours(state: State, job: str, left: Period, right: Period) -> bool:
+    """Whether the ledger shows that only excluded times lie between two periods."""
+    ledger = state.ledger[job]
+    if not ledger.floor_ms <= left.to_ms < right.from_ms:
+        return False
+    # The only range that may reach between them is the one that records both.
+    for later in ledger.ranges_after(left.to_ms, len(ledger.older) + 1):
+        if left.to_ms < later.from_ms < right.from_ms and later.reason != EXCLUDED:
+            return False
+    own = ledger.range_at(left.to_ms)
+    if own is None or left.to_ms < own.to_ms < right.to_ms:
+        return False
     edges = state.dismissed.get(job, ())
-    return bisect_right(edges, after_ms) != bisect_right(edges, before_ms)
+    return bisect_right(edges, left.to_ms) == bisect_right(edges, right.from_ms)
 
 
 def divide(state: State, job: str, times: Sequence[int], before_ms: int, after_ms: int) -> None:
@@ -137,32 +139,34 @@ def divide(state: State, job: str, times: Sequence[int], before_ms: int, after_m
     Args:
         before_ms, after_ms: the job's neighbouring times; 0 if there is none.
     """
-    stored, started = undone.all_entries(state, job), span(times[0], times[-1], len(times))
+    started = span(times[0], times[-1], len(times))
     divided: list[Entry] = []
-    for entry in stored:
-        is_divisible = not (entry.is_exact or entry.run or entry.kind is Kind.OLDER)
-        if not (is_divisible and entry.period and overlaps(entry.period, started)):
+    for entry in undone.all_entries(state, job):
+        if entry.lacks_run and not entry.is_exact and entry.touches(started):
+            divided += outside(entry, before_ms, after_ms or entry.bounds_ms[1] + 1)
+            divided += _counted_piece(entry, times)
+        else:
             divided.append(entry)
-            continue
-        divided += outside(entry, before_ms, after_ms or entry.period.to_ms + 1)
-        if own := [time_ms for time_ms in times if entry.has(time_ms)]:
-            period = span(own[0], own[-1], len(own))
-            divided.append(replace(entry, period=period, settled=(), is_exact=True))
-    if tuple(divided) != stored:
-        undone.put(state, job, divided)
+    undone.put_if_changed(state, job, divided)
+
+
+def _counted_piece(entry: Entry, times: Sequence[int]) -> list[Entry]:
+    own = list(filter(entry.has, times))
+    if not own:
+        return []
+    return [replace(entry, period=span(own[0], own[-1], len(own)), settled=(), is_exact=True)]
 
 
 def backfilled(state: State, job: str, times: Sequence[int]) -> None:
     """Calls `divide` for times that a backfill has just recorded as a range of the ledger."""
-    if job in state.undone:
-        ranges = [kept for kept in state.ledger[job].ranges if kept.reason != EXCLUDED]
-        before = (min(kept.to_ms, times[0] - 1) for kept in ranges if kept.from_ms < times[0])
-        after = (max(kept.from_ms, times[-1] + 1) for kept in ranges if kept.to_ms > times[-1])
-        divide(state, job, times, max(before, default=0), min(after, default=0))
-
-
-def handled(state: State, job: str, ranges: Iterable[Range]) -> None:
-    """Settles skipped times that turn out to have run before a restore."""
-    for kept in ranges:
-        if kept.reason == HANDLED:
-            undone.remove_period(state, job, kept.from_ms, kept.to_ms)
+    if job not in state.undone:
+        return
+    before, after = [0], []
+    for kept in state.ledger[job].ranges:
+        if kept.reason == EXCLUDED:
+            continue
+        if kept.from_ms < times[0]:
+            before.append(min(kept.to_ms, times[0] - 1))
+        if kept.to_ms > times[-1]:
+            after.append(max(kept.from_ms, times[-1] + 1))
+    divide(state, job, times, max(before), min(after, default=0))

@@ -1,0 +1,48 @@
+"""Which rows of undone work a caller may see, for counts, lists, repairs and dismissals alike.
+
+A namespace that passes to another team loses its rows. If the same team gets it back, the rows are
+still owed, but they are hidden like its earlier runs until an admin reinstates it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from tocsin import _advice
+from tocsin_node.core.model import Job, namespace_of
+from tocsin_node.core.rules.undone_work.undone import precedes_offboarding
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import undone
+from tocsin_node.planning.undone import Row
+from tocsin_node.service.access.caller import Caller, Role
+
+FIX = "ask an admin to repair or dismiss it, or to run: tocsin access apply -f FILE --reinstate"
+
+
+def is_hidden(state: State, row: Row, caller: Caller) -> bool:
+    is_earlier = precedes_offboarding(state, row.job, row.run, row.time_ms)
+    return is_earlier and not caller.has(Role.ADMIN)
+
+
+@dataclass(slots=True)
+class Hidden:
+    """How much of a job's counts is hidden from a caller, once `count` is exhausted."""
+
+    loud: int = 0
+    quiet: int = 0
+
+    def count(self, state: State, job: Job, caller: Caller) -> Iterator[None]:
+        """Yields where the caller can pause. It reads the rows only after an offboarding."""
+        if caller.has(Role.ADMIN) or not state.access.offboarded_ms(namespace_of(job.name)):
+            return
+        for row in undone.rows(state, job):
+            if is_hidden(state, row, caller):
+                self.loud += 0 if row.quiet else row.weight
+                self.quiet += row.weight if row.quiet else 0
+            yield
+
+
+def message(job: str, hidden_count: int) -> str:
+    items = _advice.counted(hidden_count, "hidden item")
+    return f"job {job} has {items} of undone work, from before its namespace lost its grant"
