@@ -104,7 +104,7 @@ async def test_a_run_that_was_settled_under_the_policy_is_never_listed(nights, h
     if how == "retry":
         await nights.client.retry_runs([run])
     elif how == "key":
-        await nights.client.trigger("pay/a", key="order-7")
+        await nights.client.cancel_by_key("pay/a", "order-7")
     else:
         nights.tocsin("job dismiss pay/a")
     await nights.to("01T01:30")

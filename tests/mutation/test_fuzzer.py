@@ -66,7 +66,7 @@ WRONG_ROLES = [
 COMBINATIONS = [
     [Mutation(name, function, "schemas.PARENTS_TAKE_TURNS", "99") for function in functions]
     for name, functions in {
-        "a superseded parent leaves its parts": (turns.make_way, children.why_stopped),
+        "a superseded parent leaves its parts": (turns.make_way, children._is_superseded),
         "the order of an index decides whose turn it is": (parents._start, turns._rivals),
     }.items()
 ]

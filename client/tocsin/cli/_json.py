@@ -78,6 +78,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.Fence: fence_pb2.Fence,
     types.Fire: job_pb2.PreviewFireTimesResponse.Fire,
     types.Host: worker_pb2.Host,
+    types.InferredSetting: job_pb2.InferredSetting,
     types.Job: job_pb2.Job,
     types.UndoneWork: job_pb2.UndoneWork,
     types.JobAlert: job_pb2.JobAlert,
