@@ -42,8 +42,6 @@ def customers(day: date) -> list[str]:
     parts=customers,
     min_parts=1,  # An empty list means that the query is broken.
     params={"day": "today"},
-    misfire="all",
-    overlap="queue_all",
 )
 def bill(ctx: Context, day: date) -> None:
     found = sql("SELECT cents, card FROM customer WHERE id = ?", ctx.part)

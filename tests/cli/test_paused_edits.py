@@ -1,4 +1,4 @@
-"""An edit of a paused job skips its times and says so, or keeps them on request."""
+"""An edit of a paused job keeps its times. A new schedule skips them, and says so."""
 
 import re
 
@@ -8,6 +8,7 @@ from tocsin import Calendar, CalendarDates, Worker
 
 DAILY = "job: a\nhandler: work\ncron: 0 7 * * *\nmisfire: all\noverlap: queue_all\n"
 FIXED = DAILY + "payload: '{}'\n"
+MOVED = DAILY.replace("0 7", "0 5")
 EDITS = [
     "job apply -f -",
     "job update a --payload {}",
@@ -34,11 +35,11 @@ async def days_run(team):
     return sorted(run.nominal_time.day for run in runs if run.state == "SUCCEEDED")
 
 
-@pytest.mark.parametrize("edit", [*EDITS, "job update a --cron '0 9 * * *'"])
-async def test_an_edit_names_a_repair_that_runs_the_skipped_times(team, edit):
+@pytest.mark.parametrize("edit", ["job apply -f -", "job update a --cron '0 5 * * *'"])
+async def test_a_new_schedule_names_a_repair_that_runs_the_skipped_times(team, edit):
     await paused_for_two_days(team)
-    announced = repair_in(team.tocsin("job diff -f -", FIXED, 9).stderr)
-    assert repair_in(team.tocsin(edit, FIXED).stderr) == announced
+    announced = repair_in(team.tocsin("job diff -f -", MOVED, 9).stderr)
+    assert repair_in(team.tocsin(edit, MOVED).stderr) == announced
     assert await days_run(team) == []
     team.tocsin(f"{announced} --yes")
     assert await days_run(team) == [1, 2]
@@ -47,7 +48,7 @@ async def test_an_edit_names_a_repair_that_runs_the_skipped_times(team, edit):
 async def test_a_resume_names_the_times_of_all_edits_to_the_job_and_its_calendar(team):
     await team.client.apply_calendar(Calendar(name="off", dates=[CalendarDates("2027-01-02")]))
     await paused_for_two_days(team, DAILY + "exclude: 'off'\n")
-    team.tocsin("job update a --payload {}")
+    team.tocsin("job update a --cron '1 7 * * *'")
     await team.cluster.advance("1d")
     await team.client.apply_calendar(Calendar(name="off", dates=[CalendarDates("2027-06-01")]))
     await team.cluster.advance("1d")
@@ -62,13 +63,13 @@ async def test_a_resume_names_the_times_of_all_edits_to_the_job_and_its_calendar
 
 
 @pytest.mark.parametrize("edit", EDITS)
-async def test_an_option_keeps_the_times_for_the_new_definition(team, edit):
+async def test_an_edit_keeps_the_times_for_the_new_definition(team, edit):
     await paused_for_two_days(
         team, DAILY + "---\njob: b\nhandler: work\ncron: 0 8 * * *\nneeds: a\nneeds_timeout: 7d\n"
     )
     assert "repair" not in team.tocsin("job apply -f -", DAILY).stderr
-    assert "repair" not in team.tocsin("job diff -f - --keep-paused-times", FIXED, 9).stderr
-    assert "repair" not in team.tocsin(f"{edit} --keep-paused-times", FIXED).stderr
+    assert "repair" not in team.tocsin("job diff -f -", FIXED, 9).stderr
+    assert "repair" not in team.tocsin(edit, FIXED).stderr
     version = (await team.client.get_job("a")).etag
     assert "repair" not in team.tocsin("job resume a").stderr
     assert await days_run(team) == [1, 2]
@@ -76,19 +77,7 @@ async def test_an_option_keeps_the_times_for_the_new_definition(team, edit):
     assert team.started.count("b") == 2
 
 
-async def test_times_cannot_be_kept_for_another_schedule(team):
-    await paused_for_two_days(team)
-    later = DAILY.replace("0 7", "0 9")
-    assert (
-        "nothing was stored" in team.tocsin("job apply -f - --keep-paused-times", later, 1).stderr
-    )
-    team.tocsin("job resume a")
-    assert await days_run(team) == [1, 2]
-    team.tocsin("job apply -f - --keep-paused-times", later)
-
-
-@pytest.mark.parametrize("keep", [False, True])
-async def test_a_sync_names_the_repair_or_keeps_the_times(team, keep):
+async def test_a_sync_keeps_the_times(team):
     def a() -> None: ...
 
     old, new, client = Worker(app="shop"), Worker(app="shop"), team.cluster.sync_client()
@@ -98,10 +87,8 @@ async def test_a_sync_names_the_repair_or_keeps_the_times(team, keep):
     old.sync(client)
     client.pause_job("a")
     await team.cluster.advance("2d")
-    report = str(new.sync(client, keep_paused_times=keep))
-    assert bool(client.resume_job("a").warnings) == ("job repair" in report) == (not keep)
-    if not keep:
-        team.tocsin(f"{repair_in(report)} --yes")
+    assert "job repair" not in str(new.sync(client))
+    assert not client.resume_job("a").warnings
     assert await days_run(team) == [1, 2]
 
 
@@ -109,5 +96,5 @@ async def test_an_edit_that_skips_only_excluded_times_leaves_nothing_undone(team
     dates = [CalendarDates("2027-01-01"), CalendarDates("2027-01-02")]
     await team.client.apply_calendar(Calendar(name="off", dates=dates))
     await paused_for_two_days(team, DAILY + "exclude: 'off'\n")
-    team.tocsin("job update a --payload {}")
+    team.tocsin("job update a --cron '0 5 * * *'")
     assert await team.client.list_undone("default") == []

@@ -222,7 +222,7 @@ async def test_a_need_does_not_wait_for_a_skipped_time_that_ran_before_the_delet
     await nights.job("a", HOURLY, **EACH_TIME)
     await nights.client.pause_job("pay/a")
     await nights.to("01T03:30")
-    await nights.job("a", HOURLY, description="an edit skips the paused times", **EACH_TIME)
+    await nights.job("a", "0 0-23 * * *", **EACH_TIME)  # A new schedule skips the paused times.
     await nights.client.resume_job("pay/a")
     await nights.client.backfill("pay/a", at(2), at(2))
     await nights.to("01T03:35")

@@ -132,6 +132,10 @@ def _consistent(job):
         job = replace(job, needs=(), needs_timeout=None)
     if job.needs and job.overlap_policy is not OverlapPolicy.ALLOW:
         job = replace(job, overlap_policy=OverlapPolicy.QUEUE_ALL)
+    if job.latest_only is False and job.misfire_policy == "LATEST":
+        job = replace(job, misfire_policy=MisfirePolicy.ALL)
+    if job.latest_only is False and job.overlap_policy == "QUEUE_ONE":
+        job = replace(job, overlap_policy=OverlapPolicy.QUEUE_ALL)
     if job.parts or job.each_host:
         job = replace(job, start_deadline=None)
     if job.each_host:

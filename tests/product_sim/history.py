@@ -19,6 +19,7 @@ class History:
     def __init__(self, sim):
         self.index = 0
         self.time_ms = 0  # of the newest entry
+        self.schema = 0
         self.jobs = {}  # the lives that have not ended, by name
         self.runs = {}  # those that have not been evicted, by name
         self.lives = []
@@ -71,7 +72,7 @@ class History:
 
     def _apply(self):
         stored, state = self._sim.replicas.apply(self.index), self._sim.replicas.witness
-        self.time_ms = state.time_ms
+        self.time_ms, self.schema = state.time_ms, state.schema
         holds = {name: pause.hold_index for name, pause in state.pauses.items()}
         # An entry in which a hold begins or ends counts as outside the hold.
         for life in self.jobs.values():
@@ -131,6 +132,9 @@ class History:
             life.definition = definition
             life.definitions.append(definition)
             self._tell("defined", life, _differences(definition))
+        if job.has_backlog != life.has_backlog:
+            life.has_backlog = job.has_backlog
+            check("backlog_changed", life)
         if job.paused != life.paused:
             life.paused = job.paused
             self._tell("paused" if job.paused else "resumed", life)

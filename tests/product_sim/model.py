@@ -25,6 +25,7 @@ class Life:
         self.runs = []  # with children, and with runs that were evicted
         self.unfinished = {}  # by name
         self.paused = self.deleted = False
+        self.has_backlog = False  # its due times wait for room
         self.has_returned = False  # a job of its name was deleted before
         self.pause_ends = set()  # every `until` that its pauses have had
         self.hold_index = 0  # of the entry that began the hold

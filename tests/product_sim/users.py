@@ -14,7 +14,7 @@ class Request(SimpleNamespace):
     """One call. Its arguments are attributes, under the names that the client gives them."""
 
     reply = error = None
-    met_other_schedules = False  # of an edit: another one changed them meanwhile
+
     owed = ()  # of a backfill: the times that it has yet to run
     __eq__, __hash__ = object.__eq__, object.__hash__
 

@@ -21,6 +21,7 @@ from google.protobuf.descriptor import (
 )
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
+from tests.release.withdrawn import WITHDRAWN
 from tests.support.released import PREVIOUS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -183,6 +184,8 @@ def _message_changes(path: str, old: DescriptorProto, new: DescriptorProto | Non
     fields_now = {field.number: field for field in new.field}
     for field in old.field:
         now = fields_now.get(field.number)
+        if now is None and field.name in WITHDRAWN and field.name in new.reserved_name:
+            continue
         if now is None:
             yield f"{path}.{field.name} is gone"
         elif (now.name, now.type, now.type_name, now.label) != (

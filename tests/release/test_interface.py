@@ -4,6 +4,7 @@ Cluster files are stored data, so those of every release do.
 """
 
 import json
+from pathlib import Path
 
 import click
 import pytest
@@ -17,6 +18,7 @@ from tests.release.interface import (
     python_interface,
 )
 from tests.release.single_node import metrics_after_use
+from tests.release.withdrawn import WITHDRAWN, without_withdrawn
 from tests.support.released import each_release
 
 
@@ -25,7 +27,7 @@ def recorded(release, part):
 
 
 def assert_compatible(release, part, current):
-    found = breaks(recorded(release, part), current)
+    found = breaks(without_withdrawn(recorded(release, part)), current)
     assert not found, "\n".join(found)
 
 
@@ -36,6 +38,13 @@ def test_python_names_and_signatures_are_compatible(release):
 
 def test_commands_and_flags_are_compatible(release):
     assert_compatible(release, "cli", cli_interface())
+
+
+@pytest.mark.parametrize("name", sorted(WITHDRAWN))
+def test_the_changelog_has_a_step_for_each_withdrawn_name(name):
+    changelog = (Path(__file__).parents[2] / "CHANGELOG.md").read_text()
+    steps = changelog.partition("### Before you upgrade")[2].partition("\n##")[0]
+    assert name in steps
 
 
 def test_http_routes_are_compatible(release):

@@ -95,10 +95,10 @@ async def test_the_editor_keeps_a_paused_jobs_times_or_its_page_repairs_them(sit
     await site.client.pause_job("a")
     await site.cluster.advance("1h")
     form = Fields(await site.page("/jobs/default/a/edit")).values
-    assert "Save and keep" not in await post(site, "/editor/review", form | {"cron": "0 3 * * *"})
-    review = await post(site, "/editor/review", form | {"description": "fixed"})
-    assert f"this edit skips its times since {ONE}" in review
-    await press(site, review, "Save and keep the paused times" if keep else "Save")
+    edit = {"description": "fixed"} if keep else {"cron": "0 1,13 * * *"}
+    review = await post(site, "/editor/review", form | edit)
+    assert (f"skips its times since {ONE}" in review) == (not keep)
+    await press(site, review, "Save")
     if not keep:
         await press(site, await site.page("/jobs/default/a"), "Run the skipped times")
     await site.client.resume_job("a")

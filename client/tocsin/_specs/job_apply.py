@@ -44,7 +44,6 @@ def validate_all(
     names: Set[str] = frozenset(),
     *,
     refused: tuple[type[ApiError], ...] = _INVALID,
-    keep_paused_times: bool = False,
 ) -> Iterator[Applied | ApiError]:
     """Yields what applying each document would do, or the cluster's error. Stores nothing.
 
@@ -57,9 +56,7 @@ def validate_all(
 
     def answer(document: Document) -> Applied | ApiError:
         try:
-            return _validated(
-                client, document.job, names, related.of(document), keep=keep_paused_times
-            )
+            return _validated(client, document.job, names, related.of(document))
         except refused as error:
             if error.reason == "UNAUTHENTICATED":
                 raise
@@ -76,18 +73,14 @@ def _chunks(documents: Sequence[Document]) -> Iterator[Sequence[Document]]:
     return (documents[start : start + CHUNK] for start in range(0, len(documents), CHUNK))
 
 
-def _validated(
-    client: Client, job: Job, names: Set[str], related: Sequence[Job], *, keep: bool
-) -> Applied:
+def _validated(client: Client, job: Job, names: Set[str], related: Sequence[Job]) -> Applied:
     """Validates a job as if the other jobs in the files were already stored.
 
     Args:
         names: full names of all jobs in the files, which have no dependency cycle.
     """
     job = from_file(job)
-    validate = partial(
-        client.apply_job, validate_only=True, related=related, keep_paused_times=keep
-    )
+    validate = partial(client.apply_job, validate_only=True, related=related)
     try:
         return validate(job)
     except (FailedPrecondition, NotFound) as error:
@@ -112,8 +105,6 @@ def store_all(
     client: Client,
     documents: Sequence[Document],
     advance: Advance,
-    *,
-    keep_paused_times: bool = False,
 ) -> list[JobResult]:
     """Stores the jobs in dependency order, and returns their results in the given order."""
     results: dict[str, JobResult] = {}
@@ -122,7 +113,6 @@ def store_all(
             answers = client.apply_jobs(
                 (from_file(document.job) for document in chunk),
                 check=False,
-                keep_paused_times=keep_paused_times,
             )
             for document, result in zip(chunk, answers, strict=True):
                 results[document.name] = replace(result, name=document.name)

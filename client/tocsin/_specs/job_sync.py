@@ -105,7 +105,6 @@ def sync(
     dry_run: bool,
     allow_empty: bool,
     move_runs: bool = False,
-    keep_paused_times: bool = False,
     strict: bool = False,
     fail_on_warning: bool = False,
     code_warnings: Sequence[str] = (),
@@ -117,7 +116,6 @@ def sync(
         declarations,
         prune=prune,
         allow_empty=allow_empty,
-        keep_paused_times=keep_paused_times,
     )
     if fail_on_warning:
         foreseen = _foreseen(client, plan, move=move_runs, handlers=handlers, queues=queues)
@@ -125,10 +123,7 @@ def sync(
             raise _WarningsError([*foreseen, *code_warnings, *_renames(plan)])
     if strict and (objections := plan.outlooks.objections()):
         raise SyncError(objections)
-    if dry_run:
-        outcome = _predict(plan)
-    else:
-        outcome = _apply(client, plan, keep_paused_times=keep_paused_times)
+    outcome = _predict(plan) if dry_run else _apply(client, plan)
     review = _review_runs(client, plan, move=move_runs, dry_run=dry_run)
     handled = plan.declared if move_runs and dry_run else review.stranded
     unfit = _unfit_warnings(client, plan, outcome, handled, handlers=handlers, queues=queues)
@@ -147,7 +142,6 @@ def _plan(
     *,
     prune: bool,
     allow_empty: bool,
-    keep_paused_times: bool,
 ) -> _Plan:
     """Changes nothing. Raises SyncError with every reason for which the sync must not begin."""
     ambiguous: list[str] = []
@@ -169,7 +163,7 @@ def _plan(
             f"the worker declares no jobs, so every job of {app} would be removed; import the "
             "modules that declare them, or pass --allow-empty (in Python, allow_empty=True)"
         )
-    answers, refused = _validate(client, app, documents, owned, keep=keep_paused_times)
+    answers, refused = _validate(client, app, documents, owned)
     errors += refused
     errors += _needed(client, documents, obsolete)
     created = {answer.job.name for answer in answers if answer.created}
@@ -213,14 +207,10 @@ def _stored_jobs(client: Client, app: str) -> dict[str, Job]:
 
 
 def _validate(
-    client: Client, app: str, documents: Sequence[Document], owned: Collection[str], *, keep: bool
+    client: Client, app: str, documents: Sequence[Document], owned: Collection[str]
 ) -> tuple[list[Applied], list[str]]:
     """The answers for the valid jobs, and an error for each job that is invalid or another's."""
-    answers = list(
-        validate_all(
-            client, documents, lambda count: None, refused=_REFUSED, keep_paused_times=keep
-        )
-    )
+    answers = list(validate_all(client, documents, lambda count: None, refused=_REFUSED))
     errors = [str(fault) for fault in refusals(documents, answers)]
     valid = []
     for document, answer in zip(documents, answers, strict=True):
@@ -249,11 +239,11 @@ def _predict(plan: _Plan) -> _Outcome:
     return _Outcome(plan.returning(), paused)
 
 
-def _apply(client: Client, plan: _Plan, *, keep_paused_times: bool) -> _Outcome:
+def _apply(client: Client, plan: _Plan) -> _Outcome:
     """Removes the obsolete jobs last, so that nothing is deleted if storing fails."""
     for layer in layers(plan.documents):
         changed = [document for document in layer if document.name in plan.changed]
-        _store(client, changed, plan.owned, keep_paused_times=keep_paused_times)
+        _store(client, changed, plan.owned)
     resumed = [name for name in plan.returning() if reinstate(client, name, *_DEPLOYS)]
     paused = _remove_all(client, plan.obsolete)
     return _Outcome(resumed, paused)
@@ -410,15 +400,11 @@ def _store(
     client: Client,
     documents: Sequence[Document],
     owned: Mapping[str, Job],
-    *,
-    keep_paused_times: bool,
 ) -> None:
     for document in documents:
         try:
             if before := owned.get(document.name):
-                client.apply_job(
-                    replace(document.job, etag=before.etag), keep_paused_times=keep_paused_times
-                )
+                client.apply_job(replace(document.job, etag=before.etag))
             else:
                 client.create_job(document.job)
         except _REFUSED as error:

@@ -19,11 +19,6 @@ move_option = click.option(
     is_flag=True,
     help="Move waiting runs that have an earlier queue or handler to the new definition.",
 )
-keep_option = click.option(
-    "--keep-paused-times",
-    is_flag=True,
-    help="When changing a paused job, leave its due times to the resume instead of skipping them.",
-)
 
 
 def note_stranded(

@@ -89,7 +89,6 @@ class JobCalls(RunCalls):
         request_id: str | None = None,
         validate_only: bool = False,
         related: Sequence[Job] = (),
-        keep_paused_times: bool = False,
         **fields: Unpack[JobKeys],
     ) -> Applied:
         """Creates a job or replaces its whole definition. An identical definition changes nothing.
@@ -104,8 +103,6 @@ class JobCalls(RunCalls):
                 A job without a schedule runs only on demand.
             args: The handler's keyword arguments, which are stored as the JSON payload.
             related: Up to 32 jobs that you are about to store. They affect only `Job.warnings`.
-            keep_paused_times: If the job is paused, leave the times that have come due to its
-                resume, instead of skipping them. The schedules must then stay the same.
             fields: The keys of a job file, such as `cron`, `tz`, `command` or `max_attempts`.
                 Values are literal, so `@FILE` opens nothing. The attributes of `Job` work too.
 
@@ -130,7 +127,6 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
             related=map(_convert.to_job, related),
-            keep_paused_times=keep_paused_times,
         )
         await self._prepare(request)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)
@@ -147,7 +143,6 @@ class JobCalls(RunCalls):
         cron: str | None = None,
         args: Mapping[str, Any] | None = None,
         validate_only: bool = False,
-        keep_paused_times: bool = False,
         **fields: Unpack[UpdateKeys],
     ) -> Applied:
         """Changes only the given fields of a job. Concurrent changes to other fields are kept.
@@ -156,7 +151,6 @@ class JobCalls(RunCalls):
             schedule: Replaces all schedules.
             cron: Replaces the expression of the job's only cron schedule, and keeps its time zone.
             args: Replaces the payload with these keyword arguments.
-            keep_paused_times: As for `apply_job`.
             fields: Attributes of `Job`, which are replaced whole, or other options of `tocsin job
                 update`, such as `tz` or `max_attempts`. None unsets such an option.
 
@@ -196,9 +190,7 @@ class JobCalls(RunCalls):
                 wanted = with_overlap_for_needs(wanted)
             edited = edit(wanted)
             try:
-                applied = await self.apply_job(
-                    edited, validate_only=validate_only, keep_paused_times=keep_paused_times
-                )
+                applied = await self.apply_job(edited, validate_only=validate_only)
                 break
             except Conflict as error:
                 if error.reason != "ETAG_MISMATCH" or given.etag or not tries_left:
@@ -214,7 +206,6 @@ class JobCalls(RunCalls):
         *,
         request_id: str | None = None,
         check: bool | None = None,
-        keep_paused_times: bool = False,
     ) -> list[JobResult]:
         """Creates or replaces many jobs in batches, which is much faster than `apply_job`.
 
@@ -225,7 +216,6 @@ class JobCalls(RunCalls):
                 have the same jobs in the same order.
             check: If a job is rejected: True raises `SyncError` once the others are stored, None
                 logs a warning, and False does neither.
-            keep_paused_times: As for `apply_job`.
 
         Returns:
             One result per job, in order. A rejected job does not affect the others, and its
@@ -244,7 +234,6 @@ class JobCalls(RunCalls):
         calls: collections.deque[asyncio.Task[list[JobResult]]] = collections.deque()
         try:
             for number, batch in enumerate(_batches(map(owned, jobs))):
-                batch.keep_paused_times = keep_paused_times
                 await self._prepare(batch)
                 batch.request_id = f"{request_id}-{number}"
                 calls.append(asyncio.create_task(self._apply_batch(batch)))

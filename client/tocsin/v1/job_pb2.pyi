@@ -2419,7 +2419,6 @@ class UpdateJobRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     RELATED_FIELD_NUMBER: _builtins.int
-    KEEP_PAUSED_TIMES_FIELD_NUMBER: _builtins.int
     allow_missing: _builtins.bool
     """Create the job if it does not exist."""
     request_id: _builtins.str
@@ -2428,10 +2427,6 @@ class UpdateJobRequest(_message.Message):
     """
     validate_only: _builtins.bool
     """Validate the request without changing anything. Default: false."""
-    keep_paused_times: _builtins.bool
-    """If the job is paused, leave the times that have come due to its resume, instead of skipping
-    them. If there are any, the schedules must not change. Default: false.
-    """
     @_builtins.property
     def job(self) -> Global___Job:
         """Required. Replaces the whole definition of `job.name`. A non-zero etag must match the stored
@@ -2453,11 +2448,10 @@ class UpdateJobRequest(_message.Message):
         request_id: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
         related: _abc.Iterable[Global___Job] | None = ...,
-        keep_paused_times: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing", b"allow_missing", "job", b"job", "keep_paused_times", b"keep_paused_times", "related", b"related", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing", b"allow_missing", "job", b"job", "related", b"related", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4400,13 +4394,10 @@ class ApplyJobsRequest(_message.Message):
     JOBS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     COLUMNS_FIELD_NUMBER: _builtins.int
-    KEEP_PAUSED_TIMES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect. A retry must contain the same jobs in the same order.
     """
-    keep_paused_times: _builtins.bool
-    """As `UpdateJobRequest.keep_paused_times`, for each job."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
         """1 to 1,000 jobs, applied in order. A non-zero etag must match the stored one."""
@@ -4421,11 +4412,10 @@ class ApplyJobsRequest(_message.Message):
         jobs: _abc.Iterable[Global___Job] | None = ...,
         request_id: _builtins.str = ...,
         columns: Global___ApplyJobsRequest.Columns | None = ...,
-        keep_paused_times: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "jobs", b"jobs", "keep_paused_times", b"keep_paused_times", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "jobs", b"jobs", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -269,7 +269,7 @@ class SchedulerConfig(Section):
     misfire: Literal["latest", "all", "skip"] = Field(
         default="latest",
         description="Policy for misfires: one run covers them all, each one fires subject to "
-        "`overlap`, or none runs.",
+        "`overlap`, or none runs. A job that needs every time defaults to `all`.",
     )
     overlap: Literal["queue_one", "queue_all", "skip", "allow", "cancel_running"] = Field(
         default="queue_one",

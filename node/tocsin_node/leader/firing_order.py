@@ -137,7 +137,7 @@ class FiringOrder:
         return sum(self._waves[second].count for second in self._rotation)
 
     def add(self, jobs: Iterable[Job], now_ms: int) -> None:
-        """Adds jobs that have a due time. Overdue ones count as due in the current second."""
+        """Adds jobs. Those that are overdue or have a backlog count as due in this second."""
         priority_of, counts = self._priority_of, self._jittered_counts
         for job in jobs:
             name, due_ms = job.name, job.due_time_ms or 0

@@ -51,7 +51,8 @@ _OUTCOME_WORDS = {
 _SKIP_WORDS = {
     "overlap": "skipped: another run of the job was active, and its overlap policy is to skip",
     "deadline": "skipped: its start deadline passed before a worker had a free slot",
-    "pause": "skipped: the job was paused, and was then changed or resumed with --skip",
+    "pause": "skipped: the job was paused, and then got a new schedule or was resumed with --skip",
+    "backlog": "skipped: the job's schedule changed while this time waited for earlier runs",
     HANDLED: "skipped: it was handled before a restore, according to cluster resume --skip-until",
     EXCLUDED: "skipped: a calendar of the job excludes it",
 }

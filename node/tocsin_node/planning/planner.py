@@ -31,6 +31,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.rules.definitions import bulk, zones
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.rules.sharding import halts
+from tocsin_node.core.store.ledger import BACKLOG
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.exclusions import COUNT_EXACT_MAX, FilteredTimetable, misfire_ends
 from tocsin_node.schedule import Timetable, jitter_ms, load_zone, moved, needs_anchor
@@ -69,6 +70,9 @@ def first(
         return (), plan
     if spec.exclusions:
         return FilteredTimetable(name, spec, now_ms, calendars).past(past_ms, now_ms), plan
+    if spec.misfire is Misfire.ALL:
+        offset_ms, late_ms = jitter_ms(name, spec.jitter_ms), now_ms - spec.misfire_grace_ms
+        return tuple(Decision(each, each + offset_ms, each < late_ms) for each in past_ms), plan
     latest_ms = past_ms[-1]
     decision = Decision(
         occurrence_ms=latest_ms,
@@ -112,8 +116,14 @@ def interval_ms(job: Job) -> int | None:
     return None if following_ms is None else following_ms - next_ms
 
 
-def due(job: Job, now_ms: int, calendars: Calendars = (), restored_ms: int = 0) -> Answer:
-    """Decides the nominal times that are due now, oldest first, up to one command's limit.
+def due(
+    job: Job,
+    now_ms: int,
+    calendars: Calendars = (),
+    restored_ms: int = 0,
+    most: int = DECISIONS_MAX,
+) -> Answer:
+    """Decides the nominal times that are due now, oldest first, up to about `most` of them.
 
     Equal answers are usually the same object, which lets the ticker group a herd of jobs.
     """
@@ -125,13 +135,13 @@ def due(job: Job, now_ms: int, calendars: Calendars = (), restored_ms: int = 0) 
             job,
             until_ms=table.due_until_ms(job.mark_time_ms, now_ms),
             now_ms=now_ms,
-            most=DECISIONS_MAX,
+            most=most,
             restored_ms=restored_ms,
         )
         return _shared((decisions, table.plan_after(mark_ms)))
     until_ms = now_ms - _offset_ms(job)
     answer = _shared(
-        _decide(job, until_ms=until_ms, now_ms=now_ms, most=DECISIONS_MAX, restored_ms=restored_ms)
+        _decide(job, until_ms=until_ms, now_ms=now_ms, most=most, restored_ms=restored_ms)
     )
     _keep(job, answer, now_ms)
     return answer
@@ -180,8 +190,8 @@ def settle(
 ) -> tuple[tuple[Decision, ...], Plan]:
     """Decides every nominal time up to now under the current definition, before an edit.
 
-    Times that jitter delays into the future become runs that wait until they are due. Times during
-    a pause are skipped, because their definition is being replaced. The new mark is now.
+    Times that jitter delays into the future become runs that wait until they are due. The times of
+    a pause or a backlog are skipped, because their schedule is being replaced. The new mark is now.
 
     Raises:
         Backlog: there are more than `SETTLE_MAX`; apply its step first.
@@ -277,9 +287,8 @@ def _settle(
 
     Returns the decisions, the next plan under the same definition, and whether all are decided.
     """
-    if job.paused or job.used_up:
-        plan = Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
-        return _passed_over(job, until_ms), plan, True
+    if job.paused or job.used_up or job.has_backlog:
+        return _passed_over(job, until_ms), unchanged(job), True
     if job.template.exclusions:
         table = _filtered_timetable(job, calendars)
         decisions, mark_ms, complete = table.decide(
@@ -301,11 +310,18 @@ def resume(
     """
     if job.used_up:
         return settle(job, now_ms, calendars)
+    if job.has_backlog:
+        return (), unchanged(job)  # The times of the pause join it.
     running = replace(job, paused=False)
     decisions, plan, complete = _settle(running, now_ms, calendars, restored_ms, until_ms=now_ms)
     if not complete:
         return decisions, plan
     return decisions, plan_job(job, now_ms, calendars)
+
+
+def unchanged(job: Job) -> Plan:
+    """The plan that decides no time."""
+    return Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
 
 
 def due_until_ms(job: Job, time_ms: int, calendars: Calendars) -> int:
@@ -317,8 +333,11 @@ def due_until_ms(job: Job, time_ms: int, calendars: Calendars) -> int:
 
 def skip(job: Job, time_ms: int, until_ms: int, reason: str, calendars: Calendars) -> Answer:
     """Skips the times up to `until_ms`, as many as fit into an entry. All were due at `time_ms`."""
-    job = replace(job, template=replace(job.template, misfire=Misfire.SKIP, misfire_grace_ms=0))
-    decisions, plan, _ = _settle(job, time_ms + 1, calendars, 0, until_ms=until_ms)
+    spec = replace(job.template, misfire=Misfire.SKIP, misfire_grace_ms=0)
+    skipping = replace(job, template=spec, due_time_ms=job.due_time_ms or job.next_time_ms)
+    decisions, plan, _ = _settle(skipping, time_ms + 1, calendars, 0, until_ms=until_ms)
+    if job.has_backlog:
+        plan = replace(plan, due_time_ms=None)
     skipped = (
         replace(each, behind_outcome=Outcome.SKIPPED, behind_reason=each.behind_reason or reason)
         for each in decisions
@@ -447,14 +466,14 @@ def newest_times(table: Timetable, after_ms: int, until_ms: int, most: int) -> l
 
 
 def _passed_over(job: Job, now_ms: int) -> tuple[Decision, ...]:
-    """Records as skipped the nominal times that passed while the job was paused or finished."""
+    """Records as skipped the times that a pause, a backlog or `max_runs` has kept back."""
     table = _timetable(job.template, job.anchor_time_ms)
     last_ms = table.latest_at_or_before(now_ms, job.mark_time_ms)
     if last_ms is None:
         return ()
     first_ms = table.next_after(job.mark_time_ms)
     assert first_ms is not None, f"{job.name}: a last time without a first"
-    reason = "max_runs" if job.used_up else ""
+    reason = "max_runs" if job.used_up else "" if job.paused else BACKLOG
     skipped = _behind(table, job.mark_time_ms, first_ms, last_ms, Outcome.SKIPPED, reason=reason)
     return (skipped,)
 

@@ -1,13 +1,11 @@
 """Pauses and holds. Each ends within its action, or by itself."""
 
 import asyncio
-import contextlib
 from datetime import timedelta
 
 from tests.product_sim import definitions, site
 from tests.product_sim.actions.runs import trigger
 from tests.product_sim.actions.uses import uses
-from tocsin.errors import InvalidArgument
 
 
 @uses("misfire", "parts", "each_host")
@@ -28,14 +26,13 @@ async def skip_at_once(sim, job):
 
 @uses("misfire")
 async def edit_during_pause(sim, job):
-    """Pauses a job to correct it. The edit keeps the paused times, or skips them."""
+    """Pauses a job to correct it. The edit keeps the paused times."""
     admin = sim.users["admin"]
     await admin.pause_job(job)
     await asyncio.sleep(sim.duration())
     if life := sim.history.jobs.get(job):
         new = definitions.written(sim, life.definition)
-        with contextlib.suppress(InvalidArgument):  # Another edit may have changed the schedule.
-            await admin.apply_job(new, keep_paused_times=sim.rng.random() < 0.7)
+        await admin.apply_job(new)
     await admin.resume_job(job)
 
 

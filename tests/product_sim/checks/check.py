@@ -30,6 +30,9 @@ class Check:
     def resumed(self, life):
         pass
 
+    def backlog_changed(self, life):
+        """A job's due times have begun to wait for room, or have all fired."""
+
     def decided(self, life, time_ms):
         """The job's mark has passed a nominal time."""
 

@@ -179,18 +179,11 @@ class Refusals(Check):
 
     FIELDS = ("params", "only", "resume_time")  # an edit, or a delay, can make these invalid
 
-    def defined(self, life, *_):
-        for request in self.history.asked(life.name, "apply_job"):
-            if request.job.name == life.name and request.job.schedules != life.definition.schedules:
-                request.met_other_schedules = True
-
     def answered(self, request):
         error = request.error
         if isinstance(error, NotAllowed):
             assert request.user.name != "admin", f"the admin was refused: {error}"
         elif request.method in ("repair", "backfill") and error and error.field == "name":
             assert "no scheduled times" in error.message, f"{request.method}: {error}"
-        elif error is not None and error.field == "keep_paused_times":
-            assert request.met_other_schedules, f"no other edit changed the schedules: {error}"
         elif error is not None and not (error.field or "").startswith(self.FIELDS):
             assert error.reason in self.REASONS, f"{request.method}: {error.reason}: {error}"

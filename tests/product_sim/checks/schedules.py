@@ -4,8 +4,9 @@ from tests.product_sim import site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.definitions import due_ms, is_left_out, nominal_times
 from tests.product_sim.model import ms
+from tocsin_node.core.rules.policies import overlap
 
-QUEUED_MAX = 100  # With this many waiting, the last run covers the rest.
+EVERY_TIME_SCHEMA = 13
 PLANNING_MS = 300  # by which the leader's decision may be older than its entry
 
 
@@ -14,11 +15,23 @@ def same_work(one, other):
     return all(getattr(one, field) == getattr(other, field) for field in fields)
 
 
+def needs_every_time(job):
+    """schedules.md, "Jobs that need every time". These definitions name both their policies."""
+    if job.latest_only is not None:
+        return not job.latest_only
+    is_dated = any(each.default == "today" for each in job.params)
+    queues_all = job.overlap_policy == "QUEUE_ALL"
+    if job.misfire_policy == "LATEST" or job.overlap_policy == "QUEUE_ONE":
+        return job.is_listed or (queues_all and not job.needs)
+    return is_dated or job.is_listed or queues_all or job.misfire_policy == "ALL"
+
+
 class Schedules(Check):
     def defined(self, life):
         sent_ms = min((request.sent_ms for request in self.history.requests), default=0)
         assert life.mark_ms <= self.history.time_ms, f"{life.name} skips times that are to come"
-        if life.paused and any(self._keeps(life)):
+        before = life.definitions[-2:][0]
+        if (life.paused or life.has_backlog) and before.schedules == life.definition.schedules:
             return
         assert not life.undecided(sent_ms - 1), f"{life.name} applies to times before its edit"
 
@@ -33,7 +46,7 @@ class Schedules(Check):
         assert same_work(run.definition, job), f"{run} covers times of another definition"
         if life.paused and not any(end <= self.history.time_ms for end in life.pause_ends):
             assert False in self._skips(life), f"{run} covers times of a pause"
-        if job.misfire_policy == "SKIP":
+        if job.misfire_policy == "SKIP" and not life.has_backlog:
             assert not self._is_late(job, due_ms(job, times[0]) + PLANNING_MS), (
                 f"{run} runs a missed time"
             )
@@ -45,19 +58,38 @@ class Schedules(Check):
             assert self._may_share(run, times), f"{run} covers times that need runs of their own"
 
     def _may_share(self, run, times):
-        job = run.life.definition
-        if not run.times and job.misfire_policy == "LATEST":
+        life, job = run.life, run.life.definition
+        if not run.times and job.misfire_policy == "LATEST" and not life.has_backlog:
             return self._is_late(job, due_ms(job, times[0]))
-        is_full = self.history.waiting_count() >= self.sim.limits["pending_runs"]
-        unfinished = run.life.unfinished.values()
-        if any(each.shown.stage.snoozes or each.releases >= 4 for each in unfinished):
-            team = site.team_of(job.name)
-            held = sum(site.team_of(each.name) == team for each in self.history.waiting())
-            is_full = is_full or 0 < self.sim.quota_of(team) <= held
+        if self._keeps_times(job):
+            return False
+        is_full = self._is_crowded(life)
         if job.each_host or job.overlap_policy in ("QUEUE_ALL", "PER_KEY"):
-            own = [each for each in run.life.unfinished.values() if not each.parent]
-            is_full = is_full or sum(each.state == "PENDING" for each in own) >= QUEUED_MAX
+            is_full = is_full or self._has_full_queue(life)
         return is_full or job.overlap_policy in ("QUEUE_ONE", "CANCEL_RUNNING")
+
+    def _keeps_times(self, job):
+        is_new = self.history.schema >= EVERY_TIME_SCHEMA
+        return is_new and needs_every_time(job) and job.overlap_policy != "QUEUE_ONE"
+
+    def _is_crowded(self, life):
+        if self.history.waiting_count() >= self.sim.limits["pending_runs"]:
+            return True
+        if not any(
+            each.shown.stage.snoozes or each.releases >= 4 for each in life.unfinished.values()
+        ):
+            return False
+        team = site.team_of(life.name)
+        held = sum(site.team_of(each.name) == team for each in self.history.waiting())
+        return 0 < self.sim.quota_of(team) <= held
+
+    def _has_full_queue(self, life):
+        own = [each for each in life.unfinished.values() if not each.parent]
+        return sum(each.state == "PENDING" for each in own) >= overlap.QUEUE_ALL_MAX
+
+    def backlog_changed(self, life):
+        if life.has_backlog:
+            assert self._keeps_times(life.definition), f"{life.name} may merge, but has a backlog"
 
     def decided(self, life, time_ms):
         if life.times[time_ms] is None:
@@ -67,15 +99,18 @@ class Schedules(Check):
         job, now_ms = life.definition, self.history.time_ms
         if life.is_used_up or is_left_out(job, time_ms):
             return True
-        if life.paused and (any(self._skips(life)) or False in self._keeps(life)):
+        if life.paused and any(self._skips(life)):
+            return True
+        if (life.paused or life.has_backlog) and self._may_get_other_schedules(life):
             return True
         if job.start_deadline and not job.needs and now_ms > time_ms + ms(job.start_deadline):
             return True
-        if job.misfire_policy == "SKIP" and self._is_late(job, due_ms(job, time_ms)):
+        is_misfire = not life.has_backlog and self._is_late(job, time_ms)
+        if is_misfire and job.misfire_policy == "SKIP" and self._is_late(job, due_ms(job, time_ms)):
             return True
         newer = nominal_times(job, time_ms, now_ms)
         is_beyond_limit = job.misfire_policy == "ALL" and len(newer) >= job.catchup_limit
-        if is_beyond_limit and self._is_late(job, time_ms):
+        if is_beyond_limit and is_misfire:
             return True
         # An edit decides a time before its jitter ends, and that of the last time may not have.
         unfinished = life.unfinished.values()
@@ -90,10 +125,12 @@ class Schedules(Check):
         asked = self.history.asked(life.name, "resume_job")
         return [request.skip for request in asked if request.name == life.name]
 
-    def _keeps(self, life):
-        """For each open request that may edit the job, whether it keeps the paused period."""
+    def _may_get_other_schedules(self, life):
         asked = self.history.asked(life.name, "apply_job", "apply_jobs")
-        return [request.keep_paused_times for request in asked]
+        sent = [job for each in asked for job in getattr(each, "jobs", None) or [each.job]]
+        return any(
+            job.name == life.name and job.schedules != life.definition.schedules for job in sent
+        )
 
     def awaited(self):
         return [f"{life.name} fires late" for life in self.history.jobs.values() if not life.paused]

@@ -41,7 +41,7 @@ _SECTIONS = {
         --notify-on --notify-job --notify-label --notify-all-namespaces --notify-after-failures
         --notify-summary --notify-include-labels --notify-include-output --notify-only-with-output
     """,
-    "Pauses and waiting runs": "--paused --keep-paused-times --move-runs",
+    "Pauses and waiting runs": "--paused --move-runs",
     "Global options": "--config --endpoints --credentials --output --utc --timeout --help",
 }
 

@@ -48,14 +48,11 @@ from tocsin.types import (
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @_stranded.move_option
-@_stranded.keep_option
 @global_options
 @pass_settings
 @usage_errors()
 @flag_errors()
-def create(
-    settings: Settings, /, *, name: str, move_runs: bool, keep_paused_times: bool, **options: Any
-) -> None:
+def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any) -> None:
     """Create a job that runs a command, an HTTP request or a handler.
 
     A job without a schedule runs only when triggered. --update replaces the whole definition, so
@@ -72,8 +69,6 @@ def create(
     """
     if move_runs and not options["update"]:
         raise click.UsageError("--move-runs needs --update")
-    if keep_paused_times and not options["update"]:
-        raise click.UsageError("--keep-paused-times needs --update")
     definition = build_job(name, options)
     if definition.notify is not None:
         definition = with_owner(definition, USER)
@@ -89,9 +84,7 @@ def create(
         definition = Upstreams(client, _warn).of_job(definition)
         old = stored_job(client, name) if options["update"] else None
         if options["update"]:
-            applied = client.apply_job(
-                definition, validate_only=dry_run, keep_paused_times=keep_paused_times
-            )
+            applied = client.apply_job(definition, validate_only=dry_run)
             stored = applied.job
             for warning in edit_warnings(old, stored) if old and applied.changed else ():
                 _warn(warning)

@@ -135,7 +135,6 @@ def files_option(function: Function) -> Function:
 )
 @_prune.scope_options
 @_stranded.move_option
-@_stranded.keep_option
 @_outlook.strict_option
 @_outlook.fail_on_warning_option
 @click.option("-y", "--yes", is_flag=True, help="Prune without asking for confirmation.")
@@ -160,7 +159,6 @@ def apply(
     strict: bool,
     fail_on_warning: bool,
     move_runs: bool,
-    keep_paused_times: bool,
 ) -> None:
     """Create or update jobs from YAML or JSON files. Only --prune affects other jobs.
 
@@ -198,7 +196,7 @@ def apply(
         documents = placed(client, read).good
         _prune.check_namespace(documents, namespace, prune=prune, has_variables=has_variables)
         _note_folders(documents)
-        answers = _validated(client, documents, keep=keep_paused_times)
+        answers = _validated(client, documents)
         plan = _plan_of(client, documents, answers)
         if strict and not fail_on_warning and _all_ok(plan.results):
             _outlook.enforce(plan.outlooks, read.warnings)
@@ -210,7 +208,7 @@ def apply(
             _outlook.enforce_none(plan.outlooks)
         warnings = _plan_warnings(client, plan, dry_run=dry_run)
         if dry_run or _all_ok(plan.results):
-            outcome = _apply_plan(client, plan, dry_run=dry_run, yes=yes, keep=keep_paused_times)
+            outcome = _apply_plan(client, plan, dry_run=dry_run, yes=yes)
             _follow_up(client, plan, outcome, warnings, dry_run=dry_run, move=move_runs)
         else:
             outcome = _Outcome(plan.results, is_abandoned=True)
@@ -272,7 +270,7 @@ def _foreseen(client: Client, plan: _Plan, *, move: bool) -> list[str]:
     ]
 
 
-def _apply_plan(client: Client, plan: _Plan, *, dry_run: bool, yes: bool, keep: bool) -> _Outcome:
+def _apply_plan(client: Client, plan: _Plan, *, dry_run: bool, yes: bool) -> _Outcome:
     """Stores the jobs, and prunes only if all of them were accepted."""
     results = plan.results
     if not dry_run:
@@ -280,7 +278,7 @@ def _apply_plan(client: Client, plan: _Plan, *, dry_run: bool, yes: bool, keep: 
             emptied = list(_prune.scope_warnings(plan.documents, plan.obsolete))
             _prune.confirm(client, plan.obsolete, plan.results, plan.edits, emptied, yes=yes)
         advance = Progress("stored", len(plan.documents)).advance
-        results = store_all(client, plan.documents, advance, keep_paused_times=keep)
+        results = store_all(client, plan.documents, advance)
     if not _all_ok(results):
         return _Outcome(results)
     lost = _prune.count(client, plan.obsolete)
@@ -363,7 +361,6 @@ def _note_outcome(documents: Sequence[Document], outcome: _Outcome, began: datet
     help="Also show the jobs that a prune would remove. Needs --namespace or --label.",
 )
 @_prune.scope_options
-@_stranded.keep_option
 @_outlook.strict_option
 @_outlook.fail_on_warning_option
 @global_options
@@ -384,7 +381,6 @@ def diff(
     all_owners: bool,
     strict: bool,
     fail_on_warning: bool,
-    keep_paused_times: bool,
 ) -> None:
     """Show what `tocsin job apply` would change, including upcoming occurrences.
 
@@ -412,7 +408,7 @@ def diff(
     with settings.client() as client:
         read = placed(client, read)
         _prune.check_namespace(read.good, namespace, prune=prune, has_variables=has_variables)
-        answers = list(_validated(client, read.good, keep=keep_paused_times))
+        answers = list(_validated(client, read.good))
         if faults := refusals(read.good, answers):
             raise BadInput(BadDocuments(faults).format_message())
         edits = [each for each in answers if isinstance(each, Applied)]
@@ -568,22 +564,16 @@ def _answers(
     client: Client,
     documents: Sequence[Document],
     names: Set[str] = frozenset(),
-    *,
-    keep: bool = False,
 ) -> Iterator[Applied | ApiError]:
     advance = Progress("validated", len(documents)).advance
-    return validate_all(
-        client, documents, advance, names, refused=INVALID_OR_DENIED, keep_paused_times=keep
-    )
+    return validate_all(client, documents, advance, names, refused=INVALID_OR_DENIED)
 
 
-def _validated(
-    client: Client, documents: Sequence[Document], *, keep: bool
-) -> Iterator[Applied | ApiError]:
+def _validated(client: Client, documents: Sequence[Document]) -> Iterator[Applied | ApiError]:
     """Yields each answer. If any was a denial, it then reports all errors and raises NotAllowed."""
     refused: list[tuple[str, ApiError]] = []
     stored = functools.cache(functools.partial(_suggest.job_names, client))
-    for document, answer in zip(documents, _answers(client, documents, keep=keep), strict=True):
+    for document, answer in zip(documents, _answers(client, documents), strict=True):
         if isinstance(answer, ApiError):
             missing = answer.metadata.get("job") if answer.reason == "JOB_NOT_FOUND" else None
             if missing and len(refused) < SUGGESTIONS_MAX:

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 @click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")
 @click.option("--allow-empty", is_flag=True, help="Remove all jobs if the worker declares none.")
 @_stranded.move_option
-@_stranded.keep_option
 @_outlook.strict_option
 @_outlook.fail_on_warning_option
 @global_options
@@ -44,7 +43,6 @@ def sync(
     no_prune: bool,
     allow_empty: bool,
     move_runs: bool,
-    keep_paused_times: bool,
     strict: bool,
     fail_on_warning: bool,
 ) -> None:
@@ -72,7 +70,6 @@ def sync(
                 dry_run=dry_run,
                 allow_empty=allow_empty,
                 move_runs=move_runs,
-                keep_paused_times=keep_paused_times,
                 strict=strict,
                 fail_on_warning=fail_on_warning,
             )

@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     help="Reset an option, such as jitter, or remove one entry, such as env.DEBUG.  [repeatable]",
 )
 @_stranded.move_option
-@_stranded.keep_option
 @click.option("--dry-run", is_flag=True, help="Show the difference without storing anything.")
 @global_options
 @pass_settings
@@ -63,7 +62,6 @@ def update(
     unset: Sequence[str],
     dry_run: bool,
     move_runs: bool,
-    keep_paused_times: bool,
     **options: Any,
 ) -> None:
     """Change only the given settings of a job, and show the difference.
@@ -88,7 +86,6 @@ def update(
             upstreams.of_job(patch.apply(old)),
             dry_run=dry_run,
             move=move_runs,
-            keep=keep_paused_times,
         )
     for warning in (*interval_warnings(options), *option_warnings(options["params"])):
         _output.note(f"warning: {warning}")
@@ -97,10 +94,9 @@ def update(
 @click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @_stranded.move_option
-@_stranded.keep_option
 @global_options
 @pass_settings
-def edit(settings: Settings, /, *, name: str, move_runs: bool, keep_paused_times: bool) -> None:
+def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
     """Open a job as YAML in $VISUAL or $EDITOR, then store it and show the difference.
 
     If the result is invalid, or the job has changed meanwhile, your text is kept in a file.
@@ -129,7 +125,6 @@ def edit(settings: Settings, /, *, name: str, move_runs: bool, keep_paused_times
                 replace(document.job, etag=old.etag),
                 dry_run=False,
                 move=move_runs,
-                keep=keep_paused_times,
             )
         stored = True
     except InvalidArgument as error:
@@ -144,9 +139,9 @@ def edit(settings: Settings, /, *, name: str, move_runs: bool, keep_paused_times
 
 
 def _store(
-    settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool, move: bool, keep: bool
+    settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool, move: bool
 ) -> None:
-    applied = client.apply_job(new, validate_only=dry_run, keep_paused_times=keep)
+    applied = client.apply_job(new, validate_only=dry_run)
 
     def show() -> None:
         verb = "would update" if dry_run else "updated"

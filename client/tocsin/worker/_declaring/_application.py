@@ -143,7 +143,6 @@ class Application:
         dry_run: bool = False,
         allow_empty: bool = False,
         move_runs: bool = False,
-        keep_paused_times: bool = False,
         strict: bool = False,
         fail_on_warning: bool = False,
     ) -> SyncReport:
@@ -163,8 +162,6 @@ class Application:
             move_runs: Move waiting runs to their job's current queue and handler, as
                 `Client.move_runs` does. Otherwise a warning names the runs whose old queue or
                 handler no worker serves.
-            keep_paused_times: When changing a paused job, leave the times that have come due to its
-                resume. Otherwise they are skipped, and a warning names the repair that runs them.
             strict: Change nothing and raise `SyncError` if a job will not run, a change has no
                 effect, or a declaration has a warning.
             fail_on_warning: Like `strict`, but for every warning, including those about waiting
@@ -213,7 +210,6 @@ class Application:
                 dry_run=dry_run,
                 allow_empty=allow_empty,
                 move_runs=move_runs,
-                keep_paused_times=keep_paused_times,
             )
 
     async def sync_async(
@@ -224,7 +220,6 @@ class Application:
         dry_run: bool = False,
         allow_empty: bool = False,
         move_runs: bool = False,
-        keep_paused_times: bool = False,
         strict: bool = False,
         fail_on_warning: bool = False,
     ) -> SyncReport:
@@ -240,7 +235,6 @@ class Application:
             dry_run=dry_run,
             allow_empty=allow_empty,
             move_runs=move_runs,
-            keep_paused_times=keep_paused_times,
             strict=strict,
             fail_on_warning=fail_on_warning,
         )

@@ -190,7 +190,7 @@ class Job(Record, frozen=True):
     version_mark_time_ms: int  # the mark when the current version began
     mark_time_ms: int  # every nominal time up to here is decided
     next_time_ms: int | None = None  # next nominal time; None: no further one
-    due_time_ms: int | None = None  # `next_time_ms` plus jitter
+    due_time_ms: int | None = None  # `next_time_ms` plus jitter; also None if `has_backlog`
     paused: bool = False
     pause_note: str = ""
     deleted: bool = False  # a deleted job's record is kept until its last lease ends
@@ -224,6 +224,11 @@ class Job(Record, frozen=True):
         """Whether the job sets `must_succeed_within`, `finish_within` or `pause_after_failures`."""
         spec = self.template
         return self.watch is not None or spec.finish_within_ms > 0 or spec.pause_after_failures > 0
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether the times after the mark wait for room; see rules/policies/backlog.py."""
+        return self.due_time_ms is None and self.next_time_ms is not None
 
     @property
     def used_up(self) -> bool:

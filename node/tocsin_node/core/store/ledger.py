@@ -16,6 +16,7 @@ from msgspec.structs import astuple
 from tocsin_node.core.model import Outcome, Range, Span
 
 EXCLUDED = "excluded"  # the reason of a time that a calendar excludes
+BACKLOG = "backlog"  # the reason of a time that was waiting for room when its schedule changed
 HANDLED = (
     "handled"  # the reason of a time that was done before a restore; see rules/recovery/handled.py
 )

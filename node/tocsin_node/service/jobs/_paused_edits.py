@@ -1,13 +1,13 @@
-"""What an edit does to the times that came due during a job's pause.
+"""What an edit does to the due times that a pause or a backlog has left undecided.
 
-It skips them by default. With `keep_paused_times`, the job's mark stays where it is, so the resume
-decides them under the new definition.
+If the schedules stay the same, so does the job's mark, and those times run with the new definition.
+Other schedules do not have them. The edit then skips them, which lists them as undone unless the
+job is latest-only.
 """
 
 from __future__ import annotations
 
 from tocsin import _advice
-from tocsin_node.admission import refuse_field
 from tocsin_node.core.model import Job, JobSpec
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work.undone import is_latest_only
@@ -16,28 +16,29 @@ from tocsin_node.planning import advice, planner
 from tocsin_node.planning.needs import time_text
 
 
-def due_times(state: State, job: Job, now_ms: int) -> tuple[int, int] | None:
+def keeps_mark(job: Job, spec: JobSpec, now_ms: int) -> bool:
+    """Whether an edit leaves due times undecided."""
+    return _has_due_times(job, now_ms) and job.template.written_schedules == spec.schedules
+
+
+def skipped_times(state: State, job: Job, spec: JobSpec, now_ms: int) -> tuple[int, int] | None:
     """The first and last time that an edit would skip now; None if there are none."""
-    if not job.paused or job.name in state.alerts.unplannable:
+    if not _has_due_times(job, now_ms) or keeps_mark(job, spec, now_ms):
+        return None
+    if job.name in state.alerts.unplannable:
         return None
     decisions, _ = planner.settle(job, now_ms, state.calendars_of(job.template))
-    return holds.skipped_by(job, decisions)
+    return (decisions[0].behind_from_ms, decisions[-1].behind_to_ms) if decisions else None
 
 
-def require_same_schedules(job: Job, spec: JobSpec) -> None:
-    """Other schedules do not have the paused times, which would vanish without a record."""
-    if not _has_same_schedules(job, spec):
-        allowed = (
-            "only with the same schedules; resume the job first, or let the edit skip its times"
-        )
-        raise refuse_field("keep_paused_times", "a new schedule", allowed)
+def _has_due_times(job: Job, now_ms: int) -> bool:
+    is_due = job.next_time_ms is not None and job.next_time_ms <= now_ms
+    return is_due and (job.paused or job.has_backlog)
 
 
 def edit_warning(state: State, job: Job, spec: JobSpec, first_ms: int) -> str:
-    first = time_text(first_ms)
-    text = f"it is paused, so this edit skips its times since {first}"
-    if _has_same_schedules(job, spec):
-        text += " (an edit with --keep-paused-times does not)"
+    why = "it is paused" if job.paused else "it is behind its schedule"
+    text = f"{why}, so this change of schedule skips its times since {time_text(first_ms)}"
     if not spec.schedules:
         return text
     if not is_latest_only(state, job):
@@ -55,7 +56,3 @@ def resume_warnings(state: State, job: Job) -> list[str]:
         "an edit during the pause skipped some of its times; to run those that are still missing: "
         + fix
     ]
-
-
-def _has_same_schedules(job: Job, spec: JobSpec) -> bool:
-    return job.template.written_schedules == spec.schedules

@@ -202,9 +202,7 @@ def _job_names(request: job_pb2.ApplyJobsRequest) -> Sequence[str]:
 
 
 def _select_jobs(request: job_pb2.ApplyJobsRequest, places: list[int]) -> Message:
-    part = job_pb2.ApplyJobsRequest(
-        request_id=request.request_id, keep_paused_times=request.keep_paused_times
-    )
+    part = job_pb2.ApplyJobsRequest(request_id=request.request_id)
     if request.jobs:
         part.jobs.extend(request.jobs[place] for place in places)
         return part

@@ -183,9 +183,6 @@ async def review(request: Request) -> Response:
         conflict=str(job.etag) != form.get("etag", "0"),
         diff=diff,
         warnings=warnings,
-        may_keep=stored is not None
-        and proposed.HasField("skipped_from_time")
-        and proposed.schedules == stored.schedules,
         stranded=[stall for stall in proposed.stalls if stall.kind == "stranded"],
         body={"job": MessageToDict(job)},
     )

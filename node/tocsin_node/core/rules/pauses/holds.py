@@ -40,8 +40,8 @@ from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
 
-# Once a job whose pause holds its runs has this many waiting runs, its `after` setting creates no
-# more. Each further run is merged into the newest waiting one; see `cover`.
+# Once a job whose pause holds its runs has this many waiting runs, each further run that its
+# `after` setting creates is merged into the newest one, unless each matters; see `cover`.
 HELD_MAX = 100
 STARTED_MAX = 1_000  # the most parent runs of one job that may be in progress at once
 
@@ -341,6 +341,7 @@ def cover(state: State, job: Job, new: Run) -> bool:
         len(own.pending) + len(own.active) - own.leased < HELD_MAX
         or newest is None
         or newest.state is not RunState.PENDING
+        or _needs_own_runs(state, job, newest, new)
         or offboarding.is_apart(state, newest)
         or not same_execution(state.spec_of(newest), job.spec)
         or 0 < min(_first_ms(newest), _first_ms(new)) <= restores.time_ms(state)
@@ -354,6 +355,13 @@ def cover(state: State, job: Job, new: Run) -> bool:
     origin = replace(newest.origin, upstream=new.upstream, covers_count=count, inherited=period)
     put_run(state, changed(replace(newest, origin=origin), revision=state.index))
     return True
+
+
+def _needs_own_runs(state: State, job: Job, *runs: Run) -> bool:
+    """Each follower of a triggered run is work of its own, as the trigger was."""
+    if state.schema < schemas.KEEPS_EVERY_TIME:
+        return False
+    return job.template.needs_every_time or any(run.origin.inherited is None for run in runs)
 
 
 def _first_ms(run: Run) -> int:

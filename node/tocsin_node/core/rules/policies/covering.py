@@ -13,6 +13,7 @@ from tocsin_node.core import schemas
 from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import Job, Outcome, Range, Run, utc_name
 from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.policies import backlog
 from tocsin_node.core.rules.recovery import restores
 from tocsin_node.core.store.ledger import EXCLUDED
 from tocsin_node.core.store.run_index import RunIndex
@@ -28,6 +29,8 @@ def find(state: State, job: Job, own: RunIndex, most: int | None = None) -> str 
     Args:
         most: before `UNBROKEN_PERIODS`, look only at this many of the newest runs.
     """
+    if backlog.keeps_times(state, job):
+        return None
     if state.schema < schemas.UNBROKEN_PERIODS:
         names = _waiting_newest_first(state, own, most)
     elif own.scheduled and (last := next(_ranges_newest_first(state, job.name), None)):

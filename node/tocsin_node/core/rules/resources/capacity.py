@@ -496,9 +496,12 @@ def firing_note(state: State, job: Job) -> str:
     if not must_coalesce(state, namespace):
         return ""
     held = holdings(state, shares.PENDING_RUNS)[namespace]
+    effect = "a waiting run covers new occurrences"
+    if job.template.needs_every_time:
+        effect = "new occurrences wait for earlier runs"
     return (
-        f"limits.pending_runs is reached and namespace {namespace} has {held} pending runs, so a "
-        "waiting run covers new occurrences and triggers are rejected"
+        f"limits.pending_runs is reached and namespace {namespace} has {held} pending runs, so "
+        f"{effect} and triggers are rejected"
     )
 
 

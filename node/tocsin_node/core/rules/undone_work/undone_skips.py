@@ -17,17 +17,19 @@ from tocsin_node.core.model import (
 from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.undone_work import undone
-from tocsin_node.core.store.ledger import EXCLUDED
+from tocsin_node.core.store.ledger import BACKLOG, EXCLUDED
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, outside
 
 _EDIT = "edit"  # The ledger has "pause" for these times, as for those of `resume --skip`.
+_REPLANNED = "replanned"  # The ledger has `BACKLOG` for these.
 # The reasons of skipped times, by the ledger's reason. The ledger's other reasons add no entry.
 _SKIPS = {
     "misfire": "missed, and dropped by the misfire policy",
     "overlap": "an earlier run was unfinished",
     "deadline": "the start deadline passed",
     _EDIT: "the job was edited while it was paused",
+    _REPLANNED: "the schedule changed while these times waited for earlier runs",
 }
 
 
@@ -45,11 +47,14 @@ def times_dropped(state: State, job: Job, decision: Decision, reason: str) -> No
 
 
 def job_edited(state: State, job: Job, decisions: Iterable[Decision]) -> None:
-    """Lists the times of a pause that an edit has skipped, as nobody chose to drop them."""
-    if not job.paused or job.next_time_ms is None or not _lists_skips(state, job, _EDIT):
+    """Lists the times of a pause or a backlog that an edit has skipped. Nobody chose that."""
+    if not (job.paused or job.has_backlog):
+        return
+    reason, in_ledger = (_EDIT, "") if job.paused else (_REPLANNED, BACKLOG)
+    if job.next_time_ms is None or not _lists_skips(state, job, reason):
         return
     for decision in decisions:
-        if decision.behind_outcome is not Outcome.SKIPPED or decision.behind_reason:
+        if decision.behind_outcome is not Outcome.SKIPPED or decision.behind_reason != in_ledger:
             continue
         # The decision includes the times that a calendar excludes. The job's next time is not one.
         first_ms, last_ms = max(decision.behind_from_ms, job.next_time_ms), decision.behind_to_ms
@@ -57,9 +62,9 @@ def job_edited(state: State, job: Job, decisions: Iterable[Decision]) -> None:
             continue
         if job.template.exclusions:
             times = Behind(first_ms, last_ms, 1)
-            add_times(state, job, times, _EDIT, is_exact=first_ms == last_ms)
+            add_times(state, job, times, reason, is_exact=first_ms == last_ms)
         else:
-            add_times(state, job, Behind(first_ms, last_ms, decision.behind_count), _EDIT)
+            add_times(state, job, Behind(first_ms, last_ms, decision.behind_count), reason)
 
 
 def time_skipped(state: State, job: Job, time_ms: int, reason: str) -> None:
