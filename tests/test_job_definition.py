@@ -100,6 +100,12 @@ SAMPLES = {
     "named parts": {"parts": {"names": ["eu", "2024"]}},
     "hosts": {"each_host": {"labels": {"role": "web"}}, "host_wait": "81s", "jitter": "82s"},
     "fixed delay": {"fixed_delay": "83s", "overlap_policy": "OVERLAP_POLICY_PER_KEY"},
+    "in order": {
+        "params": [{"name": "account", "type": "PARAM_TYPE_INTEGER"}],
+        "concurrency_key": "account-{{param.account}}",
+        "overlap_policy": "OVERLAP_POLICY_IN_ORDER",
+        "hold_key": False,
+    },
     "labels": {"labels": {"team": "pay"}},
     "after": {"after": [{"job": "team/first", "condition": "AFTER_CONDITION_ANY"}]},
     "needs": {

@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError, Message
 from tocsin.v1 import job_pb2
 
 # By the schema that they need, and then by message, as in `{13: {"Job": ("priority",)}}`.
-FIELDS: dict[int, dict[str, tuple[str, ...]]] = {13: {}}
+FIELDS: dict[int, dict[str, tuple[str, ...]]] = {13: {"Job": ("hold_key",)}}
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema
     for schema, messages in FIELDS.items()

@@ -49,8 +49,8 @@ class Stall:
     Attributes:
         kind: `queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an
             edit), `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held`, `auto_paused`,
-            `withheld` (after an offboarding) or `held_up` (by one of its runs).
-            Later releases may add kinds.
+            `withheld` (after an offboarding), `held_up` (by one of its runs) or `key_held` (by a
+            failed run). Later releases may add kinds.
         subject: The queue, namespace or job that needs attention.
         message: A description of the cause.
         fix: A command or action that removes it.

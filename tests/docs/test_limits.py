@@ -27,7 +27,7 @@ async def declared(team, name, **names):
     return names[name]
 
 
-async def test_a_dead_letter_lets_its_key_continue_and_is_repaired_later(team):
+async def test_a_failed_run_holds_its_key_until_it_is_repaired(team):
     worker, posted, broken = Worker(app="ledger"), [], {500}
 
     @worker.job(params=["account"], concurrency_key="a-{{param.account}}", overlap="in_order")
@@ -41,18 +41,18 @@ async def test_a_dead_letter_lets_its_key_continue_and_is_repaired_later(team):
     failed = await post.trigger_async("acme", 500)
     await post.trigger_async("acme", -200)
     await team.cluster.advance("1m")
-    assert posted == [-200]
+    assert posted == []
     assert failed.name.rpartition("/")[2] in team.tocsin("job list --undone -o json").output
     broken.clear()
     team.tocsin("job repair post --yes --no-wait")
     await team.cluster.advance("1m")
-    assert posted == [-200, 500]
+    assert posted == [500, -200]
 
 
 @pytest.mark.parametrize(
     ("command", "expected"), [("reschedule RUN --now", [500, -200]), ("cancel RUN", [-200])]
 )
-async def test_a_key_with_many_attempts_stops_at_its_failing_run(team, command, expected):
+async def test_a_key_waits_for_its_retrying_run(team, command, expected):
     posted, broken, events = {"acme": [], "globex": []}, {500}, []
 
     def to_bank(account, cents):
@@ -64,13 +64,20 @@ async def test_a_key_with_many_attempts_stops_at_its_failing_run(team, command, 
     alerts.add_handler("alert", lambda ctx: events.append(ctx.event.kind))
     await team.cluster.serve(alerts)
     await team.client.apply_job(Job(name="ops", handler="alert", notify=Notify(["BLOCKED"])))
-    post = await declared(team, "post_strictly", bank=SimpleNamespace(post=to_bank))
+    worker = Worker(app="ledger")
+
+    @worker.job(params=["account"], concurrency_key="a-{{param.account}}", overlap="in_order")
+    def post(account: str, cents: int):
+        to_bank(account, cents)
+
+    await team.cluster.serve(worker)
+    await worker.sync_async()
     first = await post.trigger_async("acme", 500)
     second = await post.trigger_async("acme", -200)
-    for cents in range(24):
+    for cents in range(6):
         await post.trigger_async("globex", cents)
         await team.cluster.advance("10m")
-    assert posted == {"acme": [], "globex": list(range(24))}
+    assert posted == {"acme": [], "globex": list(range(6))}
     assert events == ["BLOCKED"]
     assert first.name in team.tocsin(f"run get {second.name}").output
 

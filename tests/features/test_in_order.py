@@ -112,7 +112,7 @@ async def test_each_part_has_a_key_that_triggered_work_shares(bank):
 
 
 async def test_a_dead_letter_lets_its_key_continue_and_its_repair_says_so(bank):
-    await bank.start()
+    await bank.start(hold_key=False)
     bank.errors = {("acme", 0): [Permanent("closed")], ("globex", 1): [Permanent("closed")]}
     overtaken, _, last = await bank.send("acme", 0, 1, 2)
     _, newest = await bank.send("globex", 0, 1)
@@ -128,7 +128,7 @@ async def test_a_dead_letter_lets_its_key_continue_and_its_repair_says_so(bank):
 
 
 async def test_a_repair_does_not_take_evicted_runs_for_none(bank):
-    await bank.start(keep_runs=2)
+    await bank.start(keep_runs=2, hold_key=False)
     bank.errors["acme", 0] = [Permanent("closed")]
     await bank.send("acme", 0, 1)
     await bank.send("globex", 0, 1, 2, 3)

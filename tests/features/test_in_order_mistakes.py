@@ -131,7 +131,9 @@ async def test_a_timer_is_replaced_only_until_it_is_due(bank):
 
 
 async def test_a_retry_warns_if_later_runs_of_its_key_have_run(bank):
-    await bank.start()
+    await bank.start(
+        hold_key=False,
+    )
     bank.errors = {("acme", 0): [Permanent("closed")], ("globex", 1): [Permanent("closed")]}
     overtaken, last = await bank.send("acme", 0, 1)
     _, newest = await bank.send("globex", 0, 1)

@@ -64,11 +64,12 @@ class Checks:
 
 
 def _check_lines(state):
-    """The lines hold exactly the unfinished runs with `in_order`, and a key has one lease."""
+    """The lines have exactly the `in_order` runs that are unfinished or hold their keys."""
     if state.transfers.is_installing:
         return
     unfinished = map(state.runs.__getitem__, (*state.waiting, *state.leases))
     ordered = [run for run in unfinished if run.template.overlap is m.Overlap.IN_ORDER]
+    ordered += (run for run in state.runs.values() if run.stage.holds_key)
     assert state.lines.places == {run.name: place_of(run) for run in ordered}
     for run in ordered:
         if run.lease and run.last_token == state.index:

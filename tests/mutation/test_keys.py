@@ -3,15 +3,17 @@
 import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught
+from tests.product_sim.keys import backlogs
 from tests.product_sim.keys.simulation import play
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules.by_request import keyed
+from tocsin_node.core.rules.by_request import held_keys, keyed, triggers
 from tocsin_node.core.rules.policies import order
 from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.snapshot import loading
-from tocsin_node.core.store import counters, lines
+from tocsin_node.core.store import counters, lines, places
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.leader.stalls.progress import Progress
+from tocsin_node.service.jobs._repair_order import RepairOrder
 
 SEEDS_MAX = 100
 
@@ -27,6 +29,16 @@ def _by(oracle):
                 print(violation)
                 if f" {oracle}: " in str(violation):
                     raise
+
+    return search
+
+
+def _in(episode):
+    """Plays seeds that have only that episode."""
+
+    def search():
+        for seed in range(SEEDS_MAX):
+            play(seed, episode=episode)
 
     return search
 
@@ -56,8 +68,8 @@ MUTATIONS = (
     Mutation(
         "a run leaves its line during a backoff",
         lines.Lines.put,
-        "or run.stage.end_index",
-        'or run.stage.end_index or run.state == "RETRY_WAIT"',
+        "or has_left",
+        'or has_left or run.state == "RETRY_WAIT"',
         noticed_by=_by("Order"),
     ),
     Mutation(
@@ -66,6 +78,34 @@ MUTATIONS = (
         "if run.template.concurrency_key:",
         "if False:",
         noticed_by=_by("Order"),
+    ),
+    Mutation(
+        "a repair retries one job after the other",
+        RepairOrder.groups,
+        "round_number += job != last_job",
+        "pass",
+        noticed_by=_in(backlogs.repair_across_jobs),
+    ),
+    Mutation(
+        "a rebuilt run joins the end of its line",
+        places.restored,
+        "if not are_kept(state, run.template):",
+        "if True:",
+        noticed_by=_in(backlogs.repair_times),
+    ),
+    Mutation(
+        "a trigger passes a stale one of another job",
+        triggers.cannot_trigger,
+        "in command.follows",
+        "in ()",
+        noticed_by=_in(backlogs.trigger_during_an_edit),
+    ),
+    Mutation(
+        "a failed run frees its key",
+        held_keys.run_ended,
+        "holds_key=True",
+        "holds_key=False",
+        noticed_by=_in(backlogs.hold_at_failures),
     ),
     Mutation(
         "the next run of a line is not woken",

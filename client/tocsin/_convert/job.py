@@ -56,7 +56,7 @@ _COMMON = (
     *("max_concurrent_per_key", "on_excluded", "priority", "attempt_timeout", "lease_duration"),
     *("misfire_grace", "jitter", "must_succeed_within", "start_deadline", "description"),
     *("uncounted_drains", "finish_within", "pause_after_failures", "start_paused"),
-    *("needs", "needs_timeout", "fixed_delay", "latest_only"),
+    *("needs", "needs_timeout", "fixed_delay", "latest_only", "hold_key"),
     *("max_parallel", "tolerate", "host_wait", "stop_on_failure", "min_parts"),
 )
 _common = operator.attrgetter(*_COMMON)
@@ -226,6 +226,7 @@ def from_job(message: job_pb2.Job) -> Job:
         fixed_delay=optional_duration(message, "fixed_delay") or None,
         pause_after_failures=message.pause_after_failures,
         start_paused=message.start_paused,
+        hold_key=message.hold_key if message.HasField("hold_key") else None,
         latest_only=message.latest_only if message.HasField("latest_only") else None,
         effective_latest_only=message.effective_latest_only
         if message.HasField("effective_latest_only")

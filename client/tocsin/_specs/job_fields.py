@@ -536,6 +536,14 @@ ATTRIBUTE_FIELDS = (
         default="never",
     ),
     Field(
+        "hold_key",
+        Flag(has_false=True),
+        "With in_order, whether a failed run holds its concurrency key until it is repaired or "
+        "dismissed.",
+        attribute="hold_key",
+        default="yes, if the job sets --overlap in_order itself",
+    ),
+    Field(
         "latest_only",
         Flag(has_false=True),
         "Whether a success makes up for earlier times. If not, every time gets its own run, and "

@@ -47,6 +47,7 @@ class JobFields(TypedDict, total=False):
     fixed_delay: Duration
     pause_after_failures: int
     start_paused: bool
+    hold_key: bool | None
     latest_only: bool | None
     params: Sequence[Param] | Mapping[str, Any]
     parts: int | Sequence[str] | Mapping[str, bool]

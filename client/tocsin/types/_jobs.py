@@ -336,6 +336,8 @@ class Job:
         pause_after_failures: Pauses and holds the job after this many failed runs in a row, up to
             1,000. 0 for never.
         start_paused: Creates the job paused and held. It has no effect on a job that exists.
+        hold_key: With `in_order`, whether a failed run holds its concurrency key until it is
+            repaired or dismissed. None for true if the job sets `in_order` itself.
         latest_only: Whether a success makes up for earlier times. If false, each time gets its own
             run, and stays in `list_undone` until it succeeds. None lets the cluster infer it.
         effective_latest_only: Output only. `latest_only`, or its default for this job.
@@ -488,6 +490,7 @@ class Job:
     skipped_from_time: datetime | None = None
     skipped_to_time: datetime | None = None
     fixed_delay: timedelta | None = None
+    hold_key: bool | None = None
     latest_only: bool | None = None
     effective_latest_only: bool | None = field(default=None, compare=False)
     inferred: tuple[InferredSetting, ...] = field(default=(), compare=False)

@@ -17,12 +17,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2
-from tocsin_node.admission import every_time
+from tocsin_node.admission import every_time, in_order
 from tocsin_node.config import Config
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
 
-REASONS = {"": "", **every_time.REASONS}
+REASONS = {"": "", **every_time.REASONS, **in_order.REASONS}
 
 
 class _Setting(NamedTuple):
@@ -42,6 +42,14 @@ def _policy(field: str, values: Iterable[tuple[str, int]]) -> _Setting:
 _SETTINGS = {
     "misfire": _policy("misfire_policy", job_pb2.MisfirePolicy.items()),
     "overlap": _policy("overlap_policy", job_pb2.OverlapPolicy.items()),
+    "hold_key": _Setting(
+        lambda job: str(job.hold_key).lower() if job.HasField("hold_key") else "",
+        lambda job: job.ClearField("hold_key"),
+    ),
+    "max_attempts": _Setting(
+        lambda job: str(job.retry_policy.max_attempts or ""),
+        lambda job: job.retry_policy.ClearField("max_attempts"),
+    ),
 }
 
 
@@ -62,7 +70,9 @@ def unset(written: job_pb2.Job) -> tuple[Inferred, ...] | None:
     """The settings that a job leaves to the cluster. None if it keeps its earlier defaults."""
     if written.has_earlier_defaults:
         return None
-    return tuple(Inferred(key) for key in sorted(_SETTINGS) if not _SETTINGS[key].text(written))
+    is_in_order = written.overlap_policy == job_pb2.OVERLAP_POLICY_IN_ORDER
+    keys = (key for key in sorted(_SETTINGS) if is_in_order or key not in in_order.SETTINGS)
+    return tuple(Inferred(key) for key in keys if not _SETTINGS[key].text(written))
 
 
 def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
@@ -73,7 +83,7 @@ def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
     """
     if schema < schemas.INFERRED_SETTINGS or spec.inferred is None:
         return replace(spec, inferred=None)
-    return every_time.applied(spec, uses_time=uses_time)
+    return every_time.applied(in_order.applied(spec), uses_time=uses_time)
 
 
 def completed_with_payload(spec: JobSpec, schema: int) -> JobSpec:
@@ -108,7 +118,8 @@ def outdated(spec: JobSpec) -> list[str]:
     """The settings of a stored job that its next deploy changes, unless it names them."""
     if spec.inferred is not None:
         return []
-    return every_time.outdated(spec, uses_time=every_time.has_placeholder(spec.payload))
+    uses_time = every_time.has_placeholder(spec.payload)
+    return every_time.outdated(spec, uses_time=uses_time) + in_order.outdated(spec)
 
 
 def is_same_choice(stored: JobSpec, spec: JobSpec) -> bool:

@@ -195,6 +195,7 @@ def job_spec(
         finish_within_ms=_finish_within(job, field, faults),
         pause_after_failures=_pause_after_failures(job, field, faults),
         start_paused=job.start_paused,
+        hold_key=job.hold_key if job.HasField("hold_key") else None,
         latest_only=job.latest_only if job.HasField("latest_only") else None,
         inferred=inference.unset(job),
         fixed_delay_ms=_fixed_delay(job, field, faults),

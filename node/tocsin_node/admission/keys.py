@@ -35,6 +35,8 @@ def check_key(spec: JobSpec, field: str, faults: Violations) -> None:
         _check_text(spec, f"{field}.concurrency_key", faults)
     if spec.overlap is Overlap.IN_ORDER:
         _check_order(spec, field, faults)
+    elif spec.hold_key:
+        faults.add(f"{field}.hold_key", "needs overlap in_order")
 
 
 def _check_text(spec: JobSpec, field: str, faults: Violations) -> None:

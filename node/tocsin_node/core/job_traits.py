@@ -71,6 +71,7 @@ TRAITS = {
     "params": Trait.EXECUTION | Trait.GATE,
     "fan_out": Trait.EXECUTION | Trait.GATE,
     "fixed_delay_ms": Trait.LINK,
+    "hold_key": Trait.NONE,
     "latest_only": Trait.NONE,
     "inferred": Trait.NONE,
 }

@@ -5,7 +5,7 @@ import random
 from collections import Counter
 
 from tests.product_sim import site
-from tests.product_sim.keys import actions
+from tests.product_sim.keys import actions, backlogs
 from tests.product_sim.keys.actions import JOBS, ORDERED, SYNC, TEAM
 from tests.product_sim.keys.model import BACKOFF, Model, Rule, Work
 from tests.product_sim.restored import simulation
@@ -22,19 +22,20 @@ TICK = 0.25
 DONE_WITHIN = 60.0  # seconds without a call, after which an open run is lost
 
 
-def play(seed, *, oracles=ORACLES, verbose=False):
-    """Returns the finished simulation, or raises Violation."""
-    return Simulation(seed, oracles, verbose).play()
+def play(seed, *, oracles=ORACLES, verbose=False, episode=None):
+    """Returns the finished simulation, or raises Violation. An `episode` is played alone."""
+    return Simulation(seed, oracles, verbose, episode).play()
 
 
 class Simulation(simulation.Simulation):
     pager = f"{TEAM}/pager"
 
-    def __init__(self, seed, oracles, verbose):
+    def __init__(self, seed, oracles, verbose, episode=None):
         super().__init__(seed, False, verbose, is_secured=True)
         rng = self.rng = random.Random(f"keys {seed}")
         self.package = __package__
-        self.has_low_quota = rng.choice((False, False, True))
+        self.has_low_quota = rng.choice((False, False, True)) and episode is None
+        self._episode = episode
         limits = {"pending_runs": 30 if self.has_low_quota else 10_000, "runs_per_job": 1_000}
         self.config = site.config(limits)
         self.slots = rng.choice((1, 2, 4, 8, 8))
@@ -46,6 +47,7 @@ class Simulation(simulation.Simulation):
         self.rules = {}  # by job and version
         self.closes = Counter()  # by work, how many calls have closed it
         self.events = []
+        self.backlog = backlogs.Backlog()
         self._oracles = oracles
 
     def report(self, oracle, message):
@@ -73,6 +75,7 @@ class Simulation(simulation.Simulation):
             concurrency_key=rule.prefix + "{{param.account}}",
             max_per_key=rule.limit,
             overlap="in_order" if rule.is_ordered else "allow",
+            hold_key=False,
             priority=self.rng.randrange(10),
             max_attempts=1_000,
             retry_initial=f"{BACKOFF:g}s",
@@ -119,6 +122,9 @@ class Simulation(simulation.Simulation):
         self._watch_waits()
 
     def random_steps(self):
+        if self._episode is not None:
+            self._episode(self)
+            return
         rng = self.rng
         choices = [*actions.USUAL, *rng.sample(actions.OTHERS, rng.randint(1, 4))]
         rare = rng.sample(actions.RARE, rng.choice((0, 1, 1, 2, 3)))
@@ -132,6 +138,15 @@ class Simulation(simulation.Simulation):
         if rng.random() < 0.25:
             actions.get_stuck(self)
             self._finish()
+        if not self.has_low_quota:
+            self._play_backlog()
+
+    def _play_backlog(self):
+        for job in JOBS:
+            self.client.dismiss(job)  # A repair of the namespace would retry their failures.
+        episode = self.rng.choice(backlogs.EPISODES)
+        self.note(episode.__name__)
+        episode(self)
 
     def _finish(self):
         count = -1
@@ -153,6 +168,7 @@ class _Worker(WorkerProcess):
     def __init__(self, sim, host, token):
         super().__init__(sim, (TEAM,), host=host, slots=sim.slots, token=token)
         self.worker.add_handler("work", self._work, raw=True)
+        self.worker.add_handler("backlog", sim.backlog.handle, raw=True)
         self.worker.add_handler("page", self._page, raw=True)
 
     def _replace(self):

@@ -20,7 +20,9 @@ _SECTIONS = {
     """,
     "Alerts": "--must-succeed-within --finish-within --pause-after-failures",
     "Dependencies": "--after --needs --needs-timeout",
-    "Priority and concurrency": "--priority --max-concurrent --concurrency-key --max-per-key",
+    "Priority and concurrency": """
+        --priority --max-concurrent --concurrency-key --max-per-key --hold-key
+    """,
     "Input and metadata": "--param --content-type --description --label --keep-runs",
     "Shell commands": """
         --env --secret-env --cwd --shell --user --background --kill-grace --snooze

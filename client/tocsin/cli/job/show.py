@@ -158,6 +158,7 @@ def _print_job(
                 else []
             ),
             *([("start paused", "yes")] if job.start_paused else []),
+            *_hold_key_field(job),
             *_latest_only_field(job),
             ("keep runs", str(job.keep_runs or "-")),
             ("max runs", f"{job.occurrence_run_count} of {job.max_runs}" if job.max_runs else "-"),
@@ -174,6 +175,13 @@ def _listing_warning_fields(job: Job) -> list[tuple[str, str]]:
         return []
     warning = f"{job.listing_warning_run} had no parts, but its listing wrote to standard error"
     return [("warning", ": ".join(filter(None, (warning, escape(job.listing_warning)))))]
+
+
+def _hold_key_field(job: Job) -> list[tuple[str, str]]:
+    if job.hold_key is None:
+        unset = "no" + (_origin(job, "hold_key") or " (default)")
+        return [("hold key", unset)] if job.overlap_policy.lower() == "in_order" else []
+    return [("hold key", ("yes" if job.hold_key else "no") + _origin(job, "hold_key"))]
 
 
 def _latest_only_field(job: Job) -> list[tuple[str, str]]:
@@ -299,7 +307,7 @@ def _watch_fields(job: Job) -> list[tuple[str, str]]:
 
 
 def _retry_fields(retry: RetryPolicy) -> list[tuple[str, str]]:
-    fields = [("retry", _shown_retry(retry))]
+    fields = [("retry", _shown_retry(retry) + _origin(job, "max_attempts"))]
     if retry.non_retryable_errors:
         fields.append(("non-retryable", ", ".join(retry.non_retryable_errors)))
     return fields

@@ -145,6 +145,7 @@ class JobSpec(Record, frozen=True):
     latest_only: Annotated[bool | None, Since(12)] = None  # None: see rules/undone_work/undone.py
     # Sorted. None if the job has the defaults from before schema 13, which did not record these.
     inferred: Annotated[tuple[Inferred, ...] | None, Since(13)] = None
+    hold_key: Annotated[bool | None, Since(13)] = None  # see rules/by_request/held_keys.py
 
     def infers(self, setting: str) -> bool:
         return any(each.setting == setting for each in self.inferred or ())

@@ -254,6 +254,8 @@ class RunProgress(Record, frozen=True):
     # A repair is stopping the attempt, and then retries the run; see by_request/restarts.py.
     is_restarting: Annotated[bool, Since(12)] = False
     ending: Annotated[Ending, Since(13)] = Ending.UNRECORDED  # read it with `endings.of`
+    # It has ended, but stays in its key's line; see rules/by_request/held_keys.py.
+    holds_key: Annotated[bool, Since(13)] = False
 
     @property
     def must_stop(self) -> bool:

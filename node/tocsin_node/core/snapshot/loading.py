@@ -250,6 +250,8 @@ def _load_runs(state: State, rows: _Runs) -> None:
             ENTER[run.stage.state](state, own, run)
             if run.template.concurrency_key:
                 state.lines.put(run)
+        elif run.stage.holds_key:
+            state.lines.put(run)
 
 
 def _load_requests(state: State, rows: _Requests) -> None:

@@ -5,7 +5,8 @@ room. It is in `RunIndex.runs`, but not in `RunIndex.failed`, in `RunIndex.done`
 aged run has outlived `run_retention`, and stays in all those indexes.
 
 Extra runs must not cause a write to be refused. Their inputs, checkpoints and past job versions
-are therefore taken out of `Usage`, and counted here against a limit of their own.
+are therefore taken out of `Usage`, and counted here against a limit of their own. A run that holds
+its key is the exception: nothing evicts it, so it stays in `Usage` and is not counted here.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ class Extras:
     """
 
     __slots__ = (
+        "_holders",
         "_past",
         "_usage",
         "_uses",
@@ -58,6 +60,7 @@ class Extras:
         self.cancelled: dict[str, OrderedDict[str, None]] = {}
         self.counts, self.bytes = Tally(), Tally()
         self._usage, self._versions = usage, versions
+        self._holders: dict[str, set[str]] = {}  # by job, its undone runs that hold their keys
         self._uses = Counter[tuple[str, int]]()  # extra runs by job and version
         self._past: dict[tuple[str, int], int] = {}  # the payload sizes of their past versions
 
@@ -75,12 +78,22 @@ class Extras:
         """All of a job's undone runs, in the order in which they are evicted."""
         return chain(self.cancelled.get(job, ()), self.undone.get(job, ()))
 
+    def evictable(self, job: str) -> Iterator[str]:
+        holders = self._holders.get(job, ())
+        return (name for name in self.kept(job) if name not in holders)
+
+    def evictable_count(self, job: str) -> int:
+        return self.kept_count(job) - len(self._holders.get(job, ()))
+
     def _table_for(self, run: Run) -> dict[str, OrderedDict[str, None]]:
         return self.undone if run.stage.state is RunState.FAILED else self.cancelled
 
     def add(self, run: Run) -> None:
         if run.stage.extra is Extra.UNDONE:
             self._table_for(run).setdefault(run.job, OrderedDict())[run.name] = None
+            if run.stage.holds_key:
+                self._holders.setdefault(run.job, set()).add(run.name)
+                return
             self.counts.add(run.job, 1)
         else:
             self.aged[run.job] += 1
@@ -96,6 +109,9 @@ class Extras:
             del table[run.job][run.name]
             if not table[run.job]:
                 del table[run.job]
+            if run.stage.holds_key:
+                self._remove_holder(run)
+                return
             self.counts.add(run.job, -1)
         else:
             self.aged[run.job] -= 1
@@ -107,6 +123,11 @@ class Extras:
         if not self._uses[key]:
             del self._uses[key]
             self._take(run.job, -self._past.pop(key, 0))
+
+    def _remove_holder(self, run: Run) -> None:
+        self._holders[run.job].remove(run.name)
+        if not self._holders[run.job]:
+            del self._holders[run.job]
 
     def version_ended(self, job: Job) -> None:
         """Accounts for the definition that an edit has replaced."""

@@ -1,6 +1,7 @@
 """Sorts the unfinished runs with `overlap: in_order` into one line for each concurrency key.
 
-The lines are derived from the runs. See rules/policies/order.py for their use.
+A run that has ended stays in its line while it holds its key. The lines are derived from the runs.
+See rules/policies/order.py for their use.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from operator import itemgetter
 
 from tocsin_node.core.model import Overlap, Run
 from tocsin_node.core.store.counters import key_of
+from tocsin_node.core.store.tally import Tally
 
 # A line is stored in lists of up to twice this size, so that a change shifts only a short list.
 CHUNK_SIZE = 512
@@ -38,11 +40,13 @@ def position(index: int, count: int) -> int:
 
 
 class Lines:
-    __slots__ = ("_chunks", "places", "shortened")
+    __slots__ = ("_chunks", "holder_counts", "holders", "places", "shortened")
 
     def __init__(self) -> None:
         self._chunks: dict[str, list[list[Place]]] = {}  # by key; no line or chunk is empty
         self.places: dict[str, Place] = {}  # by run
+        self.holders: dict[str, set[str]] = {}  # by job, the ended runs that hold their keys
+        self.holder_counts = Tally()
         self.shortened: dict[str, None] = {}  # the keys whose lines a run left in this log entry
 
     def __iter__(self) -> Iterator[str]:
@@ -68,13 +72,34 @@ class Lines:
 
     def put(self, run: Run) -> None:
         """Adds, moves or removes a run that is new or has changed."""
-        if run.template.overlap is not Overlap.IN_ORDER or run.stage.end_index:
+        stage = run.stage
+        has_left = stage.end_index and not stage.holds_key
+        if run.template.overlap is not Overlap.IN_ORDER or has_left:
             self.remove(run.name)
             return
         place = place_of(run)
         if self.places.get(run.name) != place:
             self.remove(run.name)
             self._add(place)
+        if stage.holds_key:
+            self._add_holder(run)
+        elif self.holders:
+            self._remove_holder(run.name)
+
+    def _add_holder(self, run: Run) -> None:
+        names = self.holders.setdefault(run.job, set())
+        if run.name not in names:
+            names.add(run.name)
+            self.holder_counts.add(run.job, 1)
+
+    def _remove_holder(self, run: str) -> None:
+        job = run.rpartition("/")[0]
+        if run not in self.holders.get(job, ()):
+            return
+        self.holders[job].remove(run)
+        self.holder_counts.add(job, -1)
+        if not self.holders[job]:
+            del self.holders[job]
 
     def _add(self, place: Place) -> None:
         _, _, name, key = place
@@ -90,6 +115,8 @@ class Lines:
     def remove(self, run: str) -> None:
         if (place := self.places.pop(run, None)) is None:
             return
+        if self.holders:
+            self._remove_holder(run)
         key = place[-1]
         chunks = self._chunks[key]
         at = bisect_left(chunks, place, key=_last)

@@ -181,6 +181,8 @@ def _outlives_history(state: State, run: Run) -> bool:
     """Whether an unsuccessful run is kept beyond its job's history, as a repair needs its input."""
     if state.schema < schemas.EXTRA_RUNS or run.stage.extra:
         return False
+    if run.stage.holds_key:
+        return True
     if state.jobs[run.job].template.keep_runs:
         return False
     if is_undone(run):
@@ -215,7 +217,7 @@ def put_quietly(state: State, run: Run) -> None:
 
 def _enter_extra(state: State, run: Run) -> None:
     state.extras.add(run)
-    if run.stage.extra is not Extra.UNDONE:
+    if run.stage.extra is not Extra.UNDONE or run.stage.holds_key:
         state.finished.age(run.name, run.stage.end_index)
     if run.name in state.families.children:
         state.families.orphans[run.name] = None  # A retry needs only the parent.
@@ -242,11 +244,11 @@ def retain(state: State, own: RunIndex) -> None:
     spec = state.jobs[own.name].template
     most = spec.keep_runs or state.limits.runs_per_job
     if spec.keep_runs:
-        while (kept_count := state.extras.kept_count(own.name)) and state.run_drops_left > 0:
+        while (kept_count := state.extras.evictable_count(own.name)) and state.run_drops_left > 0:
             if kept_count + len(own.failed) + bool(own.done) <= most:
                 most -= kept_count
                 break
-            retire_run(state, next(state.extras.kept(own.name)))
+            retire_run(state, next(state.extras.evictable(own.name)))
     elif own.name in state.extras.aged:
         while (aged := oldest_aged(state, own)) and state.run_drops_left > 0:
             retire_run(state, aged)
@@ -302,7 +304,7 @@ def remove_run(state: State, name: str) -> Run:
         state.undelivered.remove(run)
     if run.stage.hand_retry_count:
         state.failed_runs.remove_retried(run)
-    if not run.stage.end_index:
+    if not run.stage.end_index or run.stage.holds_key:
         state.lines.remove(name)
     LEAVE[run.stage.state](state, own, run)
     own.runs = without(own.runs, name)
@@ -502,7 +504,7 @@ def enter_done(state: State, own: RunIndex, run: Run) -> None:
         _release(state, own, next(reversed(own.done)))
     own.done = own.runs if type(own.runs) is tuple else added(own.done, run.name)
     if run.template.overlap is _IN_ORDER:
-        state.lines.remove(run.name)
+        state.lines.put(run)
     if run.origin.key_state:  # A success is not stored through `put_run`.
         state.keyed.put(run)
     elif run.origin.event:
@@ -603,7 +605,7 @@ def shelve_runs(state: State, before_index: int) -> int:
                 break
             names = names[at : bisect_right(names, index, key=end_index)]
             shelved = names
-            if state.extras.counts.total:
+            if state.extras.undone or state.extras.cancelled:
                 shelved = [n for n in names if state.runs[n].stage.extra is not Extra.UNDONE]
             shelves.shelve(shelved, index)
             return len(names)

@@ -56,6 +56,12 @@ HELD_UP = Kind(
     "tocsin job get {job}",
     about_job=True,
 )
+KEY_HELD = Kind(
+    "key_held",
+    "a failed run holds up the later runs of its concurrency key",
+    "tocsin job repair {subject}",
+    about_job=True,
+)
 # Any cause that has no kind of its own.
 BLOCKED = Kind(
     "blocked",

@@ -1,4 +1,4 @@
-"""Groups the stuck keys of an `in_order` job, so that one which is known hides no other.
+"""Finds the stuck and held keys of an `in_order` job, so that a known one hides no other.
 
 A job has one incident for its slow runs, which names the first. The keys that got stuck in the same
 hour form one further problem, so a job causes at most one such event for each hour.
@@ -6,9 +6,16 @@ hour form one further problem, so a job causes at most one such event for each h
 
 from __future__ import annotations
 
-from tocsin_node.core.model import Job
+from collections.abc import Iterator
+from itertools import chain, islice
+
+from tocsin_node.core.model import Job, Run
+from tocsin_node.core.rules.events import audience
+from tocsin_node.core.rules.policies import order
 from tocsin_node.core.store.baselines import assigned_ms
+from tocsin_node.core.store.state import State
 from tocsin_node.leader.stalls.clocks import Expiry, JobClocks
+from tocsin_node.leader.stalls.kinds import EXAMPLES, KEY_HELD, RUNS_MAX, Stall
 
 PERIOD_MS = 3_600_000
 # A group is reported once it has lasted this long while other keys succeed. By then it has all its
@@ -17,10 +24,41 @@ LASTS_MS = PERIOD_MS
 OPEN_MAX = 10  # groups of one job that a subscription knows of at once; more wait for room
 
 
-def groups(job: Job, clocks: JobClocks) -> dict[str, list[Expiry]]:
-    """The slow runs that have started, by the key of their problem (findings.py), oldest first."""
+def key_of(run: Run) -> str:
+    """The key of the problem that a started run is stuck; see findings.py."""
+    return f"keys {run.job} {(assigned_ms(run) or 0) // PERIOD_MS}"
+
+
+def groups(clocks: JobClocks) -> dict[str, list[Expiry]]:
+    """The slow runs that have started, by the key of their problem, oldest first."""
     found: dict[str, list[Expiry]] = {}
     for expiry in clocks.slow():
-        if expiry.run is not None and (start_ms := assigned_ms(expiry.run)) is not None:
-            found.setdefault(f"keys {job.name} {start_ms // PERIOD_MS}", []).append(expiry)
+        if expiry.run is not None and assigned_ms(expiry.run) is not None:
+            found.setdefault(key_of(expiry.run), []).append(expiry)
     return found
+
+
+def held(state: State, job: Job, now_ms: int) -> Iterator[Stall]:
+    """Yields a stall for each of the first failed runs that the job's due runs wait for."""
+    own = state.run_indexes.get(job.name)
+    if own is None or not state.lines.holders:
+        return
+    names = chain(islice(own.pending, RUNS_MAX), islice(reversed(own.pending), RUNS_MAX))
+    by_holder: dict[str, list[Run]] = {}
+    for run in map(state.runs.__getitem__, dict.fromkeys(names)):
+        holder = order.holder(state, run) if run.due_time_ms <= now_ms else None
+        if holder is not None and not audience.is_private(state, holder):
+            by_holder.setdefault(holder.name, []).append(run)
+    for name, runs in islice(by_holder.items(), OPEN_MAX):
+        subject = state.runs[name].job
+        yield Stall(
+            KEY_HELD,
+            subject,
+            f"run {name} has failed, and holds its concurrency key",
+            len(runs),
+            tuple(run.name for run in runs[:EXAMPLES]),
+            min(run.due_time_ms for run in runs),
+            fix=f"tocsin job repair {subject} --run {name}",
+            blocked_by=name,
+            fixes_subject=True,
+        )

@@ -16,7 +16,7 @@ from tocsin_node.web.pages.cluster import QUEUE_STALLS
 Stalled = job_pb2.ListStallsResponse.Group
 Summary = overview_pb2.GetOverviewResponse
 
-_CAUSED_BY_FAILURE = ("upstream_failed", "needs_unmet", "auto_paused")
+_CAUSED_BY_FAILURE = ("upstream_failed", "needs_unmet", "auto_paused", "key_held")
 _JOBS_SHOWN = 5
 
 

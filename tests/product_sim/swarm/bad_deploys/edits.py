@@ -106,6 +106,7 @@ EDITS = (
     Edit("priority", STEPS, {"priority": 1}),
     Edit("max_concurrent_runs", STEPS, {"max_concurrent": 1}, {"overlap": "allow"}),
     Edit("concurrency_key", STEPS, KEYED),
+    Edit("hold_key", STEPS, {"hold_key": False}),
     Edit("max_concurrent_per_key", STEPS, {"max_per_key": 5}, KEYED),
     # Attempts
     Edit("retry", STEPS, {"max_attempts": 1}),

@@ -14,6 +14,7 @@ from tocsin_node.core.model.periods import includes, is_known, single
 from tocsin_node.core.result import Applied, Reason, Result
 from tocsin_node.core.rules.by_request import (
     cancel_retry,
+    params,
     recreating,
     relisting,
     requeueing,
@@ -103,8 +104,14 @@ def _retry(state: State, job: Job, name: str, busy: Busy) -> bool:
     if entry is not None and recreating.is_needed(run):
         recreating.start(state, job, entry)
     elif run is not None:
-        requeueing.requeue(state, changed(run, released_to_ms=0), current_definition=True)
+        is_current = not _stays_in_line(state, run)
+        requeueing.requeue(state, changed(run, released_to_ms=0), current_definition=is_current)
     return True
+
+
+def _stays_in_line(state: State, run: Run) -> bool:
+    """Whether a run keeps its own definition, because runs wait for it under its earlier key."""
+    return run.stage.holds_key and params.cannot_change_definition(state, run) is Reason.KEY_CHANGED
 
 
 def _relist(state: State, job: Job, name: str, busy: Busy) -> bool:
@@ -140,7 +147,8 @@ def refusal(state: State, job: Job, run: Run | None, entry: Entry | None) -> Rea
     if split_of(run.template) != split_of(job.template) and not run.is_unassigned:
         return Reason.PARTS_CHANGED  # The new parts could repeat what the old attempts have done.
     hosts = children.unfinished_names(run) if job.template.is_each_host else ()
-    no_retry = cancel_retry.cannot_retry(state, run.name, current_definition=True)
+    is_current = not _stays_in_line(state, run)
+    no_retry = cancel_retry.cannot_retry(state, run.name, current_definition=is_current)
     return no_retry or _missing_host(state, job, hosts)
 
 

@@ -69,6 +69,7 @@ def anew(state: State, run: Run) -> Run:
         cancel_requested=False,
         is_restarting=False,
         is_handled=False,
+        holds_key=False,
         reason="",
         ending=Ending.UNRECORDED,
         end_time_ms=None,

@@ -44,6 +44,12 @@ def waits_for(state: State, run: Run) -> str | None:
     return None if name == run.name else name
 
 
+def holder(state: State, run: Run) -> Run | None:
+    """The ended run that holds a waiting run's key, if any."""
+    name = waits_for(state, run) if state.lines.holders else None
+    return state.runs[name] if name and state.runs[name].stage.holds_key else None
+
+
 def is_behind(state: State, run: Run) -> bool:
     return waits_for(state, run) is not None
 
@@ -81,4 +87,6 @@ def divides_line(state: State, old: Run, new: Run) -> bool:
 
 
 def reason(state: State, run: Run) -> str:
+    if (failed := holder(state, run)) is not None:
+        return f"waits for run {failed.name}, which holds its key until it is repaired or dismissed"
     return f"waits for run {waits_for(state, run)} to end; runs of one concurrency key go in order"

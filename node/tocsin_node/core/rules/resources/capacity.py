@@ -64,13 +64,15 @@ class _Pending(_Column):
     def __init__(self, state: State) -> None:
         super().__init__(state.namespace_leases, "waiting")
         self._uncounted = _uncounted(state)
+        self._holders = state.lines.holder_counts
 
     def __getitem__(self, namespace: str) -> int:
-        return super().__getitem__(namespace) - self._uncounted[namespace]
+        count = super().__getitem__(namespace) - self._uncounted[namespace]
+        return count + self._holders.held_by(namespace) if self._holders.total else count
 
 
 def _pending(state: State) -> int:
-    return len(state.waiting) - _uncounted(state).total
+    return len(state.waiting) + state.lines.holder_counts.total - _uncounted(state).total
 
 
 def _uncounted(state: State) -> shares.Holdings:

@@ -85,7 +85,7 @@ def _evict_extra_bytes(state: State) -> None:
     while extras.bytes.total > most and state.run_drops_left > 0:
         job = extras.bytes.largest_job()
         aged = oldest_aged(state, state.run_indexes[job])
-        retire_run(state, aged or next(extras.kept(job)))
+        retire_run(state, aged or next(extras.evictable(job)))
 
 
 def _evict_lists(state: State) -> None:
@@ -134,7 +134,9 @@ def _evict_oldest(state: State, goes: Callable[[int], bool]) -> None:
         for run in map(state.runs.__getitem__, names):
             if not goes(run.stage.end_time_ms or 0):
                 return
-            if state.schema >= schemas.EXTRA_RUNS and _outlives_age_limit(state, run):
+            if run.stage.holds_key:
+                leave_history(state, run.name)
+            elif state.schema >= schemas.EXTRA_RUNS and _outlives_age_limit(state, run):
                 _erase(state, run)
             else:
                 retire_run(state, run.name)
@@ -221,7 +223,7 @@ def _victims(state: State, shelves: Shelves, shelve: Callable[[int], int]) -> It
             and shelves is state.usage.finished
             and 2 * extras.held_by(shelf.name) > shelf.held
         ):
-            yield next(state.extras.kept(extras.largest_job(shelf.name)))
+            yield next(state.extras.evictable(extras.largest_job(shelf.name)))
             continue
         name = shelf.oldest()
         first = name or (next(iter(shelf.spared), None) if is_all_shelved else None)

@@ -1,0 +1,42 @@
+"""Infers the settings of a job that sets `overlap: in_order` itself, so that no run is passed."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.admission.every_time import with_reasons
+from tocsin_node.core.model import JobSpec, Overlap, RetryPolicy
+
+SETTINGS = "hold_key", "max_attempts"  # no other job lists them as inferred
+REASONS = {"in_order": "it sets overlap: in_order"}
+RETRIES_LAST_MS = 70 * 60_000  # over an hour, even if jitter shortens each backoff
+ATTEMPTS_MAX = 1_000
+
+
+def applied(spec: JobSpec) -> JobSpec:
+    inferred = list(filter(spec.infers, SETTINGS))
+    if not inferred:
+        return spec
+    if "hold_key" in inferred:
+        spec = replace(spec, hold_key=True)
+    if "max_attempts" in inferred:
+        attempt_count = max(spec.retry.max_attempts, _patient_attempt_count(spec.retry))
+        spec = replace(spec, retry=replace(spec.retry, max_attempts=attempt_count))
+    return with_reasons(spec, dict.fromkeys(inferred, "in_order"))
+
+
+def _patient_attempt_count(retry: RetryPolicy) -> int:
+    """How many attempts outlast an outage. It is 1 without a backoff, as no number would."""
+    wait_ms = retry.initial_backoff_ms
+    total_ms = 0
+    count = 1
+    while wait_ms and total_ms < RETRIES_LAST_MS and count < ATTEMPTS_MAX:
+        total_ms += wait_ms
+        wait_ms = min(wait_ms * retry.multiplier_permille // 1_000, retry.max_backoff_ms)
+        count += 1
+    return count
+
+
+def outdated(spec: JobSpec) -> list[str]:
+    """The settings of a job with earlier defaults that a deploy changes, if it names the policy."""
+    return ["hold_key"] if spec.overlap is Overlap.IN_ORDER and spec.hold_key is None else []

@@ -1,0 +1,169 @@
+"""A failed run of a job that sets `in_order` holds its key until it is repaired or dismissed."""
+
+from dataclasses import replace
+
+import pytest
+from msgspec import structs
+
+from tests.features.test_in_order import JOB, KEY, MINUTE, PARAMS, Bank
+from tests.features.test_later import HOUR, NOW
+from tocsin import InvalidArgument, Job, Notify, Permanent
+from tocsin._specs.job_words import document_of
+from tocsin.errors import Overloaded
+from tocsin.testing import Cluster
+from tocsin.types import OverlapPolicy
+from tocsin_node.core import machine
+
+
+@pytest.fixture
+async def bank():
+    async with Cluster.embedded(now=NOW, patience=60) as c:
+        bank = Bank(c)
+        bank.seconds = 0
+        yield bank
+
+
+def set_limits(monkeypatch, **limits):
+    apply_entry = machine.apply_entry
+
+    def with_limits(state, *entry):
+        state.limits = structs.replace(state.limits, **limits)
+        return apply_entry(state, *entry)
+
+    monkeypatch.setattr(machine, "apply_entry", with_limits)
+
+
+async def fail_first(bank, **fields):
+    """Returns the failed run of `acme`, behind which two more were triggered."""
+    await bank.start(**fields)
+    bank.errors["acme", 0] = [Permanent("closed")]
+    first, _, _ = await bank.send("acme", 0, 1, 2)
+    await bank.c.advance(MINUTE)
+    return first
+
+
+async def test_a_failed_run_holds_only_its_own_key_until_it_is_repaired(bank):
+    first = await fail_first(bank)
+    (behind,) = await bank.send("acme", 3)
+    await bank.send("globex", 0)
+    await bank.c.advance(MINUTE)
+    assert (bank.numbers("acme"), bank.numbers("globex")) == ([0], [0])
+    assert f"{first.name}, which holds" in (await bank.client.get_run(behind.name)).state_reason
+    assert not (await bank.client.repair_undone(JOB)).notes
+    await bank.c.advance(MINUTE)
+    assert bank.numbers("acme") == [0, 0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("by_name", [False, True])
+async def test_a_dismissal_frees_the_key(bank, by_name):
+    first = await fail_first(bank)
+    await bank.client.dismiss(JOB, run=first.name if by_name else "")
+    await bank.c.advance(MINUTE)
+    assert bank.numbers("acme") == [0, 1, 2]
+
+
+async def test_a_cancelled_repair_still_holds_the_key(bank):
+    first = await fail_first(bank)
+    bank.errors["acme", 0] = [ConnectionError()]
+    await bank.client.repair_undone(JOB)
+    await bank.c.advance(10)
+    await bank.client.cancel_runs([first.name])
+    await bank.c.advance(MINUTE)
+    await bank.client.repair_undone(JOB)
+    await bank.c.advance(MINUTE)
+    assert bank.numbers("acme") == [0, 0, 0, 1, 2]
+
+
+@pytest.mark.parametrize("fields", [{"hold_key": False}, {"overlap": None}])
+async def test_a_key_continues_if_the_job_says_so_or_only_implies_the_policy(bank, fields):
+    await fail_first(bank, **fields)
+    assert bank.numbers("acme") == [0, 1, 2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fields", "limits"),
+    [({"keep_runs": 2}, {}), ({}, {"finished_runs": 3}), ({}, {"run_retention_ms": 300_000})],
+)
+@pytest.mark.parametrize("is_repaired", [False, True])
+async def test_no_limit_evicts_a_run_that_holds_its_key(monkeypatch, fields, limits, is_repaired):
+    set_limits(monkeypatch, **limits)
+    async with Cluster.embedded(now=NOW, patience=60) as c:
+        bank = Bank(c)
+        bank.seconds = 0
+        await fail_first(bank, **fields)
+        bank.errors |= {(f"other-{number}", 0): [Permanent("closed")] for number in range(4)}
+        for number in range(6):
+            await bank.send(f"other-{number}", 0)
+            await c.advance(3 * MINUTE)
+        assert bank.numbers("acme") == [0]
+        assert len(await bank.client.list_undone(JOB)) == 5
+        await (bank.client.repair_undone if is_repaired else bank.client.dismiss)(JOB)
+        await c.advance(MINUTE)
+        assert bank.numbers("acme") == [0] * (1 + is_repaired) + [1, 2]
+
+
+async def test_a_full_limit_refuses_triggers_but_not_the_repair(monkeypatch):
+    set_limits(monkeypatch, pending_runs=10)
+    async with Cluster.embedded(now=NOW, patience=60) as c:
+        bank = Bank(c)
+        await fail_first(bank)
+        accepted_count = 0
+        for number in range(3, 20):
+            try:
+                await bank.client.trigger(JOB, params={"account": "acme", "number": number})
+            except Overloaded:
+                break
+            accepted_count += 1
+        assert accepted_count <= 7
+        await bank.client.repair_undone(JOB)
+        await c.advance(MINUTE)
+        assert bank.numbers("acme") == [0, *range(3 + accepted_count)]
+
+
+async def test_a_repair_after_an_edit_of_the_key_frees_the_old_one(bank):
+    await fail_first(bank)
+    await bank.define(concurrency_key="other-{{param.account}}")
+    await bank.client.repair_undone(JOB)
+    await bank.c.advance(MINUTE)
+    assert bank.numbers("acme") == [0, 0, 1, 2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("events", "expected"), [(["DEAD_LETTER", "BLOCKED"], "DEAD_LETTER"), (["BLOCKED"], "BLOCKED")]
+)
+async def test_each_held_key_pages_once(bank, events, expected):
+    await bank.start()
+    await bank.client.apply_job(Job(name="page", handler="page", notify=Notify(events)))
+    for account in "acme", "globex":
+        bank.errors[account, 0] = [Permanent("closed")]
+        await bank.send(account, 0, 1)
+        await bank.c.advance(2 * HOUR)
+    assert [event.kind for event in bank.events] == [expected] * 2
+
+
+@pytest.mark.slow
+async def test_the_report_of_a_retrying_run_stays_open_once_it_has_failed(bank):
+    await bank.start(max_attempts=None, retry_initial=None)
+    bank.errors["acme", 0] = [ConnectionError()] * 10
+    await bank.send("acme", 0, 1)
+    await bank.c.advance(3 * HOUR)
+    assert bank.numbers("acme") == [0] * 10
+    assert bank.calls[-1][2] > 3_600
+    assert [event.kind for event in bank.events] == ["BLOCKED"]
+    await bank.client.repair_undone(JOB)
+    await bank.c.advance(5 * MINUTE)
+    assert [event.kind for event in bank.events] == ["BLOCKED", "UNBLOCKED"]
+
+
+async def test_the_hold_and_the_retries_are_inferred_again_and_not_exported(bank):
+    fields = {"handler": "post", "params": PARAMS, "concurrency_key": KEY, "overlap": "in_order"}
+    job = (await bank.client.apply_job(JOB, **fields)).job
+    assert (job.hold_key, job.retry_policy.max_attempts) == (True, 10)
+    assert {"hold_key", "max_attempts"}.isdisjoint(document_of(job))
+    assert not (await bank.client.apply_job(JOB, **fields)).changed
+    job = (await bank.client.apply_job(replace(job, overlap_policy=OverlapPolicy.ALLOW))).job
+    assert (job.hold_key, job.retry_policy.max_attempts) == (None, 3)
+    with pytest.raises(InvalidArgument, match="needs overlap in_order"):
+        await bank.define(overlap="allow", hold_key=True)
