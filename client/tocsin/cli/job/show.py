@@ -306,7 +306,8 @@ def _watch_fields(job: Job) -> list[tuple[str, str]]:
     return fields
 
 
-def _retry_fields(retry: RetryPolicy) -> list[tuple[str, str]]:
+def _retry_fields(job: Job) -> list[tuple[str, str]]:
+    retry = job.retry_policy
     fields = [("retry", _shown_retry(retry) + _origin(job, "max_attempts"))]
     if retry.non_retryable_errors:
         fields.append(("non-retryable", ", ".join(retry.non_retryable_errors)))
