@@ -142,7 +142,7 @@ def _print_job(
             ("overlap", job.overlap_policy.lower() + _origin(job, "overlap")),
             ("misfire", misfire + _origin(job, "misfire")),
             *_catchup_fields(job),
-            *_retry_fields(job.retry_policy or RetryPolicy()),
+            *_retry_fields(job),
             *([("uncounted drains", str(job.uncounted_drains))] if job.uncounted_drains else []),
             *_fan_out_fields(job),
             ("lease", shown_duration(job.lease_duration)),
@@ -307,7 +307,7 @@ def _watch_fields(job: Job) -> list[tuple[str, str]]:
 
 
 def _retry_fields(job: Job) -> list[tuple[str, str]]:
-    retry = job.retry_policy
+    retry = job.retry_policy or RetryPolicy()
     fields = [("retry", _shown_retry(retry) + _origin(job, "max_attempts"))]
     if retry.non_retryable_errors:
         fields.append(("non-retryable", ", ".join(retry.non_retryable_errors)))
