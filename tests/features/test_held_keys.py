@@ -13,6 +13,7 @@ from tocsin.errors import Overloaded
 from tocsin.testing import Cluster
 from tocsin.types import OverlapPolicy
 from tocsin_node.core import machine
+from tocsin_node.core.snapshot import restore, snapshot
 
 
 @pytest.fixture
@@ -23,12 +24,27 @@ async def bank():
         yield bank
 
 
+def indexes(state):
+    lines, evictable = state.lines, list(state.extras.evictable(JOB))
+    return (
+        lines.places,
+        lines.holders,
+        evictable,
+        state.finished.oldest(1),
+        state.extras.bytes.total,
+    )
+
+
 def set_limits(monkeypatch, **limits):
+    """Also checks that a restored replica would find the same holders and evict the same runs."""
     apply_entry = machine.apply_entry
 
     def with_limits(state, *entry):
         state.limits = structs.replace(state.limits, **limits)
-        return apply_entry(state, *entry)
+        results = apply_entry(state, *entry)
+        if state.changed_runs or state.altered:
+            assert indexes(restore(snapshot(state))) == indexes(state)
+        return results
 
     monkeypatch.setattr(machine, "apply_entry", with_limits)
 

@@ -82,3 +82,29 @@ async def test_a_cancelled_repair_does_not_continue(c):
     await c.client.repair_undone(JOB)
     await c.advance("10m")
     assert sorted(minutes(calls)) == list(range(1, 61))
+
+
+@pytest.mark.slow
+async def test_a_row_with_too_many_times_to_count_is_finished(monkeypatch):
+    for module in long_repairs, _repair_undone:
+        monkeypatch.setattr(module, "RUNS_MAX", 400)
+    async with Cluster.embedded(now=NOW, patience=60) as c:
+        await c.client.apply_job(JOB, handler="tick", every="1m", misfire="all", catchup_limit=1)
+        await c.client.pause_job(JOB, hold=False)
+        await c.advance(60 * 1_050 + 30)
+        await c.client.resume_job(JOB)
+        await c.client.pause_job(JOB, hold=False)
+        worker, times = Worker(), []
+
+        @worker.handler("tick", raw=True)
+        async def tick(context, payload):
+            times.append(context.nominal_time)
+
+        await c.serve(worker)
+        await c.advance(1)
+        on_time = list(times)
+        await c.client.repair_undone(JOB)
+        await c.advance("10m")
+        assert len(times) == len(set(times)) == 1_050
+        assert times[len(on_time) :] == sorted(times[len(on_time) :])
+        assert await c.client.list_undone(JOB) == []
