@@ -8,7 +8,7 @@ import math
 import re
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from typing import Any
 
 __all__ = ["Param", "ParamType"]
@@ -28,7 +28,7 @@ _NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 _INTEGER = re.compile(r"[+-]?[0-9]{1,16}")
 _NUMBER = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
-_TODAY = re.compile(r"today(?: in (\S{1,64}))?")
+_RUN_DAY = re.compile(r"(today|yesterday)(?: in (\S{1,64}))?")
 _NOT_TEXT = re.compile("[\x00\ud800-\udfff]")
 
 
@@ -67,10 +67,11 @@ class Param:
     Attributes:
         name: Up to 63 characters from `a-z0-9_`, starting with a letter.
         type: A `ParamType` or its name. Default: the type of `default` or of the first choice, or
-            else STRING.
+            else STRING. Without `choices`, the defaults `today` and `yesterday` imply DATE.
         default: Without one, every trigger must give a value, and the job cannot have a schedule.
             For a date, `today` is the day of the run's nominal time, or else of its due time, in
-            the zone of the job's schedule. `today in Asia/Tokyo` names the zone.
+            the zone of the job's schedule. `yesterday` is the day before. A run that `after`
+            started takes its upstream run's day. `today in Asia/Tokyo` names the zone instead.
         choices: The only values allowed, at most 100.
         minimum, maximum: Inclusive bounds for an integer or number.
         description: At most 256 characters.
@@ -95,8 +96,7 @@ class Param:
     def __post_init__(self) -> None:
         if isinstance(self.choices, str):
             raise ValueError(f"choices: got {_shown(self.choices)}, expected a list")
-        sample = next(iter(self.choices), None) if self.default is None else self.default
-        name = self.type.upper() or _TYPE_OF.get(_plain(sample).__class__, ParamType.STRING)
+        name = self.type.upper() or self._implied_type()
         if name not in ParamType.__members__:
             names = ", ".join(each.lower() for each in ParamType if each is not ParamType.UNKNOWN)
             raise ValueError(f"type: got {_shown(self.type)}, expected one of {names}")
@@ -105,6 +105,12 @@ class Param:
             object.__setattr__(self, "default", self._converted("default", self.default))
         choices = tuple(self._converted("choices", each) for each in self.choices)
         object.__setattr__(self, "choices", choices)
+
+    def _implied_type(self) -> ParamType:
+        if names_run_day(self.default) and not self.choices:
+            return ParamType.DATE
+        sample = next(iter(self.choices), None) if self.default is None else self.default
+        return _TYPE_OF.get(_plain(sample).__class__, ParamType.STRING)
 
     def _converted(self, key: str, value: object) -> Value:
         if self.type is ParamType.STRING and not isinstance(_plain(value), str):
@@ -115,10 +121,26 @@ class Param:
             raise ValueError(f"{key}: {error}") from None
 
 
+def names_run_day(default: object) -> bool:
+    """Whether a default is `today` or `yesterday`, with or without a zone."""
+    return isinstance(default, str) and _RUN_DAY.fullmatch(default) is not None
+
+
 def today_zone(param: Param) -> str | None:
-    """The zone of the default `today`, or empty if it names none. None for other defaults."""
-    found = param.type is ParamType.DATE and _TODAY.fullmatch(str(param.default))
-    return (found[1] or "") if found else None
+    """The zone of `today` or `yesterday`, or empty if it names none. None for other defaults."""
+    found = param.type is ParamType.DATE and _RUN_DAY.fullmatch(str(param.default))
+    return (found[2] or "") if found else None
+
+
+def is_yesterday(param: Param) -> bool:
+    return today_zone(param) is not None and str(param.default).startswith("yesterday")
+
+
+def default_on(param: Param, day: date) -> Value | date | None:
+    """A parameter's default in a run for that day."""
+    if today_zone(param) is None:
+        return param.default
+    return day - timedelta(days=1) if is_yesterday(param) else day
 
 
 def text_of(value: object) -> str:
@@ -199,7 +221,7 @@ def check(param: Param) -> None:
         raise ValueError("maximum: it is less than the minimum")
     is_today = today_zone(param) is not None
     if is_today and param.choices:
-        raise ValueError("choices: cannot be used with the default today")
+        raise ValueError(f"choices: cannot be used with the default {param.default}")
     default = () if param.default is None or is_today else (param.default,)
     for key, values in ("choices", param.choices), ("default", default):
         try:

@@ -9,7 +9,7 @@ from typing import Any
 
 from tocsin import _values
 from tocsin._convert.common import from_enum, to_enum
-from tocsin.params import Param, ParamType, text_of, today_zone, whole
+from tocsin.params import Param, ParamType, is_yesterday, text_of, today_zone, whole
 from tocsin.v1 import job_pb2
 
 DEFAULT_ARGS_MAX = 256  # names in one trigger
@@ -24,6 +24,7 @@ def to_param(param: Param) -> job_pb2.Param:
         type=to_enum(job_pb2.ParamType, ParamType(param.type)),
         default=None if param.default is None or zone is not None else text_of(param.default),
         today_zone=zone,
+        yesterday=is_yesterday(param),
         choices=map(text_of, param.choices),
         minimum=param.minimum,
         maximum=param.maximum,
@@ -37,7 +38,10 @@ def from_param(message: job_pb2.Param) -> Param:
     if message.HasField("today_zone"):
         if default is not None or message.type != job_pb2.PARAM_TYPE_DATE:
             raise ValueError("today_zone: only a date without a default can have one")
-        default = f"today in {message.today_zone}" if message.today_zone else "today"
+        word = "yesterday" if message.yesterday else "today"
+        default = f"{word} in {message.today_zone}" if message.today_zone else word
+    elif message.yesterday:
+        raise ValueError("yesterday: it needs today_zone, which may be empty")
     return Param(
         message.name,
         from_enum(job_pb2.ParamType, message.type, ParamType) if message.type else ParamType.STRING,

@@ -20,7 +20,7 @@ from tocsin._specs.job_documents import Document, job_from
 from tocsin._specs.job_fields import WORK_FIELDS
 from tocsin._specs.payload import check_params
 from tocsin._specs.times import parse_duration
-from tocsin.params import Param, today_zone
+from tocsin.params import Param, names_run_day, today_zone
 from tocsin.schedule import Cron
 from tocsin.types import Job, MisfirePolicy, OverlapPolicy
 
@@ -132,15 +132,18 @@ def _needs_every_time(job: Job, code: CodeType) -> bool:
 
 def check_arguments(function: Parameters, job: Job) -> None:
     """Raises TypeError or ValueError if a worker could not call the function for a job."""
-    defaults = {
-        each.name: each.default if today_zone(each) is None else None for each in job.params
-    }
+    defaults = {each.name: _sample_default(each) for each in job.params}
     try:
         function.check(job.payload, defaults, complete=starts_by_itself(job))
     except TypeError as error:
         if job.parts and str(error).startswith("missing a required"):
             raise TypeError(f"{error}; for the part's name, take ctx and read ctx.part") from None
         raise
+
+
+def _sample_default(param: Param) -> object:
+    """A default as a worker receives it. Any date serves for the day of a run."""
+    return param.default if today_zone(param) is None else "2027-01-01"
 
 
 def starts_by_itself(job: Job) -> bool:
@@ -179,6 +182,8 @@ def _params(
         own = value if isinstance(value, Mapping) else {"default": value}
         declared[name] = {**parameters.declaration(name), **own}
         default = declared[name].get("default", ...)
+        if names_run_day(default) and "type" not in own:
+            declared[name].pop("type", None)  # The annotation only decides how the date arrives.
         fix = f'for the day of each run, use params={{"{name}": "today"}}'
         if default is None and "default" not in own:
             hint = f"; {fix}" if str(declared[name].get("type")).lower() == "date" else ""

@@ -1077,6 +1077,7 @@ class Param(_message.Message):
     MAXIMUM_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     TODAY_ZONE_FIELD_NUMBER: _builtins.int
+    YESTERDAY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. 1 to 63 characters from `[a-z0-9_]`, starting with a letter, and not `ctx`."""
     type: Global___ParamType.ValueType
@@ -1091,9 +1092,11 @@ class Param(_message.Message):
     """What it is for. At most 256 characters."""
     today_zone: _builtins.str
     """If set, a date defaults to the day of the run's nominal time, or else of its due time, in this
-    IANA time zone. Empty means the zone of the job's first schedule, or UTC. Not with `default` or
-    `choices`.
+    IANA time zone. Empty means the zone of the job's first schedule, or UTC; a run that `after`
+    started then takes its upstream run's day. Not with `default` or `choices`.
     """
+    yesterday: _builtins.bool
+    """With `today_zone`, the default is the day before. Default: false. Needs command schema 13."""
     @_builtins.property
     def choices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The only values allowed, at most 100. Default: any."""
@@ -1109,10 +1112,11 @@ class Param(_message.Message):
         maximum: _builtins.float | None = ...,
         description: _builtins.str = ...,
         today_zone: _builtins.str | None = ...,
+        yesterday: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "_today_zone", b"_today_zone", "default", b"default", "maximum", b"maximum", "minimum", b"minimum", "today_zone", b"today_zone"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "_today_zone", b"_today_zone", "choices", b"choices", "default", b"default", "description", b"description", "maximum", b"maximum", "minimum", b"minimum", "name", b"name", "today_zone", b"today_zone", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_default", b"_default", "_maximum", b"_maximum", "_minimum", b"_minimum", "_today_zone", b"_today_zone", "choices", b"choices", "default", b"default", "description", b"description", "maximum", b"maximum", "minimum", b"minimum", "name", b"name", "today_zone", b"today_zone", "type", b"type", "yesterday", b"yesterday"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__default: _TypeAlias = _typing.Literal["default"]  # noqa: Y015
     _WhichOneofArgType__default: _TypeAlias = _typing.Literal["_default", b"_default"]  # noqa: Y015

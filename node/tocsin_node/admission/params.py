@@ -6,6 +6,7 @@ import contextlib
 import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from functools import lru_cache
 from typing import Any
 
@@ -62,6 +63,7 @@ def declared(job: job_pb2.Job, field: str, faults: Violations) -> tuple[Param, .
             message.maximum if message.HasField("maximum") else None,
             param.description,
             zone,
+            rules.is_yesterday(param),
         )
     params = tuple(found.values())
     _encoded(_defaults(params), field, faults)
@@ -104,14 +106,15 @@ def values_of(run: Run) -> dict[str, rules.Value]:
                 text = rules.text_of(stored[param.name])
                 values[param.name] = rules.typed(rules.ParamType(param.type), text)
         elif param.today_zone is not None:
-            values[param.name] = _day_of(run, param.today_zone)
+            values[param.name] = _day_of(run, param)
     return {param.name: values[param.name] for param in params if param.name in values}
 
 
-def _day_of(run: Run, zone_key: str) -> str:
-    zone = load_zone(zone_key) if zone_key else zone_of(run.template)
+def _day_of(run: Run, param: Param) -> str:
+    zone = load_zone(param.today_zone) if param.today_zone else zone_of(run.template)
     time_ms = period.nominal_time_ms if (period := run.origin.period) else run.due_time_ms
-    return zone.local(time_ms // SECOND_MS).date().isoformat()
+    day = zone.local(time_ms // SECOND_MS).date()
+    return (day - timedelta(days=param.yesterday)).isoformat()
 
 
 def merged(

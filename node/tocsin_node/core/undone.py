@@ -22,6 +22,7 @@ from tocsin_node.core.model import (
     Cause,
     JobSpec,
     Overlap,
+    Param,
     Period,
     Record,
     RunState,
@@ -211,9 +212,13 @@ def listing_of(spec: JobSpec) -> str:
     payload, ignored = spec.payload, _ONLY_FOR_PARTS.get(spec.handler)
     if ignored and (members := payloads.members(payload, msgspec.Raw)):
         payload = msgspec.json.encode({key: members[key] for key in members if key not in ignored})
-    defaults = [(param.name, param.default, param.today_zone) for param in spec.params]
+    defaults = [(param.name, _default_of(param), param.today_zone) for param in spec.params]
     data = msgspec.json.encode([spec.handler, defaults]) + payload
     return hashlib.blake2b(data, digest_size=8).hexdigest()
+
+
+def _default_of(param: Param) -> str | None:
+    return "yesterday" if param.yesterday else param.default
 
 
 def without(entry: Entry, done: Period) -> Entry | None:

@@ -29,7 +29,7 @@ class Backfills(Check):
         if request.again and request.downstream:
             for other in self.history.jobs.values():
                 if other is not life and request.user.may_use(other.name):
-                    self._owed[request, other] = _times_that_need(other, life, request.owed)
+                    self._owed[request, other] = _times_that_need(other, life, request.owed, self.history.jobs)
 
     def defined(self, life):
         """`--again` follows the current schedule. An edit can also change the downstream plan."""
@@ -109,7 +109,7 @@ def _current_times(life, request):
     return {time for time in times if not is_left_out(life.definition, time)}
 
 
-def _times_that_need(life, upstream, upstream_times):
+def _times_that_need(life, upstream, upstream_times, jobs):
     """pipelines.md: `--downstream` runs these again, unless their runs are still waiting."""
     need = next((each for each in life.definition.needs if each.job == upstream.name), None)
     if need is None or len(life.definitions) > 1 or len(upstream.definitions) > 1:
@@ -119,7 +119,21 @@ def _times_that_need(life, upstream, upstream_times):
         time
         for time in life.times.keys() - waiting - life.excluded
         if upstream_times & set.intersection(*needed_times(life, [time], need, upstream))
+        and not _may_lack_input(life, time, need, jobs)
     }
+
+
+def _may_lack_input(life, time_ms, backfilled, jobs):
+    """pipelines.md: a time is left out if another input, even a remote one, did not exist yet."""
+    for need in life.definition.needs:
+        if need is backfilled or (other := jobs.get(need.job)) is None:
+            continue
+        for times in needed_times(life, [time_ms], need, other):
+            if max(times, default=0) <= other.first_mark_ms:
+                return True
+            if any(_may_lack_input(other, each, None, jobs) for each in times):
+                return True
+    return False
 
 
 def includes(request, time_ms):

@@ -263,7 +263,7 @@ def _note_downstream(counted: Backfill) -> None:
     for name in counted.left_out:
         _output.note(f"warning: {name} is left out, because you are not its operator")
     if not counted.downstream and not counted.left_out:
-        _output.note("no other job has to run again for these occurrences")
+        _output.note("no other job runs again for these occurrences")
 
 
 def _show(settings: Settings, found: Backfill, words: str) -> None:

@@ -22,7 +22,7 @@ from tocsin.client import AsyncClient, Client
 from tocsin.client._later import later_request
 from tocsin.client._triggered import AsyncTriggeredRun, TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
-from tocsin.params import Param, allowed, text_of, today_zone
+from tocsin.params import Param, allowed, default_on, text_of
 from tocsin.types import Job, Run, Trigger
 from tocsin.v1 import job_pb2
 from tocsin.worker._attempts._arguments import ARGUMENTS_INVALID, DECODE
@@ -397,12 +397,12 @@ def param_values(
     Raises ValueError if a value is not allowed.
 
     Args:
-        time: A parameter whose default is `today` gets this time's date. Default: now.
+        time: The defaults `today` and `yesterday` count from this time's date. Default: now.
     """
     values = {}
+    day = (time or datetime.now(UTC)).date()
     for param in params:
-        default = param.default if today_zone(param) is None else (time or datetime.now(UTC)).date()
-        value = given.get(param.name, default)
+        value = given.get(param.name, default_on(param, day))
         try:
             if value is not None or param.name in given:
                 values[param.name] = allowed(param, text_of(value))
