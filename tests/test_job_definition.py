@@ -125,7 +125,10 @@ SAMPLES = {
         "schedules": [{"every": "90s"}],
         "needs": [{"job": "team/first", "same_day": True}],
         "needs_timeout": "81s",
-        "params": [{"name": "day", "type": "PARAM_TYPE_DATE", "today_zone": "Asia/Tokyo"}],
+        "params": [
+            {"name": "day", "type": "PARAM_TYPE_DATE", "today_zone": "Asia/Tokyo"},
+            {"name": "eve", "type": "PARAM_TYPE_DATE", "today_zone": "UTC", "yesterday": True},
+        ],
     },
     "calendars": {"exclusions": ["team/holidays"], "on_excluded": "ON_EXCLUDED_NEXT"},
     "notify": {
@@ -145,7 +148,8 @@ SAMPLES = {
 
 # Parts of a stored definition that the leader fills in after it has read the job.
 PLANNED = {"calendars", "inferred.reason"} | {
-    f"schedules.{name}" for name in ("rules", "decided_s", "late_s", "mark_s", "decided_by")
+    f"schedules.{name}"
+    for name in ("rules", "decided_s", "late_s", "mark_s", "decided_by", "moves")
 }
 
 NAME = "team/job"
@@ -339,6 +343,8 @@ def with_one_field_removed(value):
     elif isinstance(value, dict):
         # A schedule is invalid without its kind, and a default of today without its type.
         required = {"type"} if "today_zone" in value else {"cron", "every", "at"}
+        if "yesterday" in value:
+            required.add("today_zone")
         for name in value.keys() - required:
             yield name, {key: part for key, part in value.items() if key != name}
             for path, rest in with_one_field_removed(value[name]):

@@ -20,8 +20,6 @@ async def test_today_is_the_local_day_of_the_run(team):
         "job create a --cron '0 2 * * *' --tz Asia/Tokyo --handler h --param day:date=today"
     )
     result = team.tocsin("job create b --after a --handler h --param day:date=today")
-    assert "today in Asia/Tokyo" in result.stderr
-    result = team.tocsin("job update b --param 'day:date=today in Asia/Tokyo'")
     assert "warning" not in result.stderr
     worker, seen = Worker(), []
 

@@ -8,6 +8,9 @@ import pytest
 from tocsin import Param, ParamType, Worker
 from tocsin.errors import ApiError
 from tocsin.testing import Cluster, run_handler
+from tocsin.v1 import job_pb2
+from tocsin_node.admission import Violations, inference, job_spec
+from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.schemas import FLOOR
 from tocsin_node.embedded import cluster as embedded
 
@@ -99,3 +102,19 @@ async def test_a_held_cluster_takes_today_and_refuses_yesterday(held, team):
     await team.client.finalize_upgrade()
     await team.client.apply_job("a", handler="h", params={"day": "yesterday"})
     assert (await team.client.trigger("a")).params == {"day": "2026-12-31"}
+
+
+@pytest.mark.parametrize(("schema", "kind"), [(FLOOR, "STRING"), (SCHEMA, "DATE")])
+def test_a_request_without_a_type_gets_a_date_once_the_cluster_is_upgraded(schema, kind):
+    params = [{"name": "day", "default": "yesterday in Asia/Tokyo"}]
+    faults = Violations()
+    spec = job_spec(job_pb2.Job(handler="h", params=params), faults, embedded._config(1))
+    assert not faults.found
+    (param,) = inference.completed_with_payload(spec, schema).params
+    assert (param.type, param.yesterday) == (kind, kind == "DATE")
+    job_spec(
+        job_pb2.Job(handler="h", params=[params[0] | {"default": "today in Mars"}]),
+        faults,
+        embedded._config(1),
+    )
+    assert faults.found

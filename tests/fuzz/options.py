@@ -77,6 +77,7 @@ VALUES = {
     "needs_timeout_ms": [3 * MINUTE_MS],
     "params": [
         (m.Param("p"),),
+        (m.Param("a", "DATE", today_zone=""), m.Param("b", "DATE", "2027-01-01")),
         (m.Param("a", "INTEGER", "2", minimum=1, maximum=5), m.Param("b", "STRING", "x", ("x",))),
     ],
     "fan_out.count": [3],
@@ -97,7 +98,7 @@ OMITTED = {
     "`users.subscribe_to_all` sets it, because it needs its own namespace": "notify.all_namespaces",
     "it needs listed parts, which the swarm search generates": "fan_out.min_parts",
     "the cluster sets it": "calendars schedules.rules schedules.decided_s schedules.late_s "
-    "schedules.mark_s schedules.decided_by",
+    "schedules.mark_s schedules.decided_by schedules.moves",
 }
 # By name, such as `overlap=allow`, an option's field and value.
 OPTIONS = {

@@ -10,6 +10,7 @@ import contextlib
 import json
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -21,6 +22,7 @@ from tocsin._specs.job_fields import ATTRIBUTE_FIELDS
 from tocsin._specs.job_parts import lists_in_payload
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
+from tocsin.params import today_zone
 from tocsin.schedule import At, Cron, Every, Schedule
 from tocsin.types import Job
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
@@ -60,6 +62,7 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     Raises:
         ValueError: no document can express the job; the message says why.
     """
+    job = _with_own_days(job)
     usual = _attributes(defaults) if defaults is not None else {}
     if job.needs:
         usual.pop("overlap", None)  # With needs, the default is another.
@@ -87,6 +90,18 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
         if (read.job.handler, read.job.payload) == (job.handler, job.payload):
             return document
     raise ValueError(f"job {job.name} cannot be written as a document: {why}")
+
+
+def _with_own_days(job: Job) -> Job:
+    """Names the zone of `today` for a stored job that does not yet take its upstream run's day."""
+    if "params" not in job.outdated_defaults:
+        return job
+    zone = getattr(job.schedules[0], "time_zone", "UTC") if job.schedules else "UTC"
+    params = (
+        replace(each, default=f"{each.default} in {zone}") if today_zone(each) == "" else each
+        for each in job.params
+    )
+    return replace(job, params=tuple(params))
 
 
 def _chosen_policies(job: Job) -> Sequence[str]:

@@ -1081,7 +1081,9 @@ class Param(_message.Message):
     name: _builtins.str
     """Required. 1 to 63 characters from `[a-z0-9_]`, starting with a letter, and not `ctx`."""
     type: Global___ParamType.ValueType
-    """Default: string."""
+    """Default: string. From command schema 13, a `default` of `today` or `yesterday` without `choices`
+    makes it a date, and is stored as `today_zone`.
+    """
     default: _builtins.str
     """The value of a run that gives none. If unset, every trigger must give one."""
     minimum: _builtins.float
@@ -2557,8 +2559,8 @@ class Caveat(_message.Message):
     STOPS_FIELD_NUMBER: _builtins.int
     EXPECTED_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """`paused`, `no_time`, `queue_paused`, `namespace_paused`, `upstream` or `no_effect`. Later
-    releases may add kinds.
+    """`paused`, `no_time`, `queue_paused`, `namespace_paused`, `upstream`, `moved_day` or
+    `no_effect`. Later releases may add kinds.
     """
     message: _builtins.str
     """The explanation, with any command that helps."""

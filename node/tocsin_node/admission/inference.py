@@ -17,9 +17,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2
-from tocsin_node.admission import every_time, in_order
+from tocsin_node.admission import every_time, in_order, run_days
 from tocsin_node.config import Config
-from tocsin_node.core import schemas
+from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
 
 REASONS = {"": "", **every_time.REASONS, **in_order.REASONS}
@@ -72,7 +72,8 @@ def unset(written: job_pb2.Job) -> tuple[Inferred, ...] | None:
         return None
     is_in_order = written.overlap_policy == job_pb2.OVERLAP_POLICY_IN_ORDER
     keys = (key for key in sorted(_SETTINGS) if is_in_order or key not in in_order.SETTINGS)
-    return tuple(Inferred(key) for key in keys if not _SETTINGS[key].text(written))
+    settings = (Inferred(key) for key in keys if not _SETTINGS[key].text(written))
+    return (*settings, *run_days.unset_types(written))
 
 
 def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
@@ -83,7 +84,8 @@ def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
     """
     if schema < schemas.INFERRED_SETTINGS or spec.inferred is None:
         return replace(spec, inferred=None)
-    return every_time.applied(in_order.applied(spec), uses_time=uses_time)
+    spec = in_order.applied(run_days.with_types(spec))
+    return every_time.applied(spec, uses_time=uses_time)
 
 
 def completed_with_payload(spec: JobSpec, schema: int) -> JobSpec:
@@ -99,6 +101,7 @@ def after_edit(spec: JobSpec, before: JobSpec, schema: int, config: Config) -> J
     was_needed = every_time.reason(before, uses_time=every_time.has_placeholder(before.payload))
     if spec.latest_only == before.latest_only and (was_needed or not is_needed):
         return spec
+    spec = run_days.with_own_days(spec, before)
     # Any other value was chosen, or has just been.
     misfires, overlaps = [Misfire.LATEST], [Overlap.QUEUE_ONE]
     if spec.latest_only:
@@ -119,7 +122,8 @@ def outdated(spec: JobSpec) -> list[str]:
     if spec.inferred is not None:
         return []
     uses_time = every_time.has_placeholder(spec.payload)
-    return every_time.outdated(spec, uses_time=uses_time) + in_order.outdated(spec)
+    keys = every_time.outdated(spec, uses_time=uses_time) + in_order.outdated(spec)
+    return [*keys, "params"] if dates.may_follow(spec) else keys
 
 
 def is_same_choice(stored: JobSpec, spec: JobSpec) -> bool:

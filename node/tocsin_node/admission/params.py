@@ -6,7 +6,6 @@ import contextlib
 import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from datetime import timedelta
 from functools import lru_cache
 from typing import Any
 
@@ -17,9 +16,11 @@ from tocsin._convert.params import from_param
 from tocsin.v1 import job_pb2
 from tocsin.workers import shell_payload
 from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
+from tocsin_node.admission import run_days
 from tocsin_node.admission.errors import Violations
-from tocsin_node.core.model import SECOND_MS, Extra, JobSpec, Param, Run
-from tocsin_node.planning.windows import zone_of
+from tocsin_node.core import dates
+from tocsin_node.core.model import Extra, JobSpec, Param, Run
+from tocsin_node.planning import days
 from tocsin_node.schedule import BadSchedule, load_zone
 
 DECLARED_BYTES_MAX = 32 * 1024
@@ -44,6 +45,8 @@ def declared(job: job_pb2.Job, field: str, faults: Violations) -> tuple[Param, .
             rules.check(param := from_param(message))
             if zone := rules.today_zone(param):
                 load_zone(zone)
+            elif run_days.is_untyped_day(message):
+                load_zone(rules.today_zone(rules.Param("day", default=message.default)) or "UTC")
         except (ValueError, BadSchedule) as error:
             faults.add(where, str(error))
             continue
@@ -111,10 +114,8 @@ def values_of(run: Run) -> dict[str, rules.Value]:
 
 
 def _day_of(run: Run, param: Param) -> str:
-    zone = load_zone(param.today_zone) if param.today_zone else zone_of(run.template)
-    time_ms = period.nominal_time_ms if (period := run.origin.period) else run.due_time_ms
-    day = zone.local(time_ms // SECOND_MS).date()
-    return (day - timedelta(days=param.yesterday)).isoformat()
+    found = dates.of_param(run.template, param, dates.time_of(run), run.origin.upstream_dates)
+    return days.resolved(run.template, found).isoformat()
 
 
 def merged(

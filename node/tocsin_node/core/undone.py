@@ -25,6 +25,7 @@ from tocsin_node.core.model import (
     Param,
     Period,
     Record,
+    RunDate,
     RunState,
     Schedule,
     counts_as_triggered,
@@ -105,6 +106,8 @@ class Entry(Record, frozen=True):
     version: Annotated[int, Since(13)] = 0
     # Later times whose entries differed only in the time, sorted; see undone_work/folding.py.
     repeats: Annotated[tuple[int, ...], Since(13)] = ()
+    # As in `Origin`, but without their time, which is that of `period`. So entries can be folded.
+    upstream_dates: Annotated[tuple[RunDate, ...], Since(13)] = ()
 
     @property
     def is_triggered(self) -> bool:

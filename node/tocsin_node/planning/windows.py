@@ -104,6 +104,19 @@ def window(
     return min(shifted_ms(spec, need, after_ms), until_ms), until_ms
 
 
+def with_kept_time(
+    spec: JobSpec, need: Need, upstream: JobSpec, previous_ms: int | None, until_ms: int
+) -> int:
+    """A window's end, moved to the upstream time that an edit has kept in place of one in it."""
+    if upstream.moves is None or previous_ms is None:
+        return until_ms
+    after_s, until_s = shifted_ms(spec, need, previous_ms) // SECOND_MS, until_ms // SECOND_MS
+    for kept in reversed(upstream.moves.kept):
+        if after_s < kept.replaced_s <= kept.edit_s < until_s < kept.time_s:
+            return kept.time_s * SECOND_MS
+    return until_ms
+
+
 def _before_start_ms(spec: JobSpec, first_ms: int) -> int | None:
     """The time that would precede a job's first one if its schedules had started earlier."""
     crons = [replace(each, start_time_ms=None) for each in spec.schedules if each.cron]

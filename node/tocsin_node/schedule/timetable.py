@@ -12,7 +12,7 @@ caller handles jitter, misfires, exclusions and `max_runs`.
     at     one, at_time_ms
 
 After a change of zone rules (moved.py), a schedule suppresses the instants in `decided_s` and adds
-those in `late_s`.
+those in `late_s`. After a daily job is edited, each time in `moves.kept` replaces those of its day.
 
 An optional start and end bound all kinds, inclusively. The creation time and `at` are rounded down
 to a second. A start is rounded up, so that nothing fires before it.
@@ -239,6 +239,22 @@ def needs_anchor(schedules: Sequence[ScheduleSpec]) -> bool:
     return any(spec.kind == "every" and spec.start_time_ms is None for spec in schedules)
 
 
+class _Kept(Protocol):
+    """A time that replaces a schedule's own times in [from_s, until_s), unless that is empty."""
+
+    @property
+    def time_s(self) -> int: ...
+    @property
+    def from_s(self) -> int: ...
+    @property
+    def until_s(self) -> int: ...
+
+
+class _Moves(Protocol):
+    @property
+    def kept(self) -> Sequence[_Kept]: ...
+
+
 class _Parts(NamedTuple):
     """The values of a ScheduleSpec, hashable whatever the caller's type is."""
 
@@ -254,10 +270,11 @@ class _Parts(NamedTuple):
     rules: str = ""
     decided_s: tuple[int, ...] = ()
     late_s: tuple[int, ...] = ()
+    moves: _Moves | None = None
 
 
-# Optional attributes, which only schedules that track changes of zone rules have.
-_REPLANNED: Final = ("rules", "decided_s", "late_s")
+# Optional attributes, which only stored schedules have.
+_REPLANNED: Final = ("rules", "decided_s", "late_s", "moves")
 _written: Final[Callable[[ScheduleSpec], tuple[object, ...]]] = attrgetter(
     *(field for field in _Parts._fields if field not in _REPLANNED)
 )
@@ -279,6 +296,11 @@ def _shared_timetable(values: tuple[tuple[Any, ...], ...], anchor_s: int) -> Tim
     sources = [_source(part, anchor_s) for part in parts]
     if late_s:
         sources.append(_Listed(tuple(sorted(late_s))))
+    moves = parts[0].moves if parts else None
+    if kept := [each for each in (moves.kept if moves else ()) if each.until_s]:
+        spans = [range(each.from_s, each.until_s) for each in kept]
+        sources = [_Without(source, spans) for source in sources]
+        sources.append(_Listed(tuple(sorted(each.time_s for each in kept))))
     return Timetable(sources, zone, frozenset(time_s * 1000 for time_s in late_s))
 
 
@@ -288,7 +310,8 @@ def _source(part: _Parts, anchor_s: int) -> "_Source":
     end_s = END_TIME_S - 1 if end_ms is None else end_ms // 1000
     if part.kind == "cron":
         cron = _Cron(part, start_s, end_s)
-        return _Without(cron, frozenset(part.decided_s)) if part.decided_s else cron
+        spans = [range(time_s, time_s + 1) for time_s in part.decided_s]
+        return _Without(cron, spans) if spans else cron
     if part.kind == "every":
         every_s = part.every_ms // 1000
         return _Every(anchor_s + every_s if start_ms is None else start_s, every_s, end_s)
@@ -379,27 +402,31 @@ class _Every:
 
 
 class _Without:
-    """A cron schedule with a few instants suppressed (at most moved.TIMES_MAX)."""
+    """A schedule without its times in a few spans, each of which has about one of them."""
 
-    __slots__ = ("_cron", "_not_s")
+    __slots__ = ("_end_s", "_source", "_spans")
 
-    def __init__(self, cron: _Cron, not_s: frozenset[int]) -> None:
-        self._cron, self._not_s = cron, not_s
+    def __init__(self, source: "_Source", spans: Sequence[range]) -> None:
+        self._source, self._spans = source, spans
+        self._end_s = max(span.stop for span in spans)
 
     def next_s(self, after_s: int) -> int | None:
-        time_s = self._cron.next_s(after_s)
-        while time_s is not None and time_s in self._not_s:
-            time_s = self._cron.next_s(time_s)
+        time_s = self._source.next_s(after_s)
+        while time_s is not None and self._omits(time_s):
+            time_s = self._source.next_s(time_s)
         return time_s
 
     def iterate_s(self, after_s: int) -> Iterator[int]:
-        return (time_s for time_s in self._cron.iterate_s(after_s) if time_s not in self._not_s)
+        return (time_s for time_s in self._source.iterate_s(after_s) if not self._omits(time_s))
 
     def latest_s(self, after_s: int, until_s: int) -> int | None:
-        time_s = self._cron.latest_s(after_s, until_s)
-        while time_s is not None and time_s in self._not_s:
-            time_s = self._cron.latest_s(after_s, time_s - 1)
+        time_s = self._source.latest_s(after_s, until_s)
+        while time_s is not None and self._omits(time_s):
+            time_s = self._source.latest_s(after_s, time_s - 1)
         return time_s
+
+    def _omits(self, time_s: int) -> bool:
+        return time_s < self._end_s and any(time_s in span for span in self._spans)
 
 
 class _Listed:

@@ -29,7 +29,9 @@ class Backfills(Check):
         if request.again and request.downstream:
             for other in self.history.jobs.values():
                 if other is not life and request.user.may_use(other.name):
-                    self._owed[request, other] = _times_that_need(other, life, request.owed, self.history.jobs)
+                    self._owed[request, other] = _times_that_need(
+                        other, life, request.owed, self.history.jobs
+                    )
 
     def defined(self, life):
         """`--again` follows the current schedule. An edit can also change the downstream plan."""

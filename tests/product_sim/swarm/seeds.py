@@ -17,6 +17,7 @@ from tests.product_sim.swarm import actions as contention
 from tests.product_sim.swarm import (
     busy_workers,
     connections,
+    days,
     finishing,
     floods,
     handlers,
@@ -84,7 +85,10 @@ def play(seed, *, verbose=False):
     One in 32 plays twins with and without a bad deploy, and one in 32 has a flood of events.
     One in 32 checks the limit and order of each key. One in 64 plays twins with bare names.
     One in 64, instead of a usual history of undone work, has sizes around the bounds of the list.
+    One in 64 moves a daily job between hours and zones.
     """
+    if seed % 64 == 30:
+        return days.play(seed, verbose=verbose)
     if seed % 64 == 62:
         return twins.play(seed, BareNames, verbose=verbose)
     if seed % 32 == 22:

@@ -13,6 +13,7 @@ from tocsin_node.core.model.features import (
     After,
     AlertState,
     FanOut,
+    Moves,
     Need,
     Notify,
     OnExcluded,
@@ -74,12 +75,13 @@ class Schedule(Record, frozen=True):
     # The job's mark and the old tzdata release from which those corrections were computed.
     mark_s: int = 0
     decided_by: str = ""
+    moves: Annotated[Moves | None, Since(13)] = None  # the same in each schedule of a job
 
     def as_written(self) -> Schedule:
-        """The schedule as its author wrote it, without the fields that track tzdata updates."""
-        if not self.rules:
+        """The schedule as its author wrote it, without the fields that the cluster maintains."""
+        if not self.rules and self.moves is None:
             return self
-        return replace(self, rules="", decided_s=(), late_s=(), mark_s=0, decided_by="")
+        return replace(self, rules="", decided_s=(), late_s=(), mark_s=0, decided_by="", moves=None)
 
 
 class RetryPolicy(Record, frozen=True):
@@ -167,6 +169,10 @@ class JobSpec(Record, frozen=True):
     @property
     def written_schedules(self) -> tuple[Schedule, ...]:
         return tuple(schedule.as_written() for schedule in self.schedules)
+
+    @property
+    def moves(self) -> Moves | None:
+        return self.schedules[0].moves if self.schedules else None
 
     @property
     def is_each_host(self) -> bool:

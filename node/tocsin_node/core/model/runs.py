@@ -20,6 +20,7 @@ from tocsin_node.core.model.features import (
     KeyState,
     KeyStreak,
     Period,
+    RunDate,
 )
 from tocsin_node.core.model.jobs import Job, JobSpec
 
@@ -177,6 +178,7 @@ class Origin(Record, frozen=True):
     upstream_end: Annotated[RunState | None, Since(12)] = None  # how `upstream` ended, if known
     # For a trigger of a job with parameters, its place in the log; see store/lines.py.
     position: Annotated[int, Since(12)] = 0
+    upstream_dates: Annotated[tuple[RunDate, ...], Since(13)] = ()  # see core/dates.py
 
     @property
     def input_bytes(self) -> int:

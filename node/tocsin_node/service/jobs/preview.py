@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
@@ -24,6 +26,7 @@ from tocsin_node.service._pages import (
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
+from tocsin_node.service.jobs import moved_days
 from tocsin_node.service.jobs._lookup import require_job
 
 PREVIEW_COUNT_DEFAULT = 5
@@ -90,6 +93,11 @@ class JobPreview(ServiceBase):
         calendars = tuple(state.calendars[each].spec for each in exclusions)
         if request.schedules:
             tried = tuple(with_rules(state, one) for one in tried)
+        if request.schedules and name:
+            stored = require_job(state, name)
+            edit = replace(stored.spec, schedules=tried, exclusions=exclusions, on_excluded=policy)
+            edit = replace(edit, calendars=state.current_calendars(edit) or ())
+            tried = moved_days.with_days_kept(state, stored, edit, now_ms).schedules
         response = job_pb2.PreviewFireTimesResponse()
         pace = self._slices.begin()
         for fire in await self._fires(tried, after_ms, count, anchor_ms):

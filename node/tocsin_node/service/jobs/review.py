@@ -42,9 +42,9 @@ from tocsin_node.planning.longest_wait import Waits
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
 from tocsin_node.planning.returning import Returns
-from tocsin_node.planning.windows import decided_before, shifted_ms, zone_of
+from tocsin_node.planning.windows import decided_before, shifted_ms
 from tocsin_node.schedule import BadSchedule
-from tocsin_node.service.jobs import key_review, rollback_review, script_review
+from tocsin_node.service.jobs import date_review, key_review, rollback_review, script_review
 
 RELATED_MAX = 32
 _RUNS_MAX = 1_000  # most waiting runs of the reviewed job that are examined
@@ -95,6 +95,7 @@ class Review:
         before = None if stored is None else stored.template
         found = list(self._of_after(written, spec, before))
         found += self._of_start(name, spec, before)
+        found += date_review.warnings(spec, before, self._spec)
         found += self._of_success_window(name, spec)
         found += (*_of_payload(written, spec), *self._of_bare_names(name, written))
         earlier = stored.spec if stored else None
@@ -359,13 +360,6 @@ class Review:
                 f"overlap {spec.overlap} applies only to scheduled runs; every run that "
                 "after starts is queued, and none is dropped"
             )
-        zones = {zone_of(each).key for each in filter(None, map(self._spec, names))} - {"UTC"}
-        for param in spec.params if zones else ():
-            if param.today_zone == "":
-                yield (
-                    f"it has no schedule, so {param.name} defaults to the day in UTC; for its "
-                    f"upstream job's day, use the default: today in {min(zones)}"
-                )
 
 
 def _runs_keep(count: int, kind: str) -> str:

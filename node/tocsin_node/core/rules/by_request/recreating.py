@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core import shares
+from tocsin_node.core import dates, shares
 from tocsin_node.core.model import (
     Cause,
     Extra,
@@ -22,6 +22,7 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Reason
 from tocsin_node.core.rules.by_request import params, requeueing
 from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.pipelines import dependants
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store import places
 from tocsin_node.core.store.runs import put_run, retire_run
@@ -110,6 +111,7 @@ def _origin(state: State, job: Job, entry: Entry) -> Origin:
         create_index=state.index,
         upstream=entry.upstream,
         upstream_end=entry.upstream_end,
+        upstream_dates=_dates(state, entry),
         parts=entry.parts if job.template.is_listed else "",
         key_uid=0 if entry.uid == job.uid else entry.uid,
     )
@@ -123,6 +125,12 @@ def _origin(state: State, job: Job, entry: Entry) -> Origin:
         covers_to_ms=period.to_ms,
         covers_count=period.count,
     )
+
+
+def _dates(state: State, entry: Entry) -> dates.Dates:
+    if entry.upstream_dates and entry.period is not None:
+        return dates.at(entry.upstream_dates, entry.period.nominal_time_ms)
+    return dependants.dates_of(state, entry.upstream, entry.period)
 
 
 def _family(job: Job, entry: Entry) -> Family | None:

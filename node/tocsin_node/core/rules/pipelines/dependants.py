@@ -6,10 +6,11 @@ neither lose nor repeat it. Its name is derived from the upstream run's name.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 from collections.abc import Iterator
 
-from tocsin_node.core import schemas
+from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import (
     FINAL_STATES,
     After,
@@ -140,6 +141,7 @@ def following(state: State, ended: Run) -> Iterator[Run]:
     names = state.dependants.get(ended.job)
     if not names or state.job(ended.job) is None:
         return  # the runs of a deleted job start nothing
+    passed = dates.passed_on(ended) if state.schema >= schemas.UPSTREAM_DATES else ()
     for name in sorted(names):
         job = state.job(name)
         assert job is not None, f"{name} is among the dependants of {ended.job} and is no job"
@@ -147,7 +149,8 @@ def following(state: State, ended: Run) -> Iterator[Run]:
             continue
         period = ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None
         end = ended.state if state.schema >= schemas.DECIDES_AGAIN else None
-        yield new_run(job, _unused_name(state, job, ended), _origin(state, ended.name, period, end))
+        origin = _origin(state, ended.name, period, end, passed)
+        yield new_run(job, _unused_name(state, job, ended), origin)
 
 
 def followed_ends(spec: JobSpec, upstream: str) -> set[RunState]:
@@ -186,7 +189,11 @@ def start_again(state: State, name: str, upstream: str, times: tuple[int, ...]) 
 
 
 def _origin(
-    state: State, upstream: str, period: Period | None, end: RunState | None = None
+    state: State,
+    upstream: str,
+    period: Period | None,
+    end: RunState | None = None,
+    passed: dates.Dates = (),
 ) -> Origin:
     return Origin(
         Cause.AFTER,
@@ -197,7 +204,25 @@ def _origin(
         upstream=upstream,
         inherited=period,
         upstream_end=end,
+        upstream_dates=passed or dates_of(state, upstream, period),
     )
+
+
+def dates_of(state: State, upstream: str, period: Period | None) -> dates.Dates:
+    """The dates of an upstream run. If it is gone, its job's definition gives those of its time."""
+    if state.schema < schemas.UPSTREAM_DATES or not upstream:
+        return ()
+    if (run := state.runs.get(upstream)) is not None:
+        return dates.passed_on(run)
+    if period is None:
+        return ()
+    job = upstream.rpartition("/")[0]
+    return dates.of_time(functools.partial(_template, state), job, period.nominal_time_ms)
+
+
+def _template(state: State, name: str) -> JobSpec | None:
+    job = state.jobs.get(name)
+    return None if job is None else job.template
 
 
 def _holds(after: After, ended: Run) -> bool:

@@ -159,6 +159,9 @@ def _erase(state: State, run: Run) -> None:
     """Keeps a run without its data, because operators rely on the age limit to delete that."""
     origin = run.origin
     has_input = origin.payload is not None or bool(origin.params or origin.key or origin.parts)
+    if origin.period is None and any(each.day for each in origin.upstream_dates):
+        has_input = True  # A trigger gave the date to an upstream run.
+        origin = replace(origin, upstream_dates=())
     if origin.key:
         state.keyed.remove(run)
         used_keys.note_run(state, run)

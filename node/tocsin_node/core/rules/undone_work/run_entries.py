@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tocsin_node.core import schemas
+from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import Family, Period, Run
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.undone_work import folding, same_work, undone
@@ -41,6 +41,7 @@ def build(state: State, run: Run, kind: Kind) -> Entry:
         hand_retry_count=run.hand_retry_count,
         upstream=run.upstream,
         upstream_end=run.origin.upstream_end,
+        upstream_dates=dates.at(run.origin.upstream_dates, 0) if run.origin.period else (),
         key=run.origin.key,
         success_count=children.success_count(family),
         split=split_of(run.template),

@@ -1,0 +1,30 @@
+"""Reads the dates of core/dates.py with the rules of their time zones."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import date, timedelta
+
+from tocsin_node.core import dates
+from tocsin_node.core.model import SECOND_MS, JobSpec, RunDate
+from tocsin_node.planning.windows import zone_of
+from tocsin_node.schedule import load_zone
+from tocsin_node.schedule.zone import Zone
+
+
+def zone_named(spec: JobSpec, key: str) -> Zone:
+    """A zone, with the rules that a job's schedule uses if it is that schedule's."""
+    return zone_of(spec) if key == dates.schedule_zone(spec) else load_zone(key)
+
+
+def resolved(spec: JobSpec, found: RunDate) -> date:
+    day = zone_named(spec, found.zone).local(found.time_ms // SECOND_MS).date()
+    if found.day:
+        with suppress(ValueError):  # Before schema 7, a retry did not check a trigger's values.
+            day = date.fromisoformat(found.day)
+    return day if day == date.min else day - timedelta(days=found.days_back)
+
+
+def of_scheduled(spec: JobSpec, time_ms: int) -> date:
+    """The day that one of a job's times is for."""
+    return resolved(spec, dates.of_scheduled(spec, time_ms))
