@@ -10,6 +10,15 @@ from tocsin_node.core import dates
 from tocsin_node.planning import needs
 from tocsin_node.service.jobs import moved_days
 
+
+def _repair_after_a_move():
+    days.Days(0, False).play(days.Days.repair_after_a_move)
+
+
+def test_the_fixed_story_passes_without_a_bug():
+    _repair_after_a_move()
+
+
 MUTATIONS = (
     Mutation(
         "today is text",
@@ -40,6 +49,7 @@ MUTATIONS = (
         dates.of_scheduled,
         "time_ms, former.zone)",
         "time_ms, day_zone(spec))",
+        noticed_by=_repair_after_a_move,
     ),
     Mutation(
         "a backfill does not need an input from before its job existed",

@@ -80,6 +80,15 @@ class Days(simulation.Simulation):
         self._check_days()
         self._backfill_inputs()
 
+    def repair_after_a_move(self):
+        """A fixed story, as few seeds leave several days undone when the zone moves."""
+        self.move_to(Cron("0 23 * * *"))
+        self.client.apply_job(self._job(REPORT, after=[BILL]))
+        self.failing.add(BILL)
+        self.pass_time(84 * HOUR_MS)
+        self.move_to(Cron("0 5 * * *", "Asia/Tokyo"))
+        self._check_days()
+
     def _job(self, name, **fields):
         params = [Param("day", default=self._word)]
         return Job(name=name, handler="one", queue="red", params=params, keep_runs=2, **fields)
@@ -87,9 +96,12 @@ class Days(simulation.Simulation):
     def _move(self):
         rng = self.rng
         cron = Cron(f"{rng.choice((0, 30))} {rng.randrange(24)} * * *", rng.choice(self._zones))
+        self.move_to(cron)
+
+    def move_to(self, cron):
         self.note(f"{BILL} moves to {cron}")
         job = self._job(BILL, schedules=[cron], jitter=self._jitter)
-        if rng.random() < 0.5:
+        if self.rng.random() < 0.5:
             self.client.apply_job(job)
         else:
             self.client.apply_jobs([job])
