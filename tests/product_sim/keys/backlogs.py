@@ -67,13 +67,13 @@ def _send(sim, count):
 
 
 def _require(sim, expected):
-    def calls():
-        return {account: sim.backlog.done[account] for account in expected}
-
-    sim.run_until(lambda: calls() == expected, DONE_WITHIN)
-    for account, done in calls().items():
-        if done != expected[account]:
-            sim.report("Order", f"{account} has done {done}, and not {expected[account]}")
+    done = sim.backlog.done
+    count = sum(map(len, expected.values()))
+    sim.run_until(lambda: sum(len(done[account]) for account in expected) >= count, DONE_WITHIN)
+    for account, values in expected.items():
+        if done[account] != values:
+            sim.report("Order", f"{account} has done {done[account]}, and not {values}")
+    sim.run_for(0)  # This raises what was reported.
 
 
 def repair_across_jobs(sim):
@@ -131,10 +131,18 @@ def trigger_during_an_edit(sim):
     for job in JOBS:
         _define(sim, job, overlap="in_order")
     for _ in range(5):
-        edit = _start_edit(sim, sim.rng.choice(JOBS), overlap="in_order")
-        sim.run_for(sim.rng.uniform(0, 0.01))
+        edits, job = [], sim.rng.choice(JOBS)
+        for _ in range(3):  # One must be logged between the validation of a batch and its entry.
+            sim.later(sim.rng.uniform(0, 0.02), _add_edit, sim, job, edits)
+        sim.run_for(sim.rng.uniform(0, 0.02))
         _require(sim, _send(sim, sim.rng.choice((6, 30))))
-        sim.run_until(edit.done, DONE_WITHIN)
+        sim.run_for(1)
+        for edit in edits:
+            edit.exception()  # Concurrent edits may refuse each other.
+
+
+def _add_edit(sim, job, edits):
+    edits.append(_start_edit(sim, job, overlap="in_order"))
 
 
 EPISODES = repair_across_jobs, hold_at_failures, repair_times, trigger_during_an_edit
