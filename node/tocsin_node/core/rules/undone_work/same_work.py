@@ -19,6 +19,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
 
 _ON_THE_LIST = Disposal.LIST, Disposal.RETRY, Disposal.KEEP
+_FAILURES = Kind.FAILED, Kind.CANCELLED  # A failed time becomes cancelled with its retry.
 
 
 # -- scheduled times
@@ -39,7 +40,7 @@ def ends_failures(state: State, run: Run) -> bool:
     if run.state is not RunState.SUCCEEDED:
         return False
     listed = undone.entries(state, run.job) if _has_other_input(state, run) else ()
-    return not any(entry.kind is Kind.FAILED and not entry.is_triggered for entry in listed)
+    return not any(entry.kind in _FAILURES and not entry.is_triggered for entry in listed)
 
 
 def _has_other_input(state: State, run: Run) -> bool:
