@@ -50,7 +50,7 @@ class CrashWriter(Writer):
         (self.folder / "jobs.yaml").write_text("\n---\n".join(documents))
         self.tocsin("job", "apply", "-f", "jobs.yaml")
         for name in JOBS:
-            self.tocsin("job", "pause", name)
+            self.tocsin("job", "pause", name, "--schedule-only")
 
         self.start_at(start + SKIPPED)
         for name in JOBS:

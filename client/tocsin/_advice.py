@@ -74,13 +74,6 @@ def dismiss(job: str, run: str = "", part: str = "") -> str:
     return " ".join(words)
 
 
-def trigger_repeats_parts(job: str) -> str:
-    return (
-        f"a trigger runs every part of {job}, with new idempotency keys; "
-        f"to finish only what an earlier run left undone: {repair(job)}"
-    )
-
-
 def plan_summary(plan: Plan) -> str:
     """As in `stop 1 attempt, run 1 part with its usual key, then pay/report`; "" for no work."""
     if not plan.run_count:

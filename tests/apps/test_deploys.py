@@ -198,7 +198,7 @@ def test_a_prune_keeps_a_job_that_a_person_paused(client, tmp_path, command, lin
     (first,) = names(client)
     load("a", "b", "c")
     paused = next(name for name in names(client) if name != first)
-    client.pause_job(paused, "legal hold")
+    client.pause_job(paused, "legal hold", hold=False)
     assert f"{paused} is no longer defined, but is kept" in load("a")
     assert set(names(client)) == {first, paused}
 

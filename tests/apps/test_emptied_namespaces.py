@@ -71,7 +71,7 @@ def test_each_emptied_namespace_is_named_although_another_stays(client):
 def test_there_is_no_warning_if_the_namespace_keeps_its_jobs(client):
     assert not emptied(shop("production", jobs=["other"]).sync(client))
     assert not emptied(shop("staging").sync(client, prune=False))
-    client.pause_job("production/other")
+    client.pause_job("production/other", hold=False)
     assert not emptied(shop("staging").sync(client))
 
 

@@ -145,11 +145,11 @@ async def test_a_removed_job_finishes_its_runs_and_is_deleted_later(cluster, cli
 def test_only_the_pauses_of_a_sync_are_undone(client):
     full = app(auto=HOURLY, before=HOURLY, later=HOURLY)
     full.sync(client)
-    client.pause_job("before", "incident")
+    client.pause_job("before", "incident", hold=False)
     for name in names(client):
         client.trigger(name)
     assert len(app().sync(client, allow_empty=True).paused) == 3
-    client.pause_job("later", "keep it off")
+    client.pause_job("later", "keep it off", hold=False)
     again = app(auto=HOURLY, before={"every": "5m"}, later=HOURLY)
     assert again.sync(client).resumed == ("default/auto",)
     assert [(job.paused, job.pause_note) for job in client.list_jobs()] == [

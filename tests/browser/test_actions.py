@@ -196,7 +196,7 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
         await expect(toast).to_contain_text(f"{verb}d data/report")
         assert (await client.get_job("data/report")).paused is paused
 
-    await client.pause_job("data/report")
+    await client.pause_job("data/report", hold=False)
     await page.goto(f"{site.url}/jobs")
     await page.get_by_label("Select data/report").check()
     await click("Resume")
@@ -231,14 +231,13 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
     await expect(page.get_by_text("No workers to show")).to_be_visible()
 
 
-async def test_a_pause_holds_if_asked_and_resume_says_what_starts(site, page, click, inspect):
+async def test_a_pause_holds_and_resume_says_what_starts(site, page, click, inspect):
     client, toast = site.client, page.locator("#toast")
     await client.apply_job(shell("data/load", "true", queue="idle"))
     run = await client.trigger("data/load")
     await page.goto(f"{site.url}/jobs/data/load")
     await click("Pause")
-    await expect(page.get_by_label("Also hold")).not_to_be_checked()
-    await page.get_by_label("Also hold").check()
+    await expect(page.get_by_label("Stop only the schedule")).not_to_be_checked()
     await expect(page.get_by_label("Silent")).to_be_hidden()
     await page.locator("[name=resumeTime]").select_option("4")
     await page.get_by_label("Silent").check()
@@ -257,7 +256,13 @@ async def test_a_pause_holds_if_asked_and_resume_says_what_starts(site, page, cl
     await inspect("resume")
     await click("Confirm")
     await expect(toast).to_contain_text("Resumed data/load")
-    assert (await client.get_run(run.name)).state == "CANCELLED"
+    assert (await client.get_run(run.name)).state == "PENDING"
+
+    await click("Pause")
+    await page.get_by_label("Stop only the schedule").check()
+    await click("Confirm")
+    await expect(toast).to_contain_text("Paused data/load")
+    assert not (await client.get_job("data/load")).held
 
     await page.goto(f"{site.url}/usage?namespace=data")
     await click("Pause")

@@ -138,7 +138,7 @@ async def test_a_period_has_no_button_once_its_repair_would_run_dismissed_work(
         await nights.job("a", HOURLY)
         await nights.job("report", HOURLY, needs="pay/a", overlap="allow")
         nights.broken.add("report 01T02")
-        await nights.client.pause_job("pay/a")
+        await nights.client.pause_job("pay/a", hold=False)
         await nights.to("01T01:10")
         await nights.client.resume_job("pay/a", skip=True)
         await nights.to("01T02:30")

@@ -65,7 +65,7 @@ async def test_a_month_with_three_failures_is_repaired_from_the_overview(served,
     await create(cluster, "ops/backup")
     broken.add(("ingest", 8))
     await cluster.advance("14d")
-    await cluster.client.pause_job("data/visits")
+    await cluster.client.pause_job("data/visits", hold=False)
     await cluster.advance("2d")
     await cluster.client.resume_job("data/visits", skip=True)
     await cluster.advance("13d")
@@ -135,7 +135,7 @@ async def test_a_stopped_repair_leaves_times_out_of_date(served, page, click):
     (cluster, url, _), panel, client = served, page.locator("#repair"), served[0].client
     await create(cluster, "data/ingest")
     await create(cluster, "data/report", Need("ingest", if_skipped="ignore"))
-    await client.pause_job("data/ingest")
+    await client.pause_job("data/ingest", hold=False)
     await cluster.advance("5h31m")
     await client.resume_job("data/ingest", skip=True)
     await cluster.advance("1m")
@@ -174,7 +174,7 @@ async def test_sixty_jobs_keep_their_names_and_dates_in_view(served, page, look)
     await cluster.client.backfill(
         "data/source-00-extract", first, first + timedelta(days=28), again=True, downstream=True
     )
-    await cluster.client.pause_job("data/source-01-extract")
+    await cluster.client.pause_job("data/source-01-extract", hold=False)
     await cluster.advance("2d")
     await cluster.client.resume_job("data/source-01-extract")
     await cluster.advance("1m")

@@ -57,10 +57,10 @@ async def company(monkeypatch):
             scheduled = replace(job, schedules=[Cron(cron)], description=description)
             await client.apply_job(replace(scheduled, misfire_policy=MisfirePolicy.SKIP))
         await cluster.advance("8h")
-        await client.pause_job(PAYMENTS)
+        await client.pause_job(PAYMENTS, hold=False)
         await cluster.advance("2h")
         await client.resume_job(PAYMENTS)
-        await client.pause_job("billing/dunning")
+        await client.pause_job("billing/dunning", hold=False)
         await cluster.advance("9h")
         await client.apply_job(
             Job(

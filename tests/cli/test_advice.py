@@ -175,7 +175,7 @@ def test_a_subscription_without_blocked_gets_a_warning(onboard, source):
     assert (after["payload"], after["labels"]) == (before["payload"], before["labels"])
     assert "missing worker" not in create("second")
     assert warned() == []
-    site.tocsin(f"job pause {site.team}/ops")
+    site.tocsin(f"job pause --schedule-only {site.team}/ops")
     assert len(warned()) == 1
 
 

@@ -162,7 +162,7 @@ def test_a_stranded_run(team, source):
 def test_a_job_that_a_prune_keeps(team):
     team.deploy("old")
     team.trigger("old", "--delay 1h")
-    team.tocsin(f"job pause {team.name}/old")
+    team.tocsin(f"job pause --schedule-only {team.name}/old")
     team.follow(team.deploy(options=f"--prune --namespace {team.name} --yes"), "job delete")
     assert team.tocsin("job list -o name").stdout.split() == [f"{team.name}/a"]
 

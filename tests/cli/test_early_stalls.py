@@ -40,7 +40,7 @@ def test_only_jobs_that_expect_a_run_miss_their_handler(site):
         site(f"job create {name} --command true")
     site.client.trigger("timer", at=at(9))
     site.client.trigger("n1")
-    site("job pause n0")
+    site("job pause --schedule-only n0")
     free = [job.name for job in site.client.list_jobs() if not job.stalls]
     assert free == ["default/manual", "default/n0", "default/served"]
     (group,) = site.client.list_stalls()

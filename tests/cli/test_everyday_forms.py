@@ -20,7 +20,7 @@ def test_a_namespace_is_repaired(site):
     for name in names:
         site.job(name, "0 * * * *")
     site.job("idle/on-demand")
-    site(f"job pause {' '.join(names)}")
+    site(f"job pause --schedule-only {' '.join(names)}")
     site.advance(at(1, 30))
     site(f"job resume --skip {' '.join(names)}")
     site.serve()

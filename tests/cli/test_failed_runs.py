@@ -80,7 +80,7 @@ def test_the_advised_retry_leaves_dismissed_runs_alone(tocsin, reminders):
 
 
 def test_a_subscription_that_was_paused_hears_of_runs_that_are_still_failed(tocsin, reminders):
-    tocsin.client.pause_job("ops")
+    tocsin.client.pause_job("ops", hold=False)
     reminders.send("a", fail=True)
     reminders.send("other")
     tocsin.client.resume_job("ops")
@@ -89,7 +89,7 @@ def test_a_subscription_that_was_paused_hears_of_runs_that_are_still_failed(tocs
 
 
 def test_a_subscription_that_was_paused_hears_nothing_of_settled_runs(tocsin, reminders):
-    tocsin.client.pause_job("ops")
+    tocsin.client.pause_job("ops", hold=False)
     reminders.send("a", fail=True)
     reminders.send("other", "a")
     tocsin.client.resume_job("ops")
@@ -111,7 +111,7 @@ def test_the_last_success_is_listed_even_after_failures_have_evicted_it(tocsin, 
 
 def test_the_advised_retry_uses_a_corrected_definition(tocsin, reminders):
     reminders.send("a", fail=True)
-    tocsin.client.pause_job("remind")
+    tocsin.client.pause_job("remind", hold=False)
     tocsin.client.resume_job("remind")
     assert "--current" not in tocsin.client.list_stalls(undone=True)[0].stall.fix
     tocsin.client.update_job("remind", handler="hear")

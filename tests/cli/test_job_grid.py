@@ -10,7 +10,7 @@ async def test_the_command_prints_states_and_merged_times(team):
     for name in ("merged", "skipped"):
         job = Job(name=f"team/{name}", handler="work", schedules=[Cron("0 * * * *")])
         await team.client.apply_job(job)
-        await team.client.pause_job(job.name)
+        await team.client.pause_job(job.name, hold=False)
     await team.cluster.advance("3h")
     await team.client.resume_job("team/merged")
     await team.client.resume_job("team/skipped", skip=True)

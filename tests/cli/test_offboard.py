@@ -115,7 +115,7 @@ async def test_jobs_can_be_kept(site):
 async def test_no_kept_job_starts_by_itself(site):
     await site.root.create("blue/feed")
     await site.root.create("red/follow", after=[{"job": "blue/feed"}])
-    await site.admin.pause_job("red/follow", "broken")
+    await site.admin.pause_job("red/follow", "broken", hold=False)
     await site.admin.pause_job("red/load", hold=True, until=datetime.now(UTC) + timedelta(hours=1))
     assert (await run(site, "red", "--keep-jobs", "--yes")).exit_code == 0
     kept = {job.name: (job.held, job.resume_time) async for job in site.admin.list_jobs("red")}

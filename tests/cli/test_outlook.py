@@ -25,16 +25,36 @@ def deploy(team, command="apply", code=0, **keys):
     ("before", "command", "after", "why"),
     [
         ({**HOURLY, "paused": True}, "", HOURLY, "applies only to a new job"),
-        (HOURLY, "job pause a --note broken", {"every": "10m"}, "it is paused (broken)"),
-        (HOURLY, "job pause a --until 2027-01-02T00:00Z", HOURLY, "paused until 2027-01-02"),
+        (
+            HOURLY,
+            "job pause --schedule-only a --note broken",
+            {"every": "10m"},
+            "it is paused (broken)",
+        ),
+        (
+            HOURLY,
+            "job pause --schedule-only a --until 2027-01-02T00:00Z",
+            HOURLY,
+            "paused until 2027-01-02",
+        ),
         (HOURLY, "queue pause default", HOURLY, "queue default is paused"),
         (None, "namespace pause default", HOURLY, "namespace default is paused"),
         (HOURLY, "", {**HOURLY, "max_runs": 1}, "has reached max_runs"),
         ({"fixed_delay": "50m"}, "", {"fixed_delay": "1m", "max_runs": 1}, "has reached max_runs"),
         (None, "", {**HOURLY, "end": "2027-01-01T07:10Z"}, "no further time"),
         (None, "", {**HOURLY, "end": "2027-01-02T00:00Z", "exclude": "off"}, "exclude all"),
-        (None, "job pause up", {**HOURLY, "needs": ["up"]}, "needs default/up, which is paused"),
-        (None, "job pause up", {"after": ["up"]}, "after default/up, which is paused"),
+        (
+            None,
+            "job pause --schedule-only up",
+            {**HOURLY, "needs": ["up"]},
+            "needs default/up, which is paused",
+        ),
+        (
+            None,
+            "job pause --schedule-only up",
+            {"after": ["up"]},
+            "after default/up, which is paused",
+        ),
         ({"after": ["up"]}, "job delete up --yes", {"after": ["up"]}, "which was deleted"),
     ],
 )
@@ -73,7 +93,7 @@ async def test_a_job_that_will_not_run(team, before, command, after, why):
         ({"every": "50m"}, "", {"every": "45m"}),
         ({"fixed_delay": "50m"}, "", {"fixed_delay": "30m"}),
         ({**HOURLY, "max_runs": 1}, "", {**HOURLY, "max_runs": 2}),
-        (HOURLY, "job pause a --until 2027-01-01T07:10Z", {"cron": "20 * * * *"}),
+        (HOURLY, "job pause --schedule-only a --until 2027-01-01T07:10Z", {"cron": "20 * * * *"}),
     ],
 )
 async def test_a_job_runs_at_the_reported_time(team, before, command, after):
@@ -192,5 +212,5 @@ async def test_the_guide_shows_what_a_strict_deploy_prints(team, tmp_path, monke
         'job: shop/tidy\ncron: "0 4 * * *"\ncwd: "{{var.EXPORT_DIR}}"\ncommand: rm -f old.csv\n'
     )
     team.tocsin("job apply -f jobs/ --var EXPORT_DIR=/exports")
-    team.tocsin("job pause shop/tidy --note 'disk full'")
+    team.tocsin("job pause --schedule-only shop/tidy --note 'disk full'")
     assert team.tocsin(command.removeprefix("tocsin "), exit_code=1).stderr == output

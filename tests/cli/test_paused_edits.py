@@ -19,7 +19,7 @@ EDITS = [
 
 async def paused_for_two_days(team, definition=DAILY):
     team.tocsin("job apply -f -", definition)
-    team.tocsin("job pause a")
+    team.tocsin("job pause --schedule-only a")
     await team.cluster.advance("2d")
 
 
@@ -57,7 +57,7 @@ async def test_a_resume_names_the_times_of_all_edits_to_the_job_and_its_calendar
     team.tocsin(f"{command} --yes")
     assert await days_run(team) == [1, 3, 4]
     assert await team.client.list_undone("default") == []
-    team.tocsin("job pause a")
+    team.tocsin("job pause --schedule-only a")
     assert "repair" not in team.tocsin("job update a --priority 9").stderr
     assert "repair" not in team.tocsin("job resume a").stderr
 
@@ -85,7 +85,7 @@ async def test_a_sync_keeps_the_times(team):
         worker.job(cron="0 7 * * *", misfire="all", overlap="queue_all", priority=priority)(a)
     await team.cluster.serve(new)
     old.sync(client)
-    client.pause_job("a")
+    client.pause_job("a", hold=False)
     await team.cluster.advance("2d")
     assert "job repair" not in str(new.sync(client))
     assert not client.resume_job("a").warnings

@@ -11,12 +11,10 @@ from tocsin.types import EventKind
 
 
 @pytest.mark.parametrize("skip", [False, True])
-async def test_a_plain_pause_warns_of_after_and_a_hold_stops_it(team, skip):
+async def test_a_pause_holds_followers_of_triggers_and_a_skip_keeps_them(team, skip):
     await team.create("fetch")
     await team.create("write-db", after=["fetch"])
-    warning = team.tocsin("job pause write-db").stderr
-    assert "will still run: new runs after default/fetch. Add --hold" in warning
-    assert "paused and held" in team.tocsin("job pause write-db --hold --note ann").stdout
+    assert "paused and held" in team.tocsin("job pause write-db --note ann").stdout
     for name in "fetch", "fetch", "write-db":
         await team.run(name)
     await team.cluster.kill_leader()
@@ -27,9 +25,9 @@ async def test_a_plain_pause_warns_of_after_and_a_hold_stops_it(team, skip):
     ((stall, jobs),) = [(group.stall, group.jobs) for group in await team.client.list_stalls()]
     assert (stall.kind, stall.run_count, jobs) == ("held", 2, ("default/write-db",))
     printed = team.tocsin("job resume write-db" + " --skip" * skip).stderr
-    assert f"{'skipped' if skip else 'starting now'}: 2 held runs" in printed
+    assert "starting now: 2 held runs" in printed
     await team.cluster.advance(1)
-    assert team.started.count("write-db") == (1 if skip else 3)
+    assert team.started.count("write-db") == 3
 
 
 async def test_a_hold_stops_retries_but_not_a_trigger(team):
@@ -37,8 +35,9 @@ async def test_a_hold_stops_retries_but_not_a_trigger(team):
     team.failing.add("a")
     await team.run("a")
     await team.run("a")
-    assert "2 unfinished runs, with retries" in team.tocsin("job pause a").stderr
-    assert "holding 2 waiting runs" in team.tocsin("job pause a --hold").stderr
+    team.tocsin("job pause a --schedule-only")
+    assert not (await team.client.get_job("a")).held
+    assert "holding 2 waiting runs" in team.tocsin("job pause a").stderr
     await team.cluster.advance("1h")
     team.failing.clear()
     assert len(team.started) == 1
@@ -52,7 +51,7 @@ async def test_a_hold_stops_retries_but_not_a_trigger(team):
 async def test_resume_says_that_a_missed_run_starts_now_and_skip_drops_it(team):
     for name in "ab":
         await team.create(name, schedules=[Cron("0 7 * * *")])
-    paused = json.loads(team.tocsin("job pause a b -o json").stdout)
+    paused = json.loads(team.tocsin("job pause --schedule-only a b -o json").stdout)
     assert [job["paused"] for job in paused] == [True, True]
     await team.cluster.advance("3h")
     assert "starting now: 1 occurrence from the pause" in team.tocsin("job resume a").stderr
@@ -62,6 +61,21 @@ async def test_resume_says_that_a_missed_run_starts_now_and_skip_drops_it(team):
     (skipped,) = await team.client.list_occurrences("b")
     assert (skipped.outcome, skipped.reason) == ("SKIPPED", "pause")
     team.tocsin("job audit")
+
+
+async def test_the_client_holds_by_default_and_a_skip_drops_only_scheduled_work(team):
+    await team.create("fetch", schedules=[Cron("0 7 * * *")])
+    await team.create("write-db", after=["fetch"])
+    await team.client.trigger("write-db", delay="10m")
+    await team.client.pause_job("write-db")
+    await team.run("fetch")
+    await team.cluster.advance("2h")
+    assert team.started == ["fetch", "fetch"]
+    printed = team.tocsin("job resume write-db --skip").stderr
+    assert "skipped: 1 held run" in printed
+    assert "starting now: 2 held runs" in printed
+    await team.cluster.advance(1)
+    assert team.started.count("write-db") == 2
 
 
 async def test_skip_keeps_a_run_for_later_and_a_repeat_cancels_nothing(team):
@@ -88,7 +102,9 @@ async def test_a_pause_ends_by_itself_under_a_new_leader(team, what):
     assert team.started == ["a"]
 
 
-@pytest.mark.parametrize("what", ["job pause a", "queue pause default", "namespace pause default"])
+@pytest.mark.parametrize(
+    "what", ["job pause --schedule-only a", "queue pause default", "namespace pause default"]
+)
 async def test_a_silent_pause_delays_an_alert_until_it_ends(team, what):
     await team.create("a", must_succeed_within=timedelta(seconds=8))
     await team.create("ops", notify=Notify())
@@ -109,8 +125,8 @@ async def test_the_end_of_a_pause_is_bounded_and_a_later_pause_replaces_it(team)
         for pause in team.client.pause_job, team.client.pause_queue:
             with pytest.raises(InvalidArgument, match="next 366 days"):
                 await pause("a", until=until)
-    await team.client.pause_job("a", "why", until=now + timedelta(hours=1))
-    await team.client.pause_job("a")
+    await team.client.pause_job("a", "why", hold=False, until=now + timedelta(hours=1))
+    await team.client.pause_job("a", hold=False)
     await team.cluster.advance("2h")
     job = await team.client.get_job("a")
     assert (job.paused, job.pause_note, job.resume_time) == (True, "why", None)
@@ -180,4 +196,4 @@ async def test_explaining_a_job_without_a_schedule_points_to_its_newest_run(team
 
 
 async def test_a_duration_for_a_time_gets_the_right_spelling(team):
-    assert "+2h" in team.tocsin("job pause fetch --until 2h", exit_code=2).stderr
+    assert "+2h" in team.tocsin("job pause --schedule-only fetch --until 2h", exit_code=2).stderr

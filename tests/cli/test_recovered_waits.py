@@ -69,7 +69,7 @@ def test_a_restored_fixed_delay_keeps_its_due_time(site, tmp_path, state):
         site.client.reschedule_run(site.state.chains["alpha/poll"].run, at=at(20))
     due = site.client.get_job("alpha/poll").next_fire_time
     if state == "paused":
-        site.client.pause_job("alpha/poll", until=at(2))
+        site.client.pause_job("alpha/poll", hold=False, until=at(2))
     restore = back_up(site, tmp_path)
     delete_all(site)
     output = bring_back(site, restore)

@@ -94,7 +94,7 @@ def test_an_edit_counts_the_waiting_runs_that_keep_the_old_definition(tocsin):
 def test_a_retry_warns_if_it_uses_an_old_definition(tocsin):
     tocsin.job("a", 1)
     tocsin.advance("2h")
-    tocsin.client.pause_job("a")
+    tocsin.client.pause_job("a", hold=False)
     for selection in ("a/20270301T010000Z", "--filter state=FAILED"):
         for broken, warns in (((1,), False), ((9,), True)):
             tocsin.job("a", *broken)
@@ -119,7 +119,7 @@ def test_the_hint_of_a_blocked_job_runs_the_current_definition(tocsin):
 def test_a_backfill_says_that_a_pause_cut_its_range(tocsin, again):
     tocsin.job("a")
     tocsin.advance("2h")
-    tocsin.client.pause_job("a")
+    tocsin.client.pause_job("a", hold=False)
     tocsin.advance("3d")
     done = tocsin(f"job backfill a --from 2027-03-02 {again}")
     assert "no occurrences" not in done.stdout
@@ -175,7 +175,7 @@ def test_an_interrupted_repair_says_that_it_continues(fixed, monkeypatch):
 
 
 def test_a_warning_is_printed_once(fixed):
-    fixed.client.pause_job("a")
+    fixed.client.pause_job("a", hold=False)
     fixed.advance("1d")
     assert fixed(f"job repair b {PERIOD}").stderr.count("default/a is paused") == 1
 

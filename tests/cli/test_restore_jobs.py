@@ -64,7 +64,7 @@ def test_jobs_come_back_as_they_were_and_repeat_nothing(site, tmp_path):
         site.job("alpha/after", after=["alpha/every"]),
     ]
     other = site.job("bravo/after", after=["alpha/every"])
-    client.pause_job("alpha/paused", "ann: broken")
+    client.pause_job("alpha/paused", "ann: broken", hold=False)
     site.advance(at(1, 10))
     restore = back_up(site, tmp_path)
     site(f"job apply {PRUNE} --yes", stdin=WRONG_FILE)
@@ -374,7 +374,7 @@ def test_the_last_step_gives_a_paused_job_its_own_pause_back(site, tmp_path):
     options |= {"held": "--hold --until 2027-03-01T05:30Z", "ended": "--until 2027-03-01T01:30Z"}
     for name, given in options.items():
         site.job(f"alpha/{name}")
-        site(f"job pause alpha/{name} --note ann {given}")
+        site(f"job pause --schedule-only alpha/{name} --note ann {given}")
 
     def pauses():
         jobs = client.list_jobs("alpha")

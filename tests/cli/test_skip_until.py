@@ -114,7 +114,7 @@ def test_work_that_the_lost_cluster_cannot_have_done_still_runs(site):
     site.job("waits", "0 1 * * *", needs=[Need("input", match="day")])
     site.job("below", "0 1 * * *", needs=["waits"])
     site.job("paused", "0 1 * * *")
-    site.client.pause_job("paused")
+    site.client.pause_job("paused", hold=False)
     site.job("stopped/job", "0 1 * * *")
     site.client.pause_queue("stopped", kind="NAMESPACE")
     site.restore(at(5, 30))

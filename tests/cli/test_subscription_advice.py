@@ -123,7 +123,7 @@ async def test_doctor_warns_until_failures_are_heard():
         assert await found() == []
         await client.trigger("data/ingest")
         assert await found() == [("delivery_failing", "admin/all")]
-        await client.pause_job("admin/all")
+        await client.pause_job("admin/all", hold=False)
         assert await found() == [("unwatched", "data/ingest")]
 
 

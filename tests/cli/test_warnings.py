@@ -172,7 +172,7 @@ async def test_a_parameter_option_that_looks_like_a_boolean(team):
 async def test_merged_times_are_shown(team):
     team.tocsin("job create a --cron @hourly --handler work")
     team.tocsin("job create b --cron '0 12 * * *' --handler work --needs a")
-    team.tocsin("job pause a")
+    team.tocsin("job pause --schedule-only a")
     await team.cluster.advance(5 * 3600 + 30)
     assert "starting now: 1 run covering 5 times" in team.tocsin("job resume a").stderr
     await team.cluster.advance(3600)
@@ -181,7 +181,7 @@ async def test_merged_times_are_shown(team):
 
 async def test_a_resume_counts_separate_runs(team):
     team.tocsin("job create a --cron @hourly --handler work --misfire all --overlap queue_all")
-    team.tocsin("job pause a")
+    team.tocsin("job pause --schedule-only a")
     await team.cluster.advance(5 * 3600 + 30)
     assert "starting now: 5 occurrences from the pause" in team.tocsin("job resume a").stderr
     await team.cluster.advance(5)
@@ -198,7 +198,7 @@ async def test_the_pipeline_guide_processes_every_hour_after_a_pause(team):
     page = (ROOT / "docs/guide/pipelines.md").read_text()
     example = page.partition("# pipeline.yaml\n")[2].partition("```")[0]
     assert not warnings(team.tocsin("job apply -f -", example))
-    team.tocsin("job pause ingest orders visits report")
+    team.tocsin("job pause --schedule-only ingest orders visits report")
     await team.cluster.advance("50h")
     team.tocsin("job resume ingest orders visits report")
     for job, count in {"ingest": 50, "orders": 2, "visits": 2, "report": 2}.items():

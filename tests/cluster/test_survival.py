@@ -41,7 +41,7 @@ async def check_no_gap(
     cluster: ProcessCluster, client: AsyncClient, name: str, first: datetime
 ) -> None:
     """Pauses the job; every second from its first to the pause then has a run that succeeded."""
-    paused = await client.pause_job(name)
+    paused = await client.pause_job(name, hold=False)
     assert paused.mark_time is not None
     last = paused.mark_time.replace(microsecond=0)
     count = int((last - first).total_seconds()) + 1

@@ -56,7 +56,7 @@ def test_a_rollout_and_a_killed_leader_lose_nothing_and_fail_no_run(project):
     until(lambda: project.container(leader)["RestartCount"] == 1)
     until(lambda: project.succeeds("tocsin cluster status"))
 
-    project.run("touch stop out/end; tocsin job pause tick; tocsin job pause slow")
+    project.run("touch stop out/end; tocsin job pause --schedule-only tick slow")
     assert load.wait(60) == 0, (project.engine.folder / "load.log").read_text()
 
     def finished_runs():

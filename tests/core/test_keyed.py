@@ -203,7 +203,9 @@ def test_cancelling_a_key_keeps_a_retry_by_filter_from_its_run(m):
     assert m.done(timer(m)).name != failed
 
 
-def test_a_skip_spares_a_timer_that_was_set_again_after_the_leader_chose_it(m):
+@pytest.mark.parametrize(("schema", "other"), [(12, RunState.CANCELLED), (13, RunState.PENDING)])
+def test_a_skip_spares_a_timer_that_was_set_again_after_the_leader_chose_it(m, schema, other):
+    m.state.schema = schema
     names = tuple(m.done(timer(m, key=key, delay_ms=1)).name for key in "kl")
     job = m.state.jobs[NAME]
     seen = job.uid, job.version, job.mark_time_ms
@@ -211,7 +213,7 @@ def test_a_skip_spares_a_timer_that_was_set_again_after_the_leader_chose_it(m):
     m.done(timer(m, delay_ms=1))
     m.now_ms += 1_000
     m.done(c.CancelRuns(m.request(), names, "", is_skip=True))
-    assert [run.state for run in m.runs()] == [RunState.PENDING, RunState.CANCELLED]
+    assert [run.state for run in m.runs()] == [RunState.PENDING, other]
 
 
 def test_used_keys_are_in_snapshots_and_become_unknown_when_they_are_erased(m):

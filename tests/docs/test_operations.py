@@ -116,7 +116,7 @@ async def test_scheduled_backups_keep_the_newest_files(cluster, client):
     assert sorted(backups.iterdir()) == old
 
     cluster.follow("recovery.md", "job create ops/backup")
-    await client.pause_job("ops/backup")
+    await client.pause_job("ops/backup", hold=False)
     scratch.environment["backup"] = {
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
         "TOCSIN_CREDENTIALS": str(scratch.folder / "backup.cred"),

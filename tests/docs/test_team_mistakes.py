@@ -151,7 +151,7 @@ async def test_no_namespace_is_suggested_that_would_be_refused_too(team):
     for line in "job get pya/bill", "job pause shops/bill":
         assert "did you mean" not in tocsin(team, line, code=6, token=token)
     with pytest.raises(NotAllowed, match="did you mean the namespace shop\\?"):
-        team.cluster.sync_client().pause_job("shopss/bill")
+        team.cluster.sync_client().pause_job("shopss/bill", hold=False)
 
 
 async def test_a_dismissal_of_a_whole_job_names_what_it_wrote_off(team):

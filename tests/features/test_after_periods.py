@@ -17,7 +17,7 @@ NOMINAL = pytest.mark.parametrize(("misfire", "nominal"), [("LATEST", 3), ("ALL"
 async def fail_three_days_at_once(p, misfire, nominal):
     await p.job("extract", DAILY, misfire_policy=misfire, overlap_policy="QUEUE_ONE")
     await follower(p, "load", "extract")
-    await p.client.pause_job("extract")
+    await p.client.pause_job("extract", hold=False)
     await p.to("03 12:00")
     p.broken.add(f"load 0{nominal} 01:00")
     await p.client.resume_job("extract")

@@ -60,7 +60,7 @@ async def test_a_backfill_gives_each_run_of_the_chain_its_day(cluster):
 
 
 async def test_a_covered_period_is_passed_on_and_a_trigger_passes_none(cluster):
-    await cluster.client.pause_job("extract")
+    await cluster.client.pause_job("extract", hold=False)
     await cluster.advance(day(12) + timedelta(hours=1))
     await cluster.client.resume_job("extract")
     await cluster.advance("1m")

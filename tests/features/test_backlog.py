@@ -86,7 +86,7 @@ async def edit(site):
 
 
 async def pause(site):
-    await site.client.pause_job("a")
+    await site.client.pause_job("a", hold=False)
     await site.job(priority=9)
     await site.client.resume_job("a")
 

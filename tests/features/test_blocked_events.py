@@ -77,7 +77,7 @@ async def site():
 async def test_pauses_delay_blocked_until_they_end(site):
     await site.subscribe("admin/all", (*BOTH, "ALERT_RAISED"), all_namespaces=True)
     await site.job("a", schedules=MINUTELY, must_succeed_within=timedelta(minutes=1))
-    await site.client.pause_job("admin/all")
+    await site.client.pause_job("admin/all", hold=False)
     until = site.cluster.now + timedelta(minutes=4)
     await site.client.pause_queue("default", until=until, silent=True)
     await site.advance(230)
@@ -300,7 +300,7 @@ async def test_an_automatic_pause_is_reported_once(site):
 async def test_a_subscription_that_resumes_hears_what_has_changed(site):
     await site.job("a")
     await site.advance(80)
-    await site.client.pause_job("ops")
+    await site.client.pause_job("ops", hold=False)
     await site.worker()
     await site.job("b", queue="nobody")
     await site.advance(200)

@@ -57,7 +57,7 @@ async def test_a_gap(shop, command):
 async def test_a_resume_with_outdated_runs(shop, scope):
     shop.deploy("bad", a={})
     await shop.client.trigger("shop/a", delay="1h")
-    shop.tocsin(scope.format("pause --hold" if scope.startswith("job") else "pause"))
+    shop.tocsin(scope.format("pause"))
     shop.deploy("good", a={})
     code, result, errors = read(shop, scope.format("resume"))
     assert (code, result["name"]) == (0, scope.split()[-1])

@@ -108,7 +108,7 @@ async def test_the_stricter_level_includes_strict_and_passes_a_clean_deploy(team
     deploy(team, "diff --fail-on-warning", 9, every="1h", queue="unserved")
     assert "no worker" in deploy(team, "apply --fail-on-warning", every="1h", queue="q").stderr
     deploy(team, "diff --fail-on-warning", every="1h", queue="q")
-    team.tocsin("job pause a")
+    team.tocsin("job pause --schedule-only a")
     assert "will not run" in deploy(team, "apply --fail-on-warning", 1, every="2h").stderr
 
 

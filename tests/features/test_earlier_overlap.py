@@ -152,7 +152,7 @@ async def test_no_command_is_advised_that_would_refuse_the_run(team):
     [incident] = team.incidents
     assert "cannot take their definition" in incident.fix
     assert "tocsin " not in incident.fix
-    await team.client.pause_job(JOB)
+    await team.client.pause_job(JOB, hold=False)
     await team.nights.to("01T03:00")
     assert len(team.triggered) == (team.parts or 1)
 

@@ -159,7 +159,7 @@ async def test_the_roster_outlives_sessions_and_a_child_waits_at_most_until_the_
         await c.advance("2h")
         first, second = await listed(c, "host=a")
         assert (first.state, second.state, second.covers_count) == ("FAILED", "PENDING", 2)
-        await c.client.pause_job("j")
+        await c.client.pause_job("j", hold=False)
         await c.advance("6d")
         assert len(await c.client.list_hosts()) == 1
         await c.advance("1d")

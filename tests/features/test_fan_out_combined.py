@@ -39,11 +39,11 @@ async def test_resume_with_skip_lets_running_parts_finish(max_parallel, step, he
 
     async with Cluster.embedded(now=START) as c:
         await serve(c, handler)
-        await c.client.apply_job(Job(name="j", handler="h", parts=3, max_parallel=max_parallel))
+        once = c.now + timedelta(seconds=1)
+        await c.client.apply_job("j", handler="h", parts=3, max_parallel=max_parallel, at=once)
         with pytest.MonkeyPatch.context() as patch:
             if step == 1:  # there is room for one child at a time
                 patch.setattr(capacity, "room", lambda *_: 0)
-            await c.client.trigger("j")
             await c.advance(5)
             await c.client.pause_job("j", hold=True)
             held_count = (await c.client.get_job("j")).held_run_count

@@ -39,7 +39,7 @@ async def shown(p, name, first, last=None):
 
 async def skip(p, names, until):
     for name in names:
-        await p.client.pause_job(name)
+        await p.client.pause_job(name, hold=False)
     await p.to(until)
     for name in names:
         await p.client.resume_job(name, skip=True)

@@ -62,7 +62,7 @@ async def test_times_follow_offsets_edits_pauses_and_backfills(p, monkeypatch):
     price = (await p.client.job_graph("rates", day(1, 23))).nodes[1]
     assert (price.from_time, price.to_time, price.count) == (day(1, 6), day(1, 18), 3)
     assert (await p.client.job_graph("price", day(2))).nodes[0].to_time == day(2, 1)
-    await p.client.pause_job("rates")
+    await p.client.pause_job("rates", hold=False)
     await p.to("02 06:01")
     assert await shown(p, "price") == {"rates": ("paused", 0, 1), "price": ("waiting", 0, 1)}
     past = datetime(2027, 2, 10, 3, tzinfo=UTC)

@@ -1,4 +1,4 @@
-"""pausing.md: a hold holds timers, and `resume --skip` cancels only those set before it."""
+"""pausing.md: a hold holds timers, and `resume --skip` cancels none."""
 
 import pytest
 
@@ -20,7 +20,7 @@ def states(site):
 
 
 def hold_by_hand(site):
-    site("job pause remind --hold")
+    site("job pause remind")
 
 
 def hold_by_failures(site):
@@ -58,7 +58,7 @@ def test_a_trigger_for_now_starts_whatever_the_past_of_its_key(site):
     assert list(states(site).values()) == ["SUCCEEDED"] * 5
 
 
-def test_skip_cancels_only_the_timers_from_before_the_hold_that_came_due(site):
+def test_skip_cancels_no_timer_and_no_triggered_run(site):
     client = site.client
     for key in "due", "replaced", "rescheduled", "kept":
         client.trigger("remind", key=key, at=at(1))
@@ -74,12 +74,10 @@ def test_skip_cancels_only_the_timers_from_before_the_hold_that_came_due(site):
     site.advance(at(2))
     assert not site.calls
     told = site("job resume remind --skip").stderr
-    assert "skipped: 2 held runs (1 timer that had come due)" in told
-    assert "starting now: 4 held runs" in told
+    assert "skipped" not in told
+    assert "starting now: 6 held runs" in told
     site.advance(at(4))
-    found = states(site)
-    assert (found.pop("due"), found.pop("queued")) == ("CANCELLED", "CANCELLED")
-    assert list(found.values()) == ["SUCCEEDED"] * 5
+    assert list(states(site).values()) == ["SUCCEEDED"] * 7
 
 
 def test_replacing_a_held_timer_leaves_a_bounded_number_of_tickets(site, monkeypatch):

@@ -177,7 +177,7 @@ async def test_slow_or_limited_jobs_and_runs_that_delay_nothing_are_fine(shop, p
 async def test_a_pause_raises_nothing_and_is_not_counted(shop):
     await shop.open("snooze")
     await shop.until(12)
-    await shop.client.pause_job("a")
+    await shop.client.pause_job("a", hold=False)
     await shop.until(60)
     await shop.client.resume_job("a")
     await shop.expect_block(90)

@@ -70,7 +70,7 @@ async def test_a_time_without_a_run_of_its_own_is_never_a_success(p):
     await p.job("closed", "0 * * * *", exclusions=["holiday"])
     await p.to("01 01:30")
     for name in ("merged", "skipped", "paused", "missed", "closed"):
-        await p.client.pause_job(name)
+        await p.client.pause_job(name, hold=False)
     await p.to("01 04:30")
     for name in ("merged", "skipped", "missed", "closed"):
         await p.client.resume_job(name, skip=name in ("skipped", "closed"))

@@ -64,15 +64,17 @@ async def test_a_superseded_run_that_gets_no_retry_is_not_kept(target):
 
 
 @pytest.mark.parametrize("minutes", [0, 2], ids=["running", "retrying"])
-async def test_resuming_with_skip_spares_a_run_that_a_trigger_relies_on(target, minutes):
+async def test_resuming_with_skip_spares_triggered_runs_whether_or_not_they_were_kept(
+    target, minutes
+):
     await target.start("allow")
     await target.fail_once("kept", minutes)
-    await target.fail_once("skipped", minutes)
+    await target.fail_once("other", minutes)
     await target.c.client.pause_job(JOB, hold=True)
     assert (await target.send("again", "kept", keep_unfinished=True)).kept
     assert await target.written() == []
     await target.c.client.resume_job(JOB, skip=True)
-    assert await target.written() == ["old"]
+    assert await target.written() == ["old", "old"]
 
 
 async def test_a_repeated_request_creates_no_run_after_the_kept_one_has_ended(target):

@@ -318,7 +318,7 @@ async def test_a_prune_names_the_timers_at_stake_and_its_advice_counts_them(site
 
 
 async def test_the_advice_for_a_job_that_a_person_paused_counts_and_works(site):
-    site.tocsin("job pause red/busy")
+    site.tocsin("job pause --schedule-only red/busy")
     warnings = site.tocsin(f"job apply {PRUNE} --yes").stderr
     site.tocsin(
         re.search(

@@ -75,7 +75,7 @@ async def test_a_paused_upstream_is_not_met_and_its_skipped_times_need_a_backfil
     await p.job("a", "0 1 * * *")
     await p.job("b", "0 2 * * *", "a")
     await p.job("relaxed", "0 2 * * *", Need("a", if_skipped="ignore"))
-    await p.client.pause_job("a")
+    await p.client.pause_job("a", hold=False)
     await p.to("01 03:00")
     assert "because that job is paused; run: tocsin job resume default/a" in await p.reason(
         "b/20270301T020000Z"

@@ -28,8 +28,8 @@ async def states(p, *jobs):
 async def test_a_late_run_waits_from_its_creation(p):
     await p.job("a", DAILY, **EACH)
     await p.job("b", DAILY, "a", **HOUR)
-    await p.client.pause_job("a")
-    await p.client.pause_job("b")
+    await p.client.pause_job("a", hold=False)
+    await p.client.pause_job("b", hold=False)
     await p.to("03 12:00")
     await p.client.resume_job("b")
     await p.to("03 12:59")
@@ -55,7 +55,7 @@ async def test_a_chain_waits_from_when_its_input_is_due(p, is_broken):
 async def test_the_input_of_a_paused_job_is_due_as_scheduled(p):
     await p.job("a", "0 20 * * *")
     await p.job("b", DAILY, Need("a", match="day"), **HOUR)
-    await p.client.pause_job("a")
+    await p.client.pause_job("a", hold=False)
     await p.to("01 20:59")
     assert await states(p, "b") == {"PENDING"}
     await p.to("01 21:01")
@@ -81,7 +81,7 @@ async def test_a_slow_rerun_does_not_time_out_its_own_chain(p, how):
     await p.job("b", DAILY, Need("a", if_skipped="ignore"), **HOUR)
     await p.job("c", DAILY, "b", **HOUR)
     for job in "abc":
-        await p.client.pause_job(job)
+        await p.client.pause_job(job, hold=False)
     await p.to("12 02:00")
     for job in "abc":
         await p.client.resume_job(job, skip=True)
@@ -104,7 +104,7 @@ async def test_the_rest_of_the_wait_follows_a_backfill_that(p, end):
     await p.job("a", "* * * * *", **EACH)
     await p.job("b", DAILY, Need("a", only="last"), **HOUR)
     await p.job("c", DAILY, "b", **HOUR)
-    await p.client.pause_job("a")
+    await p.client.pause_job("a", hold=False)
     await p.to("01 01:40")
     await p.job("a", DAILY, **EACH)
     await p.client.resume_job("a", skip=True)

@@ -156,7 +156,7 @@ async def test_a_rollback_says_how_to_hold_a_removed_job_that_a_person_paused(sh
     shop.deploy("bad", other={}, purge={})
     shop.stop()
     await shop.client.trigger("shop/purge")
-    shop.tocsin("job pause shop/purge")
+    shop.tocsin("job pause --schedule-only shop/purge")
     shop.follow(shop.deploy("good", other={}), "job pause")
     await shop.resume()
     assert shop.seen() == []

@@ -61,7 +61,7 @@ async def test_it_runs_what_is_missing_upstream_first_and_nothing_twice(p):
     await p.job("c", DAILY, "b", needs_timeout=LONG)
     p.broken.add("a 02 01:00")
     await p.to("02 12:00")
-    await p.client.pause_job("a")
+    await p.client.pause_job("a", hold=False)
     await p.to("03 01:30")
     await p.client.resume_job("a", skip=True)
     await p.to("05 12:00")
@@ -121,7 +121,7 @@ async def test_times_that_fail_again_are_reported_and_hold_up_no_others(p):
 async def test_a_repeat_runs_nothing_twice_and_a_new_leader_continues(p):
     await p.job("a", "0 * * * *", misfire_policy=MisfirePolicy.SKIP)
     await p.job("b", DAILY, Need("a", if_skipped="ignore"))
-    await p.client.pause_job("a")
+    await p.client.pause_job("a", hold=False)
     await p.to("02 01:30")
     await p.client.resume_job("a")
     await p.cluster.advance(5)
@@ -214,7 +214,7 @@ async def test_it_says_that_a_job_is_held_or_paused_or_too_new(p):
     assert "is held" in after.notes[0]
     await p.job("b", DAILY)
     assert "was created after" in (await p.client.repair("b", day(1))).notes[0]
-    await p.client.pause_job("b")
+    await p.client.pause_job("b", hold=False)
     await p.to("03 12:00")
     assert "tocsin job resume default/b" in (await p.client.repair("b", day(1))).notes[0]
 
@@ -269,7 +269,7 @@ async def test_a_rerun_that_timed_out_and_was_evicted_is_repaired(p):
 async def skip_first_day(p):
     """Defines `a`, whose first time is skipped when the job is resumed."""
     await p.job("a", DAILY)
-    await p.client.pause_job("a")
+    await p.client.pause_job("a", hold=False)
     await p.to("01 01:30")
     await p.client.resume_job("a", skip=True)
 
@@ -343,7 +343,7 @@ async def test_the_next_repair_runs_what_a_cancelled_one_left_out_of_date(p, day
     await p.job("b", "0 2 * * *", Need("a", if_skipped="ignore"), keep_runs=1)
     await p.job("c", "0 3 * * *", "b")
     for number in range(1, days + 1):
-        await p.client.pause_job("a")
+        await p.client.pause_job("a", hold=False)
         await p.to(f"{number:02} 01:30")
         await p.client.resume_job("a", skip=True)
         await p.to(f"{number:02} 12:00")
@@ -399,7 +399,7 @@ async def test_a_rerun_behind_a_running_one_also_waits_for_a_second_repair(p):
         await p.cluster.sleep(60)
 
     await p.job("a", "0,30 1 * * *")
-    await p.client.pause_job("a")
+    await p.client.pause_job("a", hold=False)
     await p.to("01 01:45")
     await p.client.resume_job("a", skip=True)
     await define_b(p, slow, overlap_policy="QUEUE_ALL")
@@ -424,7 +424,7 @@ async def test_deleting_a_job_ends_its_repair_and_the_log_replays():
             hourly = [Cron("0 * * * *")]
             job = Job(name=name, handler="work", schedules=hourly, needs=needs, **own_runs)
             await client.apply_job(job)
-            await client.pause_job(name)
+            await client.pause_job(name, hold=False)
         await cluster.advance("14d")
         for name in ("ingest", "report"):
             await client.resume_job(name, skip=True)

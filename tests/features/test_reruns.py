@@ -169,7 +169,7 @@ async def test_a_renamed_parameter_does_not_replace_a_given_value_with_its_defau
 
 async def test_a_backfill_leaves_a_skipped_time_that_has_succeeded_since(p):
     await p.job("a", "0 * * * *", misfire_policy="SKIP")
-    await p.client.pause_job("a")
+    await p.client.pause_job("a", hold=False)
     await p.to("01 03:30")
     await p.client.resume_job("a")
     await p.client.backfill("a", day(1, 2), day(1, 2), again=True)

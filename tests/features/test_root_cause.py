@@ -100,7 +100,7 @@ async def test_a_pause_blocks_and_a_job_that_only_waits_does_not(p):
     await p.to("02 00:01")
     assert (await p.client.get_run("default/report/20270302T000000Z")).awaits_needs
     assert not await p.client.list_stalls()
-    await p.client.pause_job("ingest")
+    await p.client.pause_job("ingest", hold=False)
     (stall,) = (await p.client.get_job("report")).stalls
     assert (stall.subject, stall.fix) == ("default/ingest", "tocsin job resume default/ingest")
     assert not stall.blocked_by
@@ -151,7 +151,7 @@ async def test_the_search_is_bounded_and_examines_each_run_once(p, monkeypatch):
         for name in names:
             await p.job(name, DAILY, *above)
         above = names
-    await p.client.pause_job("ingest")
+    await p.client.pause_job("ingest", hold=False)
     await p.to("02 00:01")
     state = p.cluster._embedded._leader().group.replica.state
     run = state.runs["default/a11/20270302T000000Z"]

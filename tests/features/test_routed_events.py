@@ -73,7 +73,7 @@ async def test_an_alert_names_an_edit_since_the_last_success(team):
     team.failing.clear()
     await team.run("close")
     team.failing.add("close")
-    team.tocsin("job pause close")
+    team.tocsin("job pause --schedule-only close")
     team.tocsin("job resume close")
     await team.run("close")
     team.tocsin("job update close --priority 4")

@@ -60,17 +60,6 @@ async def test_a_cancellation_says_how_to_finish_the_work(billing, suffix):
     assert billing.reports == [1, 2]
 
 
-@pytest.mark.parametrize(
-    ("parts", "options", "warns"),
-    [("listed", "", True), ("fixed", "", True), ("fixed", "--only acme", False), (None, "", False)],
-)
-async def test_a_trigger_says_that_it_runs_every_part(billing, parts, options, warns):
-    await billing.start(parts=parts)
-    output = billing.tocsin(f"job trigger {BILL} {options}")
-    assert ("every part" in output) == warns
-    assert "again" not in output  # The job has never run.
-
-
 @pytest.mark.parametrize("source", [stall_fix, row_fix])
 async def test_the_advice_for_a_hang_names_an_outdated_list(billing, source):
     await billing.start_and_hang("globex")

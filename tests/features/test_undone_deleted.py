@@ -220,7 +220,7 @@ async def test_a_need_waits_only_for_the_rest_of_a_gap_that_was_partly_filled(ni
 
 async def test_a_need_does_not_wait_for_a_skipped_time_that_ran_before_the_deletion(nights):
     await nights.job("a", HOURLY, **EACH_TIME)
-    await nights.client.pause_job("pay/a")
+    await nights.client.pause_job("pay/a", hold=False)
     await nights.to("01T03:30")
     await nights.job("a", "0 0-23 * * *", **EACH_TIME)  # A new schedule skips the paused times.
     await nights.client.resume_job("pay/a")

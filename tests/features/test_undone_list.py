@@ -225,7 +225,7 @@ async def test_a_merged_time_has_the_result_of_its_covering_run(nights, fails):
 async def test_times_that_a_policy_drops_enter(nights, keys):
     await nights.job("a", HOURLY, **EACH_TIME, **keys)
     if "misfire" in keys:
-        await nights.client.pause_job("pay/a")
+        await nights.client.pause_job("pay/a", hold=False)
     else:
         await nights.client.pause_queue("default")
     await nights.to("01T03:30")
@@ -236,7 +236,7 @@ async def test_times_that_a_policy_drops_enter(nights, keys):
 
 async def test_times_that_an_edit_skips_during_a_pause_enter(nights):
     await nights.job("a", HOURLY, misfire="all")
-    await nights.client.pause_job("pay/a")
+    await nights.client.pause_job("pay/a", hold=False)
     await nights.to("01T02:30")
     await nights.job("a", HOURLY, misfire="all", priority=7)
     await nights.client.resume_job("pay/a")
@@ -270,7 +270,7 @@ async def test_resume_with_skip_writes_off_no_failure_whose_repair_was_waiting(n
         await nights.client.resume_job(job, skip=True)
     await nights.client.resume_queue("default")
     await nights.to("01T03:00")
-    assert (nights.done, await nights.listed()) == ([], ["a 01T01: cancelled", "mail -: cancelled"])
+    assert (nights.done, await nights.listed()) == (["mail -"], ["a 01T01: cancelled"])
     await nights.client.repair_undone("pay/")
     await nights.to("01T04:00")
     assert (sorted(nights.done), await nights.listed()) == (["a 01T01", "mail -"], [])
@@ -365,7 +365,7 @@ async def test_the_advice_for_a_period_does_not_run_the_dismissed_work_of_anothe
     nights.broken |= {"report 01T02 globex", "report 01T04 globex"}
     for hour in 0, 2:
         await nights.to(f"01T0{hour}:40")
-        await nights.client.pause_job("pay/a")
+        await nights.client.pause_job("pay/a", hold=False)
         await nights.to(f"01T0{hour + 1}:10")
         await nights.client.resume_job("pay/a", skip=True)
     await nights.client.dismiss("pay/report")
@@ -381,7 +381,7 @@ async def test_the_advice_for_a_period_is_a_dry_run_if_too_much_would_be_read(ni
     await nights.job("a", HOURLY)
     await nights.job("report", HOURLY, needs="pay/a", overlap="allow")
     nights.broken |= {"report 01T02", "report 01T03"}
-    await nights.client.pause_job("pay/a")
+    await nights.client.pause_job("pay/a", hold=False)
     await nights.to("01T01:10")
     await nights.client.resume_job("pay/a", skip=True)
     await nights.to("01T03:30")

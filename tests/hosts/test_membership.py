@@ -182,7 +182,7 @@ def test_every_founder_is_replaced_under_load(network):
     begin("end")
     (app.home / "stop").touch()
     assert client.wait(PATIENCE_S) == 0
-    admin.run("tocsin job pause tick")
+    admin.run("tocsin job pause --schedule-only tick")
 
     def finished():
         runs = admin.json("tocsin run list --limit 0")

@@ -149,7 +149,7 @@ def test_the_recovery_page_restores_a_lost_cluster_under_running_workers(network
     operator.follow("\n".join(rest))
     assert "plan:" not in operator.follow("\n".join(ASKS))
 
-    admin.run("tocsin job pause red/tick")
+    admin.run("tocsin job pause --schedule-only red/tick")
 
     def states():
         return {run["state"] for run in admin.json("tocsin run list red/tick --limit 0")}

@@ -104,7 +104,7 @@ def missed_since(client, worker, since):
 
 
 def check_each_host_job(client, workers):
-    client.run("tocsin job pause each")
+    client.run("tocsin job pause --schedule-only each")
     until("its runs end", lambda: not int(client.json("tocsin job get each")["activeRunCount"]))
     parents = client.json("tocsin run list each --limit 0")
     times = {seconds(parent["nominalTime"]) for parent in parents}
@@ -174,7 +174,7 @@ def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
         return client.json(f"tocsin run list {arguments} --limit 0")
 
     until("the crontab has run", lambda: "hello from a crontab" in str(runs()))
-    client.run("tocsin job pause tick")
+    client.run("tocsin job pause --schedule-only tick")
     until("all runs succeed", lambda: {run["state"] for run in runs()} == {"RUN_STATE_SUCCEEDED"})
 
     audits = client.json("tocsin job audit")

@@ -235,4 +235,4 @@ async def _resume(sim, job):
 
 
 async def _pause(sim, job):
-    await sim.users["admin"].pause_job(job)
+    await sim.users["admin"].pause_job(job, hold=False)

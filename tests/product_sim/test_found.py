@@ -50,8 +50,8 @@ def test_a_time_is_failed_when_its_rerun_fails_for_its_needs(sim):
     define(sim, "alpha/b", overlap_policy="QUEUE_ALL", **wait)
     sim.run_until(lambda: sim.history.jobs["alpha/b"].results)
     time = sim.now().replace(microsecond=0)
-    call(sim, "pause_job", "alpha/a")
-    call(sim, "pause_job", "alpha/b")
+    call(sim, "pause_job", "alpha/a", hold=False)
+    call(sim, "pause_job", "alpha/b", hold=False)
     assert counts(sim, "alpha/b") == (1, 0)
     sim.behaviours = [workers.fail]
     call(sim, "backfill", "alpha/a", time, time, again=True, downstream=True)
@@ -68,7 +68,7 @@ def test_a_scheduled_run_that_ends_after_a_rerun_decides_its_times(succeeds, cov
         call(sim, "pause_queue", "alpha-big")
         sim.run_until(lambda: len(sim.history.jobs["alpha/a"].times) == covers)
         time = sim.now().replace(microsecond=0)
-        call(sim, "pause_job", "alpha/a")
+        call(sim, "pause_job", "alpha/a", hold=False)
         define(sim, "alpha/a", retry_policy=once, overlap_policy="ALLOW")
         sim.behaviours = [workers.fail if succeeds else workers.succeed]
         call(sim, "backfill", "alpha/a", time, time, again=True)

@@ -14,6 +14,8 @@ from tocsin_node.service import newer_fields
 # Fields that an older leader may ignore, by the reason.
 EXEMPT = {
     "an older leader infers nothing": "Job.inferred Job.has_earlier_defaults",
+    "an older leader refuses no trigger": "TriggerJobRequest.again TriggerJobLaterRequest.again "
+    "TriggerJobsRequest.Trigger.again",
     "output only": "Job.outdated_defaults",
     "doctor checks the kind of each result": "ListStallsRequest.outdated_defaults",
 }

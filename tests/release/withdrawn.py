@@ -2,6 +2,8 @@
 
 # Options, Python parameters and proto fields.
 WITHDRAWN = {"--keep-paused-times", "keep_paused_times"}
+# The new defaults of Python parameters, by method and parameter.
+NEW_DEFAULTS = {("pause_job", "hold"): "True"}
 
 
 def without_withdrawn(interface):
@@ -12,4 +14,11 @@ def without_withdrawn(interface):
     for facts in kept.values():
         if "parameters" in facts:
             facts["parameters"] = [each for each in facts["parameters"] if each[0] not in WITHDRAWN]
+    for name, facts in kept.items():
+        if "parameters" in facts:
+            method = name.rpartition(".")[2]
+            facts["parameters"] = [
+                [parameter, kind, NEW_DEFAULTS.get((method, parameter), default)]
+                for parameter, kind, default in facts["parameters"]
+            ]
     return kept

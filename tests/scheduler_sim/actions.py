@@ -123,7 +123,7 @@ async def cancel_all(sim, job):
 
 
 async def pause_job(sim, job):
-    await sim.client.pause_job(job)
+    await sim.client.pause_job(job, hold=False)
     await asyncio.sleep(sim.duration())
     await sim.client.resume_job(job)
 

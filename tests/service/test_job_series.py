@@ -249,7 +249,7 @@ def test_undone_work_has_its_own_budget_and_obeys_a_silent_pause(site, monkeypat
     named, omitted, (count,), *_ = exported(site)
     assert (sorted(each.labels["kind"] for each in named), omitted) == (["failing", "undone"], [])
     assert (count.labels["tocsin_job"], count.value) == (A, 2)
-    site("job pause a --until 2027-03-01T09:00:00Z --silent")
+    site("job pause --schedule-only a --until 2027-03-01T09:00:00Z --silent")
     assert causes(site) == []
 
 

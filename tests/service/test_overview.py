@@ -46,7 +46,7 @@ async def test_the_forecast_matches_the_runs_that_follow(cluster):
         for number in range(3):
             options = {"queue": queue, "overlap_policy": OverlapPolicy.ALLOW, **fields}
             await create(cluster, f"a/{queue}{number}", *schedules, **options)
-    await cluster.client.pause_job("a/both0")
+    await cluster.client.pause_job("a/both0", hold=False)
     forecast = await ask(cluster, "GetForecast")
     start = forecast.start_time.ToDatetime(UTC)
     await cluster.advance(start + timedelta(days=1, seconds=-1))

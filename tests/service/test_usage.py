@@ -123,8 +123,8 @@ async def test_upcoming_runs_are_those_that_follow(cluster):
         await create(cluster, f"b/spread{number}", Cron("55 23 * * *"), jitter=timedelta(minutes=9))
     await create(cluster, "b/often", Every("20s"), overlap_policy=ALLOW)
     await create(cluster, "b/later", Cron("6 0 * * *"), queue="later")
-    await cluster.client.pause_job("a/midnight0")
-    await cluster.client.pause_job("a/midnight1")
+    await cluster.client.pause_job("a/midnight0", hold=False)
+    await cluster.client.pause_job("a/midnight1", hold=False)
     await cluster.client.resume_job("a/midnight1")
     assert await demand(cluster, "night") == (0, 0, 0, 0)
     expected = {d.name: d.upcoming_count async for d in cluster.client.list_demand(lookahead="15m")}
@@ -185,7 +185,7 @@ async def test_lateness_survives_a_leader_change_and_then_expires():
 
 async def test_a_backfill_is_not_late(cluster):
     await create(cluster, "a/j", Cron("*/2 * * * *"), misfire_policy="SKIP")
-    await cluster.client.pause_job("a/j")
+    await cluster.client.pause_job("a/j", hold=False)
     start = cluster.now
     await cluster.advance("5m")
     await cluster.client.resume_job("a/j")

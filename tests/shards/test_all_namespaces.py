@@ -105,7 +105,7 @@ async def test_events_of_new_shards_and_moved_namespaces_arrive_once(tmp_path):
             expected = [("dead_letter", "a/job"), ("dead_letter", "b/job"), ("recovered", "a/job")]
             assert sorted(events) == expected
 
-            await admin.pause_job("admin/all")
+            await admin.pause_job("admin/all", hold=False)
             await add_team(cluster, admin, "c", 1)
             await run(admin, "c/job")
             assert not (await cluster.state(1)).relay.outbox
@@ -156,7 +156,7 @@ async def test_a_blockage_in_another_shard_is_reported_after_a_resume(tmp_path, 
             await run(admin, "a/job")  # the worker has connected, so its absence is no incident
             notify = Notify(["BLOCKED", "UNBLOCKED"], all_namespaces=True)
             await admin.apply_job(replace(ALL, notify=notify))
-            await admin.pause_job("admin/all")
+            await admin.pause_job("admin/all", hold=False)
             shard = await cluster.leader(1)
             await until(lambda: shard.group.replica.state.subscription("admin/all").paused)
             await admin.pause_queue("work")
@@ -188,7 +188,7 @@ async def test_only_admins_see_it_and_no_team_gets_its_queue(tmp_path):
             for call in (
                 editor.get_job("admin/all"),
                 editor.get_run(delivery),
-                editor.pause_job("admin/all"),
+                editor.pause_job("admin/all", hold=False),
             ):
                 with pytest.raises(NotAllowed, match="needs the role admin"):
                     await call

@@ -32,7 +32,7 @@ async def test_no_run_covers_both_sides_of_a_restore(tmp_path, monkeypatch, shar
                 await cluster.place("team", last)
             grace = timedelta(seconds=1)
             await client.create_job(Job(name="team/paused", misfire_grace=grace, **EACH_SECOND))
-            await client.pause_job("team/paused")
+            await client.pause_job("team/paused", hold=False)
             await client.create_job(Job(name="team/live", **EACH_SECOND))
             state = await cluster.state(last)
             await until(lambda: state.jobs["team/live"].run_count >= 2)
@@ -55,7 +55,7 @@ async def test_no_run_covers_both_sides_of_a_restore(tmp_path, monkeypatch, shar
             assert (await client.get_job("team/paused")).catchup_run_count == 2
             await client.resume_job("team/paused")
             for job in list(state.jobs):
-                await client.pause_job(job)
+                await client.pause_job(job, hold=False)
 
         for job in state.jobs:
             periods = [state.runs[name].origin.period for name in state.pending.get(job, ())]

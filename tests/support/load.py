@@ -64,7 +64,7 @@ class Load:
         await self.progress()
         assert not self.scratch.dead()
         (self.scratch.folder / "stop").touch()
-        await self.client.pause_job("tick")
+        await self.client.pause_job("tick", hold=False)
         runs = []
 
         async def finished():

@@ -246,7 +246,7 @@ async def shop(outbox):
         await outbox.worker.sync_async()
         await cluster.advance(0.5)
         for job in (outbox.relay, outbox.check_outbox):
-            await cluster.client.pause_job(job.name)
+            await cluster.client.pause_job(job.name, hold=False)
         yield shop
 
 

@@ -365,3 +365,15 @@ async def test_an_admin_subscribes_to_all_namespaces(web, editor):
     assert "reserved" in reserved
     assert "access grant" not in reserved
     assert "access grant" in (await editor.problems(form | {"queue": "other"}))["queue"]
+
+
+async def test_the_editor_says_that_a_past_one_off_job_runs_now(editor):
+    form = await editor.form("/jobs/new")
+    form |= {"job": "red/once", "command": "true", "when": "at", "at": "2020-01-01T09:00"}
+    assert "will run as soon as you create it" in await editor.text("/editor/preview", form)
+    review = await editor.text("/editor/review", form)
+    assert "has passed, so red/once will run now" in review
+    assert ">Create and run now</button>" in review
+    later = form | {"at": "2040-01-01T09:00"}
+    for path in "/editor/preview", "/editor/review":
+        assert "has passed" not in await editor.text(path, later)

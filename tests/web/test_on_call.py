@@ -89,7 +89,7 @@ async def test_a_job_names_the_subscriptions_that_watch_it(teams):
     }.items():
         queue = name.partition("/")[0]
         await teams.admin.apply_job(Job(name=name, handler="h", queue=queue, notify=notify))
-    await teams.admin.pause_job("red/ops")
+    await teams.admin.pause_job("red/ops", hold=False)
     user = await teams.user("viewer:red")
     found = (await user.call("GetJob", name="red/a", with_subscribers=True)).subscribers
     listed = [(each.name, each.paused) for each in found.subscriptions]

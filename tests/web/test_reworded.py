@@ -92,7 +92,7 @@ async def test_a_misspelt_name_gets_a_suggestion(site, reworded):
 @pytest.mark.parametrize("keep", [False, True])
 async def test_the_editor_keeps_a_paused_jobs_times_or_its_page_repairs_them(site, keep):
     await site.create("a", schedules=[Cron("0 1 * * *")])
-    await site.client.pause_job("a")
+    await site.client.pause_job("a", hold=False)
     await site.cluster.advance("1h")
     form = Fields(await site.page("/jobs/default/a/edit")).values
     edit = {"description": "fixed"} if keep else {"cron": "0 1,13 * * *"}

@@ -94,7 +94,7 @@ async def test_each_cell_of_the_grid_opens_what_is_behind_it(site):
     await site.create("data/merged", schedules=[Cron("0 1-3 * * *")])
     await site.create("data/skipped", schedules=[Cron("0 1-3 * * *")])
     for name in ("merged", "skipped"):
-        await site.client.pause_job(f"data/{name}")
+        await site.client.pause_job(f"data/{name}", hold=False)
     await site.cluster.advance("3h")
     for name in ("merged", "skipped"):
         await site.client.resume_job(f"data/{name}", skip=name == "skipped")

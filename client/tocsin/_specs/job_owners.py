@@ -45,7 +45,7 @@ def remove(client: Client, job: Job, cause: PauseCause) -> Job | None:
         client.apply_job(replace(job, after=()))
     if job.paused:
         return client.get_job(job.name)
-    return client.pause_job(job.name, NOTES[cause], paused_by=cause)
+    return client.pause_job(job.name, NOTES[cause], hold=False, paused_by=cause)
 
 
 def reinstate(client: Client, name: str, *causes: PauseCause) -> Job | None:
@@ -55,7 +55,7 @@ def reinstate(client: Client, name: str, *causes: PauseCause) -> Job | None:
         return None
     if job.held_for_removal:
         # Its timers must take the new definition before they start. The new pause ends its removal.
-        client.pause_job(name, RETURNED_NOTE, hold=True)
+        client.pause_job(name, RETURNED_NOTE)
         if any(each.held_count for each in client.reconcile_runs(name).jobs):
             return None
     return client.resume_job(name)
@@ -71,7 +71,7 @@ def kept_line(job: Job) -> str:
     timers = suffix(Losses(timer_count=job.deferred_run_count))
     hold = ""
     if job.active_run_count and not job.held:
-        hold = f"its waiting runs still start, unless you run: tocsin job pause {job.name} --hold; "
+        hold = f"its waiting runs still start, unless you run: tocsin job pause {job.name}; "
     return (
         f"{job.name} is no longer defined, but is kept because a person paused it{note}; {hold}"
         f"to remove it and its history{timers}, run: tocsin job delete {job.name}"

@@ -349,17 +349,18 @@ class JobCalls(RunCalls):
         name: str,
         note: str = "",
         *,
-        hold: bool = False,
+        hold: bool = True,
         until: datetime | None = None,
         silent: bool = False,
         paused_by: PauseCause | str = PauseCause.PERSON,
         request_id: str | None = None,
     ) -> Job:
-        """Stops scheduling a job. Running attempts continue, and triggers still work.
+        """Pauses a job. Nothing starts except a trigger for now, and running attempts continue.
 
         Args:
             note: Why the job is paused. At most 256 characters.
-            hold: Also keep waiting runs, retries and runs created by `after` from starting.
+            hold: If False, stop only the schedule, so that waiting runs, timers, retries and runs
+                created by `after` still start. That does not end an earlier hold.
             until: When the job resumes by itself, in the next 366 days.
             silent: Send no notifications about the job during the pause, and afterwards only the
                 problems that remain. Needs `until`.
@@ -396,8 +397,8 @@ class JobCalls(RunCalls):
         If an edit during the pause skipped times, `Job.warnings` names the repair that runs them.
 
         Args:
-            skip: Skip what came due during the pause, and cancel the held runs. Timers that are not
-                yet due, were set during the hold or were restored are released instead.
+            skip: Skip the scheduled times that came due, and cancel the held runs of scheduled
+                times. Timers, triggered runs and their followers are kept.
 
         Raises:
             NotFound: The job does not exist.
@@ -424,6 +425,7 @@ class JobCalls(RunCalls):
         key: str | None = None,
         keep_existing: bool = False,
         keep_unfinished: bool = False,
+        again: bool = False,
     ) -> AsyncTriggeredRun:
         """Creates a run, even if the job is paused. Call `wait` on the result for its outcome.
 
@@ -450,6 +452,8 @@ class JobCalls(RunCalls):
             keep_existing: Return such a run unchanged instead, with `kept` set.
             keep_unfinished: If the key has a run that is waiting, running or retrying, return it
                 unchanged, with `kept` set. This call's time and input are then dropped.
+            again: Run every part of a job that has parts and undone times. Parts that have
+                succeeded repeat their work; `repair_undone` runs only the others.
 
         Raises:
             NotFound: The job does not exist. If `reason` is `RUN_NOT_FOUND`, the request ID has
@@ -460,7 +464,8 @@ class JobCalls(RunCalls):
             NotAllowed: The token is invalid or lacks the operator role, or the editor role if
                 `payload`, `args` or `env` is given.
             Overloaded: The cluster is overloaded, its disk is full, or a quota is reached.
-            FailedPrecondition: The cluster's state does not allow the call; see `reason`.
+            FailedPrecondition: The cluster's state does not allow the call; see `reason`. It is
+                `JOB_HAS_UNDONE_TIMES` if the trigger needs `again`.
             Unavailable: No node was reachable within the timeout.
             NoLeader: The cluster had no leader within the timeout.
             DeadlineExceeded: No response arrived within the timeout. The run may exist, so repeat
@@ -494,6 +499,8 @@ class JobCalls(RunCalls):
             put_input(request, params, args, env)
         if only is not None:
             request.only.extend(to_only(only))
+        if again:
+            request.again = True
         put_key(request, key, keep_existing=keep_existing, keep_unfinished=keep_unfinished)
         timed = request if at is None and delay is None else later_request(request, at, delay)
         await self._require_fields(timed)

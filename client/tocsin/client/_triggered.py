@@ -330,14 +330,14 @@ def batches(triggers: Sequence[Trigger], request_id: str) -> Iterator[job_pb2.Tr
 
 
 def _has_options(trigger: Trigger) -> bool:
-    if trigger.params or trigger.args or trigger.env:
+    if trigger.params or trigger.args or trigger.env or trigger.again:
         return True
     options = trigger.at, trigger.delay, trigger.key, trigger.only
     return options != (None, None, None, None) or trigger.keep_existing or trigger.keep_unfinished
 
 
 def _options(trigger: Trigger) -> job_pb2.TriggerJobsRequest.Trigger:
-    message = job_pb2.TriggerJobsRequest.Trigger()
+    message = job_pb2.TriggerJobsRequest.Trigger(again=trigger.again)
     put_input(message, trigger.params, trigger.args, trigger.env)
     put_key(
         message,

@@ -57,7 +57,7 @@ class Trigger:
         job: The job's name.
         payload: Replaces the job's payload for this run.
         params, args, env, at, delay, key, keep_existing, only: As in `Client.trigger`.
-        keep_unfinished: As in `Client.trigger`.
+        keep_unfinished, again: As in `Client.trigger`.
         request_id: As in `Client.trigger`. Default: the call's ID and this trigger's number.
     """
 
@@ -73,6 +73,7 @@ class Trigger:
     only: Sequence[str | int] | None = None
     request_id: str | None = None
     keep_unfinished: bool = False
+    again: bool = False
 
 
 @dataclass(frozen=True)

@@ -3282,9 +3282,9 @@ class PauseJobRequest(_message.Message):
     same ID has no further effect.
     """
     hold: _builtins.bool
-    """Also keep waiting runs, retries and dependent runs from starting. Runs that are triggered during
-    the hold are exempt. Once 100 runs wait, the newest covers further dependent runs. Only a resume
-    ends a hold.
+    """Also keep waiting runs, timers, retries and dependent runs from starting. A trigger for now is
+    exempt. Only a resume ends a hold. The command line, the Python client and the dashboard set
+    this field by default. Default: false.
     """
     silent: _builtins.bool
     """Notify no subscription of the job's problems during the pause. Those that remain after it are
@@ -3354,8 +3354,8 @@ class ResumeJobRequest(_message.Message):
     same ID has no further effect.
     """
     skip: _builtins.bool
-    """Record the occurrences of the paused period as skipped, and cancel the held runs. A timer is
-    released instead if it is not yet due, was set during the hold, or was restored.
+    """Record the occurrences of the paused period as skipped, and cancel the held runs of scheduled
+    times. Timers, triggered runs and their followers are released.
     """
     end_restore: _builtins.bool
     """Instead of resuming, give a job that is `held_for_restore` its own pause back. Any other job is
@@ -3456,6 +3456,7 @@ class TriggerJobRequest(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     KEEP_EXISTING_FIELD_NUMBER: _builtins.int
     KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
+    AGAIN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3482,6 +3483,10 @@ class TriggerJobRequest(_message.Message):
     keep_unfinished: _builtins.bool
     """If the key has a run that is waiting, running or retrying, return it unchanged and drop this
     trigger's time and input. Needs `key`. Not with `keep_existing`. Default: false.
+    """
+    again: _builtins.bool
+    """Run every part even though the job has undone times. Otherwise such a trigger is rejected as
+    JOB_HAS_UNDONE_TIMES, unless it has `only`, or other input than those times. Default: false.
     """
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -3519,10 +3524,11 @@ class TriggerJobRequest(_message.Message):
         key: _builtins.str | None = ...,
         keep_existing: _builtins.bool = ...,
         keep_unfinished: _builtins.bool = ...,
+        again: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "key", b"key", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "default_args", b"default_args", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -3616,6 +3622,7 @@ class TriggerJobLaterRequest(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     KEEP_EXISTING_FIELD_NUMBER: _builtins.int
     KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
+    AGAIN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3634,6 +3641,8 @@ class TriggerJobLaterRequest(_message.Message):
     """Leave the key's waiting run unchanged, as in `TriggerJobRequest`."""
     keep_unfinished: _builtins.bool
     """Return the key's unfinished run, as in `TriggerJobRequest`."""
+    again: _builtins.bool
+    """Run every part despite undone times, as in `TriggerJobRequest`."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
         """The run is due at this time, or at once if it has passed."""
@@ -3678,10 +3687,11 @@ class TriggerJobLaterRequest(_message.Message):
         key: _builtins.str | None = ...,
         keep_existing: _builtins.bool = ...,
         keep_unfinished: _builtins.bool = ...,
+        again: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -4674,6 +4684,7 @@ class TriggerJobsRequest(_message.Message):
         KEEP_EXISTING_FIELD_NUMBER: _builtins.int
         RESTORED_FIELD_NUMBER: _builtins.int
         KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
+        AGAIN_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -4694,6 +4705,8 @@ class TriggerJobsRequest(_message.Message):
         """Leave the key's waiting run unchanged, as in `TriggerJobRequest`."""
         keep_unfinished: _builtins.bool
         """Return the key's unfinished run, as in `TriggerJobRequest`."""
+        again: _builtins.bool
+        """Run every part despite undone times, as in `TriggerJobRequest`."""
         @_builtins.property
         def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
             """Values for the job's parameters, as in `TriggerJobRequest`."""
@@ -4741,10 +4754,11 @@ class TriggerJobsRequest(_message.Message):
             keep_existing: _builtins.bool = ...,
             restored: Global___TriggerJobsRequest.RestoredTimer | None = ...,
             keep_unfinished: _builtins.bool = ...,
+            again: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "restored", b"restored", "when", b"when"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
         _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015

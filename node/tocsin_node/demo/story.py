@@ -314,7 +314,7 @@ class Story:
         """Pauses every job, waits for the active runs to end, and reads the ledgers."""
         facts = []
         for each in self.submitted:
-            paused = await self.client.pause_job(each.name, "the demo is over")
+            paused = await self.client.pause_job(each.name, "the demo is over", hold=False)
             facts.append((each, _ms(paused.mark_time)))
         self.say("paused all jobs; waiting for active runs to finish")
 

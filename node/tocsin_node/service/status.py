@@ -152,6 +152,7 @@ ANSWERS: Mapping[str, Answer] = {
     "SCHEMA_TOO_OLD": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "SCHEMA_UNCONFIRMED": Answer(code_pb2.UNAVAILABLE, _retry_after(ELECTION_RETRY_MS)),
     "RUN_FINISHED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "JOB_HAS_UNDONE_TIMES": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "JOB_HAS_ACTIVE_RUNS": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "CLOCK_UNKNOWN": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "CLOCK_KNOWN": Answer(code_pb2.FAILED_PRECONDITION, _nothing),

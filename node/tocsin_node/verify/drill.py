@@ -293,7 +293,7 @@ class Drill:
         until: dict[str, int] = {}
         for planned in self.scenario.jobs:
             name = self._full_name(planned)
-            paused = await client.pause_job(name, "verification finished")
+            paused = await client.pause_job(name, "verification finished", hold=False)
             assert paused.mark_time is not None, "a job has a mark"
             until[name] = round(paused.mark_time.timestamp() * 1000)
 

@@ -151,7 +151,9 @@ class Load:
             case "get":
                 await self._get(name, client, job)
             case "pause":
-                await self._note(name, "pause", job, None, lambda: client.pause_job(job))
+                await self._note(
+                    name, "pause", job, None, lambda: client.pause_job(job, hold=False)
+                )
             case "resume":
                 await self._note(name, "resume", job, None, lambda: client.resume_job(job))
             case _:

@@ -36,7 +36,7 @@ async def run_again(sim, job):
 
 async def run_one_time_again(sim, job):
     """Lets a run cover several times, perhaps cancels it, and repeats only its nominal time."""
-    await sim.user_of(job).pause_job(job)
+    await sim.user_of(job).pause_job(job, hold=False)
     await asyncio.sleep(sim.rng.uniform(0, 6))
     await sim.user_of(job).resume_job(job)
     if runs := [run for run in sim.history.runs.values() if run.life.name == job and run.times]:

@@ -54,7 +54,7 @@ async def pause_queue_silently(sim, job):
 async def pause_subscription(sim, job):
     name = sim.rng.choice([each for each in site.SUBSCRIPTIONS if site.watches(each, job)])
     user = sim.users[site.team_of(name)]
-    await user.pause_job(name)
+    await user.pause_job(name, hold=False)
     await _trigger_some(sim, job)
     await user.resume_job(name)
 

@@ -28,7 +28,7 @@ async def skip_at_once(sim, job):
 async def edit_during_pause(sim, job):
     """Pauses a job to correct it. The edit keeps the paused times."""
     admin = sim.users["admin"]
-    await admin.pause_job(job)
+    await admin.pause_job(job, hold=False)
     await asyncio.sleep(sim.duration())
     if life := sim.history.jobs.get(job):
         new = definitions.written(sim, life.definition)

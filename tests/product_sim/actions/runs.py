@@ -31,7 +31,7 @@ def _values(sim, job):
 async def trigger(sim, job, delay=None):
     payload = b'{"trigger": %d}' % sim.number() if sim.rng.random() < 0.2 else None
     return await sim.user_of(job).trigger(
-        job, payload=payload, params=_values(sim, job), delay=delay
+        job, payload=payload, params=_values(sim, job), delay=delay, again=delay is None
     )
 
 

@@ -169,10 +169,13 @@ class Cancellations(Check):
         return any(request in asked for request in verbs_for(self.history, run))
 
     def _is_skipped(self, run, before):
-        """pausing.md: `resume --skip` cancels held runs. Running attempts continue."""
-        if run.is_set_during_hold or (
-            run.root.shown.origin.is_deferred and run.root.shown.due_time_ms > self.history.time_ms
-        ):
+        """pausing.md: `resume --skip` cancels held runs of scheduled times, unless they execute."""
+        root = run.root
+        if self.history.schema < 13:
+            is_later = root.shown.due_time_ms > self.history.time_ms
+            if run.is_set_during_hold or (root.shown.origin.is_deferred and is_later):
+                return False
+        elif root.cause == "EVENT" or root.shown.origin.is_triggered:
             return False
         asked = self.history.asked(run.name, "resume_job")
         is_asked = any(each.skip and each.name == run.life.name for each in asked)

@@ -174,6 +174,7 @@ class Refusals(Check):
             *Reschedules.REASONS,
             *("JOB_NOT_FOUND", "RUN_NOT_FOUND", "JOB_HAS_ACTIVE_RUNS", "QUOTA_EXCEEDED"),
             *("UPSTREAM_UNSCHEDULED", "WIDE_CHANGE_IN_PROGRESS", "STALE_PLAN", "PARAMS_CHANGED"),
+            "JOB_HAS_UNDONE_TIMES",  # of a batch
         }
     )
 
@@ -185,5 +186,8 @@ class Refusals(Check):
             assert request.user.name != "admin", f"the admin was refused: {error}"
         elif request.method in ("repair", "backfill") and error and error.field == "name":
             assert "no scheduled times" in error.message, f"{request.method}: {error}"
+        elif request.method == "trigger" and error and error.reason == "JOB_HAS_UNDONE_TIMES":
+            is_plain = not (request.again or request.only or request.payload)
+            assert is_plain, f"undone.md lets this trigger pass: {error}"
         elif error is not None and not (error.field or "").startswith(self.FIELDS):
             assert error.reason in self.REASONS, f"{request.method}: {error.reason}: {error}"

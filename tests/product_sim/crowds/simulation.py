@@ -219,7 +219,7 @@ class Play(simulation.Simulation):
 
 async def _change(sim, job):
     if job.change == "pause":
-        await sim.client.pause_job(job.name)
+        await sim.client.pause_job(job.name, hold=False)
     elif job.change == "delete":
         await sim.client.delete_job(job.name)
     elif job.change == "payload":

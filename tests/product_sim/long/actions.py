@@ -92,7 +92,7 @@ def pass_safe_mode(sim, job):
 
     restored = work()
     fail_over(sim, job)
-    sim.call(None, "pause_job", job)
+    sim.call(None, "pause_job", job, hold=False)
     sim.run_for(3)
     if work() != restored:
         sim.fail("the leader worked in safe mode")

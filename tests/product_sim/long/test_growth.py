@@ -58,7 +58,7 @@ def _week(sim, number):
         sim.call(None, "trigger", "alpha/mail")
         sim.pass_time(DAY_MS)
     sim.call(None, "repair", "alpha/extract", began)
-    sim.call(None, "pause_job", "alpha/extract")
+    sim.call(None, "pause_job", "alpha/extract", hold=False)
     sim.pass_time(DAY_MS)
     del sim.failure_rates["alpha/load"]
     sim.call(None, "resume_job", "alpha/extract", skip=True)

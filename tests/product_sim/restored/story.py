@@ -174,7 +174,7 @@ class Story:
         self.sim.pass_time(MINUTE_MS)
         for job in self.jobs.values():
             if job.schedules:
-                self.client.pause_job(job.name)
+                self.client.pause_job(job.name, hold=False)
         self.sim.pass_time(12 * HOUR_MS)
 
     def _move(self):

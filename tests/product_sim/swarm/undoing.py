@@ -39,7 +39,9 @@ async def undo_a_deploy(sim, job):
     try:
         await asyncio.sleep(rng.choice((0, 1, 2)) * rng.random())
         if rng.random() < 0.3:
-            await user.pause_job(job, paused_by=PauseCause.PRUNE)  # as a prune does to a busy job
+            await user.pause_job(
+                job, hold=False, paused_by=PauseCause.PRUNE
+            )  # as a prune does to a busy job
         else:
             await sim.users["admin"].apply_job(definitions.written(sim, good))
         found = await user.reconcile_runs(team)

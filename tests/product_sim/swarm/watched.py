@@ -245,4 +245,4 @@ async def _create(sim, name):
 
 
 async def _pause(sim, job):
-    await sim.user_of(job).pause_job(job)
+    await sim.user_of(job).pause_job(job, hold=False)

@@ -2,11 +2,15 @@
 
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
+
+import pytest
 
 from tests.product_sim.undone import advice, jobs
 from tests.product_sim.undone.listed import NAMES_KEPT
 from tests.product_sim.undone.model import LISTING
 from tests.scheduler_sim import faults
+from tocsin.errors import FailedPrecondition
 from tocsin_node.core import endings
 
 REPAIRED = (0, 10)  # exit codes
@@ -70,7 +74,7 @@ def pause_or_resume(sim, job):
     elif job.spec.cron:
         is_silent = sim.rng.random() < 0.4
         until = f" --silent --until {sim.now() + timedelta(days=365):%FT%RZ}"
-        terminal.run(f"job pause {name}{until * is_silent}")
+        terminal.run(f"job pause --schedule-only {name}{until * is_silent}")
         sim.model.paused(name, is_silent=is_silent)
         sim.review()
         sim.wait(sim.some_periods())
@@ -131,9 +135,21 @@ def trigger(sim, job):
     for _ in range(1 if job.spec.cron else rng.randint(1, 3)):
         key = "" if job.spec.cron else rng.choice(("", "a", "b"))
         delay = rng.choice((None, timedelta(minutes=7))) if key else None
-        run = sim.terminals[job.spec.team].client.trigger(name, key=key or None, delay=delay)
-        sim.model.triggered(name, run.name, key)
+        send = partial(sim.terminals[job.spec.team].client.trigger, name, key=key or None)
+        again = _needs_again(sim, job)
+        if again:
+            with pytest.raises(FailedPrecondition, match="tocsin job repair"):
+                send(delay=delay)
+        sim.model.triggered(name, send(delay=delay, again=again).name, key)
         sim.review()
+
+
+def _needs_again(sim, job):
+    """undone.md, "Triggers of a job with undone times". The review has judged these rows."""
+    if not job.spec.parts or sim.model.is_latest_only(job):
+        return False
+    rows = sim.terminals[job.spec.team].client.list_undone(job.spec.name)
+    return any(not row.quiet and "/manual-" not in row.run for row in rows)
 
 
 def cancel_key(sim, job):

@@ -114,7 +114,7 @@ async def test_only_jobs_that_expect_a_run_on_any_host_are_reported(teams, work,
     await teams.root.create("red/manual")
     await teams.root.create("red/everywhere", schedules=YEARLY, each_host={})
     await teams.root.create("red/paused", schedules=YEARLY)
-    await teams.admin.pause_job("red/paused")
+    await teams.admin.pause_job("red/paused", hold=False)
     await work(machine="web1", features=["fan-out"])
     assert await reported(teams.root) == {"web1": (2, ["red/cron", "red/follower"])}
     monkeypatch.setattr(dev_folder, "CLUSTER_ID", teams.cluster.config.cluster_id)

@@ -57,7 +57,7 @@ def _pause(client: Client, name: str, *, exact: bool) -> datetime:
         _output.note(f"warning: {name} was not imported, so it is not paused: no label {LABEL}")
         return now
     if not job.paused or job.resume_time is not None:
-        job = client.pause_job(name, note="handed back to the old scheduler")
+        job = client.pause_job(name, hold=False, note="handed back to the old scheduler")
     elif not exact:
         # The old scheduler may have run it since, and an earlier instant would repeat that run.
         if job.occurrence_run_count:

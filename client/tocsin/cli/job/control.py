@@ -7,7 +7,6 @@ from datetime import datetime, timedelta
 
 import click
 
-from tocsin import _advice
 from tocsin._display import escape
 from tocsin._specs.payload import check_override
 from tocsin._specs.relative_times import RelativeTime
@@ -76,6 +75,11 @@ def needed_by(client: Client, name: str) -> list[str]:
     "`after` job.  [repeatable]",
 )
 @click.option(
+    "--again",
+    is_flag=True,
+    help="Run every part even though the job has undone times. Parts that succeeded repeat.",
+)
+@click.option(
     "--payload",
     type=PAYLOAD,
     metavar="JSON|@FILE",
@@ -128,6 +132,7 @@ def trigger(
     args: Mapping[str, str],
     env: Mapping[str, str],
     only: tuple[str, ...],
+    again: bool,
     payload: bytes | None,
     at: datetime | RelativeTime | None,
     delay: timedelta | None,
@@ -140,8 +145,9 @@ def trigger(
 ) -> None:
     """Run a job now or later, regardless of its schedule, and print the run.
 
-    The run has new idempotency keys, and runs every part of a job that has parts. To finish work
-    that failed, use `tocsin job repair` instead.
+    The run has new idempotency keys, and runs every part of a job that has parts. Such a job is
+    therefore refused while it has undone times, unless the trigger has other input, --only or
+    --again. To finish work that failed, use `tocsin job repair`.
 
     \b
     Examples:
@@ -188,6 +194,7 @@ def trigger(
                 key=key,
                 keep_existing=keep_existing,
                 keep_unfinished=keep_unfinished,
+                again=again,
             )
         if run.repeated:
             _output.note(
@@ -203,9 +210,6 @@ def trigger(
                     "note: any input that it had is replaced by the job's own; to change only "
                     "the time, use tocsin run reschedule JOB --key KEY"
                 )
-        has_parts = run.children and (run.children.count or run.children.listing)
-        if has_parts and not (only or run.kept):
-            _output.note(f"note: {_advice.trigger_repeats_parts(run.job)}")
         _due_time.warn_if_past(at, run)
         is_timer = at is not None or delay is not None
         shows_due_time = run.state is RunState.PENDING if run.kept else is_timer

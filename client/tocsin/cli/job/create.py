@@ -15,6 +15,7 @@ from tocsin._specs.job_fields import (
 )
 from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_params import option_warnings
+from tocsin._specs.job_past import past_times
 from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stranded
@@ -28,13 +29,13 @@ from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._sections import SectionedCommand
 from tocsin.cli._values import usage_errors
 from tocsin.cli._workers import missing_worker
+from tocsin.cli.job import _past
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job._flag_errors import flag_errors
 from tocsin.cli.job._option_sections import option_sections
 from tocsin.cli.job._summary import (
     summary,
 )
-from tocsin.schedule import At
 from tocsin.types import (
     Applied,
     Job,
@@ -42,11 +43,12 @@ from tocsin.types import (
 )
 
 
-@click.command(cls=SectionedCommand, sections=option_sections("--update", "--dry-run"))
+@click.command(cls=SectionedCommand, sections=option_sections("--update", "--dry-run", "--yes"))
 @click.argument("name", shell_complete=_complete.jobs)
 @field_options(*FIELDS)
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask if the time of --at is long past.")
 @_stranded.move_option
 @global_options
 @pass_settings
@@ -83,6 +85,10 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
     with settings.client() as client:
         definition = Upstreams(client, _warn).of_job(definition)
         old = stored_job(client, name) if options["update"] else None
+        past = [] if old or dry_run or options["yes"] else _past.to_confirm([definition])
+        if past:
+            client.create_job(definition, validate_only=True)  # An error comes before the question.
+            _past.confirm(past)
         if options["update"]:
             applied = client.apply_job(definition, validate_only=dry_run)
             stored = applied.job
@@ -122,7 +128,7 @@ def _warn(text: str) -> None:
 def _at_once(job: Job) -> str:
     """A note for a new job whose `at` time was already in the past."""
     created = job.create_time or datetime.now(UTC)  # a dry run has no creation time
-    past = [each.time for each in job.schedules if isinstance(each, At) and each.time <= created]
+    past = past_times(job, created)
     if job.create_time != job.update_time or not past or job.exclusions:
         return ""
     return f"; {shown_instant(max(past))} is in the past, so it is due immediately"

@@ -58,7 +58,7 @@ from tocsin.cli._options import (
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules, schedule_warnings
 from tocsin.cli._workers import missing_workers
-from tocsin.cli.job import _conflicts, _outlook, _prune
+from tocsin.cli.job import _conflicts, _outlook, _past, _prune
 from tocsin.cli.job.history import as_of_option, jobs_as_of
 from tocsin.errors import ApiError, NotAllowed, TocsinError
 from tocsin.schedule import At
@@ -137,7 +137,9 @@ def files_option(function: Function) -> Function:
 @_stranded.move_option
 @_outlook.strict_option
 @_outlook.fail_on_warning_option
-@click.option("-y", "--yes", is_flag=True, help="Prune without asking for confirmation.")
+@click.option(
+    "-y", "--yes", is_flag=True, help="Prune, or run a job whose time is long past, without asking."
+)
 @global_options
 @pass_settings
 @click.pass_context
@@ -274,6 +276,10 @@ def _apply_plan(client: Client, plan: _Plan, *, dry_run: bool, yes: bool) -> _Ou
     """Stores the jobs, and prunes only if all of them were accepted."""
     results = plan.results
     if not dry_run:
+        if not yes:
+            pairs = zip(plan.documents, results, strict=True)
+            new = (document.job for document, result in pairs if result.created)
+            _past.confirm(_past.to_confirm(new))
         if plan.obsolete:
             emptied = list(_prune.scope_warnings(plan.documents, plan.obsolete))
             _prune.confirm(client, plan.obsolete, plan.results, plan.edits, emptied, yes=yes)

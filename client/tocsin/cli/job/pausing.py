@@ -1,4 +1,4 @@
-"""`tocsin job pause` and `resume`, which also print what still runs or starts now."""
+"""`tocsin job pause` and `resume`, which also print what is held or starts now."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._values import check_silent, silent_option, until_option
 from tocsin.cli.job._summary import summary
-from tocsin.types import After, Job
+from tocsin.types import Job
 
 _names = click.argument(
     "names", nargs=-1, required=True, metavar="NAME...", shell_complete=_complete.jobs
@@ -25,9 +25,10 @@ _names = click.argument(
 @click.command()
 @_names
 @click.option(
-    "--hold",
-    is_flag=True,
-    help="Also keep waiting runs, timers, retries and runs created by --after from starting.",
+    "--hold/--schedule-only",
+    default=True,
+    help="Also hold waiting runs, timers, retries and runs created by --after, or let them start.  "
+    "[default: hold]",
 )
 @until_option
 @silent_option
@@ -44,14 +45,14 @@ def pause(
     silent: bool,
     note: str,
 ) -> None:
-    """Pause the schedules of jobs, in the order given, stopping at the first error.
+    """Pause jobs, in the order given, stopping at the first error.
 
-    Running attempts continue, and triggers for now still start.
+    Nothing starts until the resume, except a trigger for now. Running attempts continue.
 
     \b
     Examples:
       tocsin job pause hello --note 'ann: database upgrade'
-      tocsin job pause extract load --hold --until +2h --silent
+      tocsin job pause extract load --until +2h --silent
     """
     check_silent(silent=silent, until=until)
     with settings.client() as client:
@@ -68,8 +69,8 @@ def pause(
 @click.option(
     "--skip",
     is_flag=True,
-    help="Skip what came due during the pause, and cancel held runs. Timers that are not yet due, "
-    "were set during the hold or were restored are kept.",
+    help="Skip the scheduled times that came due, and cancel the held runs of scheduled times. "
+    "Timers, triggered runs and their followers are kept.",
 )
 @global_options
 @pass_settings
@@ -132,20 +133,12 @@ def _show(settings: Settings, job: Job, verb: str) -> None:
 
 
 def _after_pause(job: Job) -> Iterator[str]:
-    if job.held:
-        if job.held_run_count:
-            yield f"holding {_counted(job.held_run_count, 'waiting run')}"
-        if others := job.active_run_count - job.held_run_count:
-            yield f"{_counted(others, 'other run')} not finished; running attempts continue"
+    if not job.held:
         return
-    continuing = []
-    if job.active_run_count:
-        continuing.append(f"{_counted(job.active_run_count, 'unfinished run')}, with retries")
-    if job.after:
-        upstream = ", ".join(each.job if isinstance(each, After) else each for each in job.after)
-        continuing.append(f"new runs after {upstream}")
-    if continuing:
-        yield f"will still run: {'; '.join(continuing)}. Add --hold to keep them from starting."
+    if job.held_run_count:
+        yield f"holding {_counted(job.held_run_count, 'waiting run')}"
+    if others := job.active_run_count - job.held_run_count:
+        yield f"{_counted(others, 'other run')} not finished; running attempts continue"
 
 
 def _after_resume(before: Job, after: Job, *, skip: bool) -> Iterator[str]:
@@ -165,7 +158,7 @@ def _after_resume(before: Job, after: Job, *, skip: bool) -> Iterator[str]:
     elif not before.paused:
         yield "was not paused"
     if (released := before.held_run_count - count) > 0:
-        yield f"starting now: {_counted(released, 'held run')}, as --skip keeps these timers"
+        yield f"starting now: {_counted(released, 'held run')}, which --skip does not cancel"
 
 
 def _counted(count: int, noun: str) -> str:

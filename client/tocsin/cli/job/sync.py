@@ -16,7 +16,7 @@ from tocsin._specs.job_words import dumped
 from tocsin.cli import _output, _stranded
 from tocsin.cli._json import instant_json
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli.job import _outlook
+from tocsin.cli.job import _outlook, _past
 from tocsin.errors import SyncError
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 @_stranded.move_option
 @_outlook.strict_option
 @_outlook.fail_on_warning_option
+@click.option("-y", "--yes", is_flag=True, help="Do not ask about a job whose time is long past.")
 @global_options
 @pass_settings
 def sync(
@@ -45,6 +46,7 @@ def sync(
     move_runs: bool,
     strict: bool,
     fail_on_warning: bool,
+    yes: bool,
 ) -> None:
     """Import a worker, and make its application's jobs match its @worker.job functions.
 
@@ -64,6 +66,8 @@ def sync(
         worker = load_worker(reference)
     with _client(settings, worker) as client, contextlib.redirect_stdout(sys.stderr):
         try:
+            if not (dry_run or yes):
+                _confirm_past(client, worker)
             report = worker.sync(
                 client,
                 prune=not no_prune,
@@ -110,6 +114,16 @@ def sync(
         _outlook.note_next_runs(report.next_runs)
         for line in str(report).split("\n"):
             click.echo(_output.safe(line))
+
+
+def _confirm_past(client: Client, worker: Worker) -> None:
+    jobs = [each.document.job for each in worker._declarations.values()]
+    if not _past.to_confirm(jobs):
+        return
+    created = worker.sync(client, prune=False, dry_run=True).created
+    # The credential decides the namespace of a bare name.
+    names = {*created, *(name.partition("/")[2] for name in created)}
+    _past.confirm(_past.to_confirm(job for job in jobs if job.name in names))
 
 
 def _client(settings: Settings, worker: Worker) -> Client:

@@ -86,7 +86,7 @@ class JobService:
         self.SkipHandled = HandledWork(replica, reads.names).SkipHandled
         self.RepairJob = Repairs(replica, slices).RepairJob
 
-        self.triggers = triggers = Triggers(replica, queue, proposer)
+        self.triggers = triggers = Triggers(replica, queue, stalls.serving, proposer)
         self.TriggerJob = triggers.TriggerJob
         self.TriggerJobLater = triggers.TriggerJobLater
         self.TriggerJobs = triggers.TriggerJobs

@@ -14,6 +14,7 @@ from tocsin._convert.job import from_job, to_job
 from tocsin._convert.reader import read
 from tocsin._specs.job_documents import Document, full_name
 from tocsin._specs.job_owners import edit_warnings
+from tocsin._specs.job_past import long_past_warning, past_times
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
 from tocsin._specs.line_diff import changed_lines
 from tocsin._specs.losses import without_count
@@ -134,7 +135,7 @@ async def preview(request: Request) -> Response:
     if not is_stored:
         shown["job"] = f"{namespace}/new"
     try:
-        _, _, job, _ = await view.compute(_read, shown)
+        _, document, job, _ = await view.compute(_read, shown)
         if job.HasField("fixed_delay") and not job.fixed_delay.seconds:
             raise Invalid([Problem("fixed_delay", "The delay must be at least 1s.")])
         asked = job_pb2.PreviewFireTimesRequest(
@@ -150,7 +151,14 @@ async def preview(request: Request) -> Response:
     except ApiError as error:
         problem = "; ".join(message for _, message in error.violations) or str(error)
         return await view.render("_preview", preview=None, problem=problem)
-    return await view.render("_preview", preview=found, problem="", delay=job.fixed_delay.seconds)
+    return await view.render(
+        "_preview",
+        preview=found,
+        problem="",
+        delay=job.fixed_delay.seconds,
+        is_past=bool(past_times(document.job, view.now)),
+        is_stored=is_stored,
+    )
 
 
 async def review(request: Request) -> Response:
@@ -174,6 +182,7 @@ async def review(request: Request) -> Response:
     warnings += edit_warnings(from_job(stored), from_job(proposed)) if stored else []
     if "to" in form and (notify := from_job(proposed).notify):
         warnings += subscription_form.event_warnings(form, notify)
+    past = "" if stored else long_past_warning(from_job(proposed), view.now)
     diff = await view.compute(partial(changed_lines, before, after, context=1000))
     return await view.render(
         "_review",
@@ -183,6 +192,7 @@ async def review(request: Request) -> Response:
         conflict=str(job.etag) != form.get("etag", "0"),
         diff=diff,
         warnings=warnings,
+        past=past,
         stranded=[stall for stall in proposed.stalls if stall.kind == "stranded"],
         body={"job": MessageToDict(job)},
     )

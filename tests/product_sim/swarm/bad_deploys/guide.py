@@ -108,7 +108,9 @@ class Undoing:
                 continue
             code = 0
             if "may be an earlier default" in why and not run.attempts and not run.children:
-                self._client.trigger(JOB, **options | {"request_id": options["request_id"] + AGAIN})
+                self._client.trigger(
+                    JOB, again=True, **options | {"request_id": options["request_id"] + AGAIN}
+                )
             elif "may be an earlier default" in why or name not in self._kept():
                 code = 1
             elif name in self._listed:

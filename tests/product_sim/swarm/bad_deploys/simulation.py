@@ -124,7 +124,7 @@ class Play(simulation.Simulation):
     def _trigger(self, period):
         for options in self.plan.triggers[period]:
             self.note(f"trigger {options}")
-            self.terminals[TEAM].client.trigger(JOB, **options)
+            self.terminals[TEAM].client.trigger(JOB, again=True, **options)
         self.rest()
 
     def _deploy_other_team(self):

@@ -149,12 +149,16 @@ def dropped(run: Run, spec: JobSpec) -> str:
 
 def has_own_input(run: Run, spec: JobSpec) -> bool:
     """Whether a run's trigger gave it other input than a scheduled run of `spec`, its own, gets."""
-    values = msgspec.json.decode(run.origin.params or b"{}")
+    return is_other_input(spec, msgspec.json.decode(run.origin.params or b"{}"), run.payload)
+
+
+def is_other_input(spec: JobSpec, values: dict[str, object], payload: bytes | None) -> bool:
+    """Whether a trigger's parameters or payload differ from the defaults of a definition."""
     if any(_was_given(param, values) for param in spec.params):
         return True
-    if run.payload in (None, spec.payload):
+    if payload in (None, spec.payload):
         return False
-    arguments = payloads.members(run.payload, object)
+    arguments = payloads.members(payload, object)
     return arguments is None or arguments != payloads.members(spec.payload, object)
 
 

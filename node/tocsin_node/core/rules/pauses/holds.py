@@ -84,6 +84,8 @@ def is_held(state: State, run: Run) -> bool:
 def outlasts_skip(state: State, run: Run, now_ms: int) -> bool:
     """Whether `resume --skip` releases a waiting run of a held job instead of cancelling it."""
     origin = _origin(state, run)
+    if state.schema >= schemas.SKIPS_ONLY_TIMES:
+        return origin.is_triggered or origin.cause is Cause.EVENT
     return origin.cause is Cause.TRIGGER and (
         (origin.is_deferred and origin.due_time_ms > now_ms)
         or origin.is_restored

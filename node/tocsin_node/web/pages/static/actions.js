@@ -27,7 +27,8 @@ function chosen() {
     if (value) fields[input.name] = input.name === "resumeTime" ? new Date(Date.now() + value * 3600e3).toISOString() : value;
   }
   if (!fields.resumeTime) delete fields.silent; // its checkbox is hidden
-  return fields;
+  const { scheduleOnly, ...others } = fields;
+  return scheduleOnly ? { ...others, hold: false } : others;
 }
 
 // The template of a dialog's options: the button's own, or the page's for its RPC.

@@ -22,7 +22,8 @@ function bodyOf(form) {
     else if (dataset.kind === "env") env[name] = value;
     else args.push(`${JSON.stringify(name)}: ${dataset.kind === "json" ? value : JSON.stringify(value)}`);
   }
-  return { name: form.dataset.job, params, env, only, args: args.length ? `{${args.join(", ")}}` : "" };
+  const again = Boolean($("[name=again]:checked", form));
+  return { name: form.dataset.job, params, env, only, again, args: args.length ? `{${args.join(", ")}}` : "" };
 }
 
 // The text itself is sent, because parsing would round large integers.

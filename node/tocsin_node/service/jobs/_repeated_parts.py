@@ -1,0 +1,113 @@
+"""Refuses a trigger that would repeat the finished parts of an undone time, under new keys.
+
+The leader decides this before it proposes the trigger, because dates and stuck runs depend on its
+time zones and its clock.
+"""
+
+from __future__ import annotations
+
+import json
+
+from tocsin import _advice
+from tocsin_node.admission import RequestError
+from tocsin_node.admission.params import values_of
+from tocsin_node.core import schemas
+from tocsin_node.core.command import TriggerJob
+from tocsin_node.core.model import Cause, Job, Origin, first_stage, manual_run_name, new_run
+from tocsin_node.core.rules.by_request import keyed, params, triggers
+from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.store.state import State
+from tocsin_node.leader.dispatch.sessions import Serving
+from tocsin_node.leader.stalls.stuck import StuckRuns
+
+_Span = tuple[int, int]  # the first and last scheduled time of a row
+
+
+class RepeatedParts:
+    """Judges triggers against one state. It caches results, so do not keep it across an await."""
+
+    def __init__(self, state: State, now_ms: int, serving: Serving) -> None:
+        self._state = state
+        self._now_ms = now_ms
+        self._serving = serving
+        self._spans: dict[str, list[_Span]] = {}
+
+    def refusal(self, command: TriggerJob) -> RequestError | None:
+        job = self._state.job(command.name)
+        if job is None or not self._applies_to(job) or not self._creates_whole_run(command):
+            return None
+        if job.name not in self._spans:
+            self._spans[job.name] = self._undone_spans(job)
+        if not _has_input_of(job, command, self._spans[job.name]):
+            return None
+        message = (
+            f"job {job.name} has undone times, and a trigger would run all its parts with new "
+            "idempotency keys, even those that have succeeded; to finish only what is undone: "
+            f"{_advice.repair(job.name)}; to run every part anyway, trigger it with --again "
+            "(in a program: again)"
+        )
+        return RequestError("JOB_HAS_UNDONE_TIMES", message)
+
+    def _applies_to(self, job: Job) -> bool:
+        if not has_parts(job) or self._state.schema < schemas.REFUSES_REPEATED_PARTS:
+            return False
+        return not undone.is_latest_only(self._state, job)
+
+    def _creates_whole_run(self, command: TriggerJob) -> bool:
+        """A restored timer was accepted before, and so was a repeated request."""
+        state = self._state
+        if command.only or command.is_restored:
+            return False
+        if state.requests.find(command.request) is not None:
+            return False
+        if triggers.holds_id(state, manual_run_name(command.name, command.request.id)):
+            return False
+        if command.keep_unfinished:
+            return keyed.unfinished(state, command) is None
+        return not command.keep_existing or keyed.replaceable(state, command) is None
+
+    def _undone_spans(self, job: Job) -> list[_Span]:
+        """The scheduled work on a job's list that needs attention."""
+        state = self._state
+        entries = undone.entries(state, job.name)
+        spans = [entry.bounds_ms for entry in entries if not (entry.quiet or entry.is_triggered)]
+        spec = job.template
+        if not (spec.schedules or spec.after or spec.fixed_delay_ms):
+            return spans
+        for stuck in StuckRuns(state, self._now_ms, self._serving).of(job):
+            origin = state.runs.get(stuck.whole, stuck.run).origin
+            if stuck.is_quiet or origin.is_triggered:
+                continue
+            if (period := origin.period) is None:
+                spans.append((origin.due_time_ms, origin.due_time_ms))
+            else:
+                spans.append((period.from_ms, period.to_ms))
+        return spans
+
+
+def has_parts(job: Job | None) -> bool:
+    return job is not None and job.template.fan_out is not None and not job.template.is_each_host
+
+
+def _has_input_of(job: Job, command: TriggerJob, spans: list[_Span]) -> bool:
+    """Whether a trigger gives nothing that the times lack. It may name one of their dates."""
+    if not spans:
+        return False
+    values = json.loads(command.params or b"{}")
+    dated = (param.name for param in job.template.params if param.today_zone is not None)
+    dates = {name: str(values.pop(name)) for name in dated if name in values}
+    if params.is_other_input(job.spec, values, command.payload):
+        return False
+    return not dates or any(_has_dates(job, span, dates) for span in spans)
+
+
+def _has_dates(job: Job, span: _Span, dates: dict[str, str]) -> bool:
+    first, last = (_values_at(job, time_ms) for time_ms in span)
+    return all(first[name] <= date <= last[name] for name, date in dates.items())
+
+
+def _values_at(job: Job, time_ms: int) -> dict[str, str]:
+    """The parameters of a run that is due at a time, as text. ISO dates sort by their text."""
+    origin = Origin(Cause.TRIGGER, None, time_ms, time_ms, 0)
+    run = new_run(job, manual_run_name(job.name, "probe"), origin, first_stage(origin))
+    return {name: str(value) for name, value in values_of(run).items()}

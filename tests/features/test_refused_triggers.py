@@ -1,0 +1,90 @@
+"""undone.md: a trigger does not repeat the finished parts of an undone time by accident."""
+
+import pytest
+
+from tests.support.billing import BILL, CUSTOMERS, billing  # noqa: F401
+from tocsin import Param, Trigger
+from tocsin.errors import FailedPrecondition
+from tocsin_node.core import schemas
+
+# ruff: noqa: F811
+
+REASON = "JOB_HAS_UNDONE_TIMES"
+
+
+async def fail_one_customer(billing, **options):
+    billing.failing.add((1, "globex"))
+    await billing.start(**options)
+    await billing.until(1)
+    billing.heal()
+
+
+async def assert_refused(billing, job=BILL, **options):
+    with pytest.raises(FailedPrecondition, match=f"tocsin job repair {job}") as refusal:
+        await billing.client.trigger(job, **options)
+    assert refusal.value.reason == REASON
+
+
+async def test_the_refusal_names_the_repair_that_charges_everyone_once(billing):
+    await fail_one_customer(billing)
+    await assert_refused(billing)
+    await assert_refused(billing, delay="1m")
+    batch = await billing.client.trigger_many([BILL], check=False)
+    assert [each.reason for each in batch.refused] == [REASON]
+    await billing.follow(billing.tocsin(f"job trigger {BILL}", 1))
+    billing.assert_charged_once([1])
+    assert (await billing.client.trigger(BILL)).cause == "TRIGGER"
+
+
+async def test_a_stuck_time_refuses_a_trigger(billing):
+    await billing.start_and_hang("globex")
+    await assert_refused(billing)
+
+
+async def test_again_only_and_a_repeated_request_pass(billing):
+    await fail_one_customer(billing)
+    billing.tocsin(f"job trigger {BILL} --again --request-id first")
+    assert (await billing.client.trigger(BILL, request_id="first")).repeated
+    await billing.client.trigger_many([Trigger(BILL, again=True), Trigger(BILL, only=["acme"])])
+    await billing.cluster.advance("1m")
+    assert [billing.charges[None, name] for name in CUSTOMERS] == [3, 2, 2]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"tolerate": 1},
+        {"latest_only": True, "misfire": "latest", "overlap": "queue_one"},
+    ],
+    ids=["quiet", "latest-only"],
+)
+async def test_some_rows_refuse_nothing(billing, options):
+    await fail_one_customer(billing, **options)
+    assert await billing.listed()
+    await billing.client.trigger(BILL)
+    await billing.cluster.advance("1m")
+    assert [billing.charges[None, name] for name in CUSTOMERS] == [1, 1, 1]
+
+
+async def test_nothing_is_refused_before_the_schema(billing, monkeypatch):
+    monkeypatch.setattr(schemas, "REFUSES_REPEATED_PARTS", 99)
+    await fail_one_customer(billing)
+    assert (await billing.client.trigger(BILL)).cause == "TRIGGER"
+
+
+async def test_only_other_input_than_that_of_the_undone_times_passes(billing):
+    client, job = billing.client, "pay/dated"
+    params = [Param("day", type="date", default="today"), Param("region", default="eu")]
+    await client.apply_job(
+        job, handler="h", cron="0 1 * * *", parts=2, params=params, args={"rate": 1}
+    )
+    await billing.until(1)
+    await client.cancel_runs([f"{job}/20270101T010000Z"])
+    await billing.cluster.advance("1m")
+    for same in {}, {"region": "eu"}, {"day": "2027-01-01"}:
+        await assert_refused(billing, job, params=same)
+    await assert_refused(billing, job, args={"rate": 1})
+    for other in {"region": "us"}, {"day": "2026-12-31"}:
+        await client.trigger(job, params=other)
+    await client.trigger(job, args={"rate": 2})
+    assert len(await billing.cluster.runs(job)) == 4
