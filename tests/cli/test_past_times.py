@@ -29,7 +29,7 @@ def command(request, tmp_path, monkeypatch):
 
 async def test_a_person_is_asked_only_before_the_job_is_created(team, command, monkeypatch):
     monkeypatch.setattr(_plan, "on_terminal", lambda: True)
-    assert "once will run now" in team.tocsin(command, "n\n", exit_code=1).stderr
+    assert "once will run now" in team.tocsin(command, "n\n", exit_code=130).stderr
     assert [job async for job in team.client.list_jobs()] == []
     team.tocsin(command, "y\n")
     assert len(await team.cluster.runs("once")) == 1

@@ -238,7 +238,7 @@ async def test_times_that_an_edit_skips_during_a_pause_enter(nights):
     await nights.job("a", HOURLY, misfire="all")
     await nights.client.pause_job("pay/a", hold=False)
     await nights.to("01T02:30")
-    await nights.job("a", HOURLY, misfire="all", priority=7)
+    await nights.job("a", "0 1-23 * * *", misfire="all")
     await nights.client.resume_job("pay/a")
     await nights.to("01T03:30")
     assert (nights.done, await nights.listed()) == (["a 01T03"], ["a 01T01..01T02: skipped"])

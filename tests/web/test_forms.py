@@ -369,7 +369,13 @@ async def test_an_admin_subscribes_to_all_namespaces(web, editor):
 
 async def test_the_editor_says_that_a_past_one_off_job_runs_now(editor):
     form = await editor.form("/jobs/new")
-    form |= {"job": "red/once", "command": "true", "when": "at", "at": "2020-01-01T09:00"}
+    form |= {
+        "job": "red/once",
+        "queue": "red",
+        "command": "true",
+        "when": "at",
+        "at": "2020-01-01T09:00",
+    }
     assert "will run as soon as you create it" in await editor.text("/editor/preview", form)
     review = await editor.text("/editor/review", form)
     assert "has passed, so red/once will run now" in review

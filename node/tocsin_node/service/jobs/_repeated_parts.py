@@ -7,20 +7,29 @@ time zones and its clock.
 from __future__ import annotations
 
 import json
+from typing import NamedTuple
 
 from tocsin import _advice
 from tocsin_node.admission import RequestError
 from tocsin_node.admission.params import values_of
-from tocsin_node.core import schemas
+from tocsin_node.core import dates, schemas
 from tocsin_node.core.command import TriggerJob
 from tocsin_node.core.model import Cause, Job, Origin, first_stage, manual_run_name, new_run
 from tocsin_node.core.rules.by_request import keyed, params, triggers
+from tocsin_node.core.rules.pipelines import dependants
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry
 from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.leader.stalls.stuck import StuckRuns
 
-_Span = tuple[int, int]  # the first and last scheduled time of a row
+
+class _Span(NamedTuple):
+    """The scheduled times of one row."""
+
+    first_ms: int
+    last_ms: int
+    upstream_dates: dates.Dates
 
 
 class RepeatedParts:
@@ -70,7 +79,9 @@ class RepeatedParts:
         """The scheduled work on a job's list that needs attention."""
         state = self._state
         entries = undone.entries(state, job.name)
-        spans = [entry.bounds_ms for entry in entries if not (entry.quiet or entry.is_triggered)]
+        spans = [
+            _span_of(state, entry) for entry in entries if not (entry.quiet or entry.is_triggered)
+        ]
         spec = job.template
         if not (spec.schedules or spec.after or spec.fixed_delay_ms):
             return spans
@@ -79,14 +90,21 @@ class RepeatedParts:
             if stuck.is_quiet or origin.is_triggered:
                 continue
             if (period := origin.period) is None:
-                spans.append((origin.due_time_ms, origin.due_time_ms))
+                spans.append(_Span(origin.due_time_ms, origin.due_time_ms, ()))
             else:
-                spans.append((period.from_ms, period.to_ms))
+                spans.append(_Span(period.from_ms, period.to_ms, origin.upstream_dates))
         return spans
 
 
 def has_parts(job: Job | None) -> bool:
     return job is not None and job.template.fan_out is not None and not job.template.is_each_host
+
+
+def _span_of(state: State, entry: Entry) -> _Span:
+    inherited = entry.upstream_dates
+    if entry.upstream and not inherited:
+        inherited = dependants.dates_of(state, entry.upstream, entry.period)
+    return _Span(*entry.bounds_ms, inherited)
 
 
 def _has_input_of(job: Job, command: TriggerJob, spans: list[_Span]) -> bool:
@@ -95,19 +113,21 @@ def _has_input_of(job: Job, command: TriggerJob, spans: list[_Span]) -> bool:
         return False
     values = json.loads(command.params or b"{}")
     dated = (param.name for param in job.template.params if param.today_zone is not None)
-    dates = {name: str(values.pop(name)) for name in dated if name in values}
+    days = {name: str(values.pop(name)) for name in dated if name in values}
     if params.is_other_input(job.spec, values, command.payload):
         return False
-    return not dates or any(_has_dates(job, span, dates) for span in spans)
+    return not days or any(_has_days(job, span, days) for span in spans)
 
 
-def _has_dates(job: Job, span: _Span, dates: dict[str, str]) -> bool:
-    first, last = (_values_at(job, time_ms) for time_ms in span)
-    return all(first[name] <= date <= last[name] for name, date in dates.items())
+def _has_days(job: Job, span: _Span, days: dict[str, str]) -> bool:
+    first = _values_at(job, span.first_ms, span.upstream_dates)
+    last = _values_at(job, span.last_ms, span.upstream_dates)
+    return all(first[name] <= day <= last[name] for name, day in days.items())
 
 
-def _values_at(job: Job, time_ms: int) -> dict[str, str]:
+def _values_at(job: Job, time_ms: int, upstream: dates.Dates) -> dict[str, str]:
     """The parameters of a run that is due at a time, as text. ISO dates sort by their text."""
-    origin = Origin(Cause.TRIGGER, None, time_ms, time_ms, 0)
+    inherited = dates.at(upstream, time_ms)
+    origin = Origin(Cause.TRIGGER, None, time_ms, time_ms, 0, upstream_dates=inherited)
     run = new_run(job, manual_run_name(job.name, "probe"), origin, first_stage(origin))
     return {name: str(value) for name, value in values_of(run).items()}
