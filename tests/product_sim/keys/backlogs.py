@@ -132,7 +132,9 @@ def trigger_during_an_edit(sim):
         _define(sim, job, overlap="in_order")
     for _ in range(5):
         edits, job = [], sim.rng.choice(JOBS)
-        for _ in range(3):  # One must be logged between the validation of a batch and its entry.
+        # An edit must be logged between the validation of a batch and its entry. A third could
+        # use up the tries of a trigger, which is then refused.
+        for _ in range(2):
             sim.later(sim.rng.uniform(0, 0.02), _add_edit, sim, job, edits)
         sim.run_for(sim.rng.uniform(0, 0.02))
         _require(sim, _send(sim, sim.rng.choice((6, 30))))
