@@ -48,7 +48,7 @@ async def test_a_job_that_follows_a_new_job_is_not_said_to_need_a_trigger(team):
 
 
 async def test_a_paused_schedule_is_not_said_to_stop_the_runs_after_a_new_job(team):
-    tocsin(team, "job pause refresh_prices")
+    tocsin(team, "job pause refresh_prices --schedule-only")
     both = edited(RENAMED, 'cron="0 * * * *"', 'cron="0 * * * *", after=[charge]')
     (warning,) = (each for each in sync(team, both).warnings if "it is paused;" in each)
     assert warning.startswith("pay/refresh_prices: it will not run on its schedule: ")
