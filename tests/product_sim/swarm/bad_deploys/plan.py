@@ -77,12 +77,14 @@ class Plan:
         else:
             keys["latest_only"] = False
         edited = self.edit.good | self.edit.bad
+        if keys["overlap"] == "queue_one" and not {"cron", "every"}.isdisjoint({*keys, *edited}):
+            del keys["overlap"]  # It would contradict `latest_only`.
         if "start_deadline" not in edited:
             keys |= rng.choice(({}, {}, edits.PARTS, edits.LISTS))
         if "needs" in edited:
             keys["overlap"] = rng.choice(("allow", "queue_all"))
         elif "fixed_delay" in edited:
-            del keys["overlap"]
+            keys.pop("overlap", None)
         elif self.start == TIMERS and not {"parts", "cron", "after"} & {*keys, *edited}:
             keys["overlap"] = rng.choice((keys["overlap"], "per_key"))
         keys |= rng.choice(({}, edits.tier("paid"), edits.day("today")))
