@@ -98,7 +98,7 @@ OMITTED = {
     "`users.subscribe_to_all` sets it, because it needs its own namespace": "notify.all_namespaces",
     "it needs listed parts, which the swarm search generates": "fan_out.min_parts",
     "the cluster sets it": "calendars schedules.rules schedules.decided_s schedules.late_s "
-    "schedules.mark_s schedules.decided_by schedules.moves",
+    "schedules.mark_s schedules.decided_by schedules.moves inferred.setting inferred.reason",
 }
 # By name, such as `overlap=allow`, an option's field and value.
 OPTIONS = {

@@ -6,6 +6,7 @@ from datetime import datetime
 from tests.product_sim.long import memory
 from tests.product_sim.long.schedules import MINUTE_MS, ms
 from tocsin_node.core import snapshot
+from tocsin_node.core.rules.policies import overlap
 
 
 class Check:
@@ -44,10 +45,11 @@ class NothingLost(Check):
     def skipped(self, time):
         history = self.history
         resume = history.asked("resume_job")
-        by_user = history.jobs[time.job].paused and (
+        life = history.jobs[time.job]
+        by_user = (life.paused or life.has_backlog) and (
             history.asked("apply_job", "delete_job") or (resume and resume.skip)
         )
-        is_late = history.now_ms - time.ms > MINUTE_MS
+        is_late = history.now_ms - time.ms > MINUTE_MS and not life.has_backlog
         by_policy = is_late and self.sim.jobs[time.job].misfire_policy == "SKIP"
         assert by_user or by_policy or history.asked("skip_handled"), f"{time} got no run"
 
@@ -76,7 +78,13 @@ class NothingLost(Check):
     def reviewed(self):
         for life in self.history.jobs.values():
             due = self.history.scheduled(life, life.mark_ms, self.history.now_ms - MINUTE_MS)
-            assert life.paused or not due, f"{life.name} has not fired"
+            waiting = [
+                run
+                for run in self.history.runs.values()
+                if run.life is life and run.state == "PENDING"
+            ]
+            lacks_room = life.has_backlog and len(waiting) >= overlap.QUEUE_ALL_MAX
+            assert life.paused or lacks_room or not due, f"{life.name} has not fired"
 
     def finished(self):
         for run in self.history.runs.values():

@@ -78,6 +78,7 @@ class Life:
     mark_ms: int
     is_after: bool = False
     paused: bool = False
+    has_backlog: bool = False
     first_ms: int = 0  # its first creation, if it came back from a backup
     deleted_ms: int = 0  # up to when a deleted job of its name had fired
     returned_ms: int = 0  # its creation, if a job of its name was deleted before
@@ -253,6 +254,7 @@ class History:
                 self._tell("skipped", life.times[ms])
         life.versions.setdefault(job.version, self.now_ms)
         life.mark_ms, life.paused = job.mark_time_ms, job.paused
+        life.has_backlog = job.has_backlog
 
     def scheduled(self, life, after_ms, until_ms):
         return schedules.between(schedules.times_of(self._sim.jobs[life.name]), after_ms, until_ms)

@@ -78,7 +78,11 @@ def with_other_policies(rng, spec):
     spec = replace(spec, latest_only=rng.choice((None, None, None, True, False)))
     if spec.upstream or not spec.cron:
         return spec
-    return replace(spec, overlap=rng.choice(OVERLAPS), misfire=rng.choice(MISFIRES))
+    overlap, misfire = rng.choice(OVERLAPS), rng.choice(MISFIRES)
+    if spec.latest_only is False:  # A policy that merges times would be refused.
+        overlap = "queue_all" if overlap == "queue_one" else overlap
+        misfire = "all" if misfire == "latest" else misfire
+    return replace(spec, overlap=overlap, misfire=misfire)
 
 
 def _single(rng, name, schedule):
