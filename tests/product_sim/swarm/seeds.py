@@ -6,8 +6,11 @@ A fault that needs one rare thing several times in a row is likely in a seed tha
 import random
 from contextlib import ExitStack
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest import mock
 
+from tests.product_sim.swarm import careless
+from tests.scheduler_sim.simulation import Violation
 from tests.product_sim import actions, checks, definitions, simulation, site, snoozes
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.crowds import simulation as crowds
@@ -89,6 +92,8 @@ def play(seed, *, verbose=False):
     """
     if seed % 64 == 30:
         return days.play(seed, verbose=verbose)
+    if seed % 256 == 36:
+        return _play_careless(seed, verbose)
     if seed % 64 == 62:
         return twins.play(seed, BareNames, verbose=verbose)
     if seed % 32 == 22:
@@ -129,6 +134,17 @@ def play(seed, *, verbose=False):
             if random.Random(f"crowded {seed}").random() < 0.5:
                 stack.enter_context(crowded(1))
         return play_with(kind, seed, verbose=verbose)
+
+
+def _play_careless(seed, verbose):
+    try:
+        played = careless.play(seed, verbose=verbose)
+    except AssertionError as error:
+        raise Violation(str(error)) from error
+    calls = [each for team in played.teams for each in team.attempted]
+    return SimpleNamespace(
+        history=SimpleNamespace(starts=calls), cluster=SimpleNamespace(log=SimpleNamespace(term=1))
+    )
 
 
 def play_with(kind, seed, *, script=None, verbose=False):
