@@ -9,8 +9,6 @@ from dataclasses import replace
 from types import SimpleNamespace
 from unittest import mock
 
-from tests.product_sim.swarm import careless
-from tests.scheduler_sim.simulation import Violation
 from tests.product_sim import actions, checks, definitions, simulation, site, snoozes
 from tests.product_sim.actions import backfills, jobs, notifications, runs, timers, updates
 from tests.product_sim.crowds import simulation as crowds
@@ -19,6 +17,7 @@ from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.swarm import actions as contention
 from tests.product_sim.swarm import (
     busy_workers,
+    careless,
     connections,
     days,
     finishing,
@@ -48,6 +47,7 @@ from tests.product_sim.undone import simulation as undone
 from tests.product_sim.undone import sizes
 from tests.product_sim.users import User
 from tests.scheduler_sim.pacing import crowded, paced
+from tests.scheduler_sim.simulation import Violation
 from tocsin import Calendar
 from tocsin.schedule import Cron
 from tocsin_node.leader.dispatch import paces, ready
