@@ -77,6 +77,35 @@ async def test_any_other_job_still_runs_once(site, keys):
     assert [ctx.covers_count for ctx in site.calls] == [12]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seconds", [1_500, pytest.param(86_400, marks=pytest.mark.repeats)])
+async def test_a_job_for_every_second_catches_up_and_delays_no_other_team(seconds):
+    async with Cluster.embedded(now=START, patience=600) as cluster:
+        times, other_delays = [], []
+
+        async def meter(ctx: Context):
+            times.append(ctx.nominal_time)
+            await cluster.sleep(0.1)
+
+        async def other(ctx: Context):
+            other_delays.append(cluster.now - ctx.nominal_time)
+
+        client, worker = cluster.client, Worker(slots=2)
+        await client.apply_job("a/meter", handler="meter", every="1s", latest_only=False)
+        await cluster.advance(seconds)
+        assert len(await cluster.runs("a/meter")) == 100
+
+        await client.apply_job("b/other", handler="other", every="10s")
+        worker.add_handler("meter", meter)
+        worker.add_handler("other", other)
+        await cluster.serve(worker)
+        await cluster.advance(seconds // 8)
+        assert times == [START + timedelta(seconds=n + 1) for n in range(len(times))]
+        assert cluster.now - times[-1] <= timedelta(seconds=1)
+        assert len(other_delays) == seconds // 80
+        assert max(other_delays) < timedelta(seconds=1)
+
+
 async def change_leader(site):
     await site.cluster.kill_leader()
 

@@ -18,6 +18,7 @@ from unittest import mock
 
 from tests.leader.false_alarms.workloads import DAYS, KINDS, TRUE_EVENTS
 from tests.support.timeline import DAY, FOREVER, HOUR, MINUTE_MS, Does, Timeline, ms
+from tocsin_node.core.model import Misfire, Overlap
 
 STOP_SEED = 1
 STOP_MINUTE = 30 * DAY + 12 * HOUR
@@ -43,8 +44,17 @@ class FalseAlarms(NamedTuple):
     job_days: float  # after the third success
 
 
-def set_up(name, seed):
-    t = Timeline()
+class EveryTime(Timeline):
+    """Its scheduled jobs have the defaults of a job that needs every time."""
+
+    def job(self, name, cron="", does=1, **options):
+        if cron:
+            options = {"misfire": Misfire.ALL, "overlap": Overlap.QUEUE_ALL} | options
+        super().job(name, cron, does, **options)
+
+
+def set_up(name, seed, timeline=Timeline):
+    t = timeline()
     KINDS[name](t, random.Random(f"{name} {seed}"))
     return t
 

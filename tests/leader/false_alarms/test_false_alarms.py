@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.leader.false_alarms import measuring
-from tests.leader.false_alarms.workloads import KINDS
+from tests.leader.false_alarms.workloads import KINDS, LATEST_ONLY
 
 pytestmark = pytest.mark.slow
 
@@ -18,12 +18,19 @@ TESTS = Path(__file__).parents[2]
 FACTOR, LEAST_MINUTES = 6, 65
 
 
-def test_healthy_jobs_raise_under_one_event_in_1000_job_days():
+def _false_alarms(name, seed, needs_every_time):
+    is_changed = needs_every_time and name not in LATEST_ONLY
+    timeline = measuring.EveryTime if is_changed else measuring.Timeline
+    return measuring.false_alarms(measuring.set_up(name, seed, timeline), name)
+
+
+@pytest.mark.parametrize("needs_every_time", [False, True])
+def test_healthy_jobs_raise_under_one_event_in_1000_job_days(needs_every_time):
     assert len(KINDS) >= 40
     event_count = day_count = 0
     for seed in range(2):
         with measuring.quick_scans():
-            found = {n: measuring.false_alarms(measuring.set_up(n, seed), n) for n in KINDS}
+            found = {name: _false_alarms(name, seed, needs_every_time) for name in KINDS}
         first = {name: each.first for name, each in found.items() if each.first}
         later = {name: each.later for name, each in found.items() if each.later}
         pages = {name: each.pages for name, each in found.items() if each.pages}
