@@ -41,6 +41,17 @@ async def test_a_stuck_time_refuses_a_trigger(billing):
     await assert_refused(billing)
 
 
+async def test_a_time_that_waits_for_a_resume_refuses_a_trigger(billing):
+    await billing.start()
+    await billing.client.pause_job(BILL)
+    await billing.until(1)
+    with pytest.raises(FailedPrecondition, match=f"tocsin job resume {BILL}"):
+        await billing.client.trigger(BILL)
+    await billing.client.resume_job(BILL)
+    await billing.cluster.advance("1m")
+    billing.assert_charged_once([1])
+
+
 async def test_again_only_and_a_repeated_request_pass(billing):
     await fail_one_customer(billing)
     billing.tocsin(f"job trigger {BILL} --again --request-id first")

@@ -7,6 +7,7 @@ time zones and its clock.
 from __future__ import annotations
 
 import json
+from itertools import islice
 from typing import NamedTuple
 
 from tocsin import _advice
@@ -21,6 +22,7 @@ from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry
 from tocsin_node.leader.dispatch.sessions import Serving
+from tocsin_node.leader.stalls.kinds import RUNS_MAX
 from tocsin_node.leader.stalls.stuck import StuckRuns
 
 
@@ -47,15 +49,38 @@ class RepeatedParts:
             return None
         if job.name not in self._spans:
             self._spans[job.name] = self._undone_spans(job)
-        if not _has_input_of(job, command, self._spans[job.name]):
+        if _has_input_of(job, command, self._spans[job.name]):
+            problem = (
+                "has undone times, and a trigger would run all its parts with new idempotency "
+                "keys, even those that have succeeded; to finish only what is undone: "
+                f"{_advice.repair(job.name)}"
+            )
+        elif job.paused and _has_input_of(job, command, self._paused_spans(job)):
+            problem = (
+                "has times that wait for the end of its pause, and they would repeat the parts of "
+                f"a trigger; to run them: tocsin job resume {job.name}"
+            )
+        else:
             return None
         message = (
-            f"job {job.name} has undone times, and a trigger would run all its parts with new "
-            "idempotency keys, even those that have succeeded; to finish only what is undone: "
-            f"{_advice.repair(job.name)}; to run every part anyway, trigger it with --again "
+            f"job {job.name} {problem}; to run every part anyway, trigger it with --again "
             "(in a program: again)"
         )
         return RequestError("JOB_HAS_UNDONE_TIMES", message)
+
+    def _paused_spans(self, job: Job) -> list[_Span]:
+        """The times that a resume starts: those that have come due, and those of waiting runs."""
+        state = self._state
+        names = islice(state.untriggered.get(job.name, ()), RUNS_MAX)
+        origins = (state.runs[name].origin for name in names)
+        spans = [
+            _Span(period.from_ms, period.to_ms, origin.upstream_dates)
+            for origin in origins
+            if (period := origin.period) is not None
+        ]
+        if job.next_time_ms is not None and job.next_time_ms <= self._now_ms:
+            spans.append(_Span(job.next_time_ms, self._now_ms, ()))
+        return spans
 
     def _applies_to(self, job: Job) -> bool:
         if not has_parts(job) or self._state.schema < schemas.REFUSES_REPEATED_PARTS:
