@@ -23,5 +23,8 @@ async def find(
 def stall(namespace: str, kind: str) -> job_pb2.Stall:
     where = f" in {namespace}" if namespace else ""
     message = f"jobs{where} have defaults from before 0.10.0, which their next deploy may change"
-    fix = "deploy them again; tocsin job diff or tocsin job sync --dry-run shows what changes"
+    fix = (
+        "once the upgrade is finalized, deploy them again; tocsin job diff or "
+        "tocsin job sync --dry-run shows what changes"
+    )
     return job_pb2.Stall(kind=kind, subject=namespace, message=message, fix=fix)
