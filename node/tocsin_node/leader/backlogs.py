@@ -15,7 +15,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 # Room usually appears when one of the job's own runs changes. This finds any other cause, such as a
 # limit that is no longer full.
 RECHECK_MS = 10_000
-SCAN_STEP = 5_000  # jobs that are read between checks for whether to yield to the event loop
+SCAN_STEP = 5_000  # jobs that one call reads, when a new leader looks for the backlogs
 
 
 class Backlogs:
@@ -52,15 +52,16 @@ class Backlogs:
             self._to_check.update(self.names)
         if not self.is_busy:
             return []
+        self.note(self._unscanned[-SCAN_STEP:])
+        del self._unscanned[-SCAN_STEP:]
         time_slice, found = TimeSlice(clock), []
-        while self._unscanned and not time_slice.expired():
-            self.note(self._unscanned[-SCAN_STEP:])
-            del self._unscanned[-SCAN_STEP:]
-        while self._to_check and not time_slice.expired():
+        while self._to_check:
             name, _ = self._to_check.popitem()
             job = state.job(name)
             if job is None or job.paused or not job.has_backlog:
                 self.names.pop(name, None)
             elif backlog.room(state, job):
                 found.append(job)
+            if time_slice.expired():
+                break
         return found
