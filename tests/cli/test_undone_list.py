@@ -40,7 +40,7 @@ async def test_a_later_success_hides_a_failed_night_nowhere(nights):
     assert nights.tocsin("job list --filter undone=true -o name") == "pay/bill\n"
     shown = nights.tocsin("job get pay/bill")
     assert "2027-01-01 01:00:00Z globex: failed: card expired" in shown
-    assert "no (default)" in shown
+    assert "no (because it has listed parts)" in shown
     assert json.loads(nights.tocsin("job get pay/bill -o json"))["undoneCount"] == "1"
     (row,) = json.loads(nights.tocsin("job list pay/bill --undone -o json"))
     assert (row["kind"], row["parts"]) == ("failed", ["globex"])

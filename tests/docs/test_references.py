@@ -11,7 +11,12 @@ import pytest
 from tests.docs.pages import PAGES, ROOT, TEST_COMMENT, WRITTEN, blocks, commands, tokens
 from tests.support import project
 
-SOURCE_ROOTS = (ROOT, ROOT / "node/tocsin_node", ROOT / "client/tocsin")
+SOURCE_ROOTS = (
+    ROOT,
+    ROOT / "node/tocsin_node",
+    ROOT / "client/tocsin",
+    ROOT / "client/tocsin/worker",
+)
 
 
 def inline(page, kind):

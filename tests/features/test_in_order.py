@@ -304,7 +304,7 @@ async def test_a_retry_that_passed_a_held_parent_and_lost_its_turn_stops_nothing
     await bank.client.trigger(JOB)
     await bank.c.advance(5)
     await bank.client.pause_job(JOB, hold=True)
-    await bank.define()
+    await bank.define(hold_key=False)
     bank.errors = {("a", 1): [Permanent("no")], ("a", 2): [RuntimeError("not yet")]}
     failed, _ = await bank.send("a", 1, 2)
     await bank.c.advance(5)

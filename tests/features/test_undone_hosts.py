@@ -11,6 +11,7 @@ pytestmark = pytest.mark.slow
 HOSTS = ["web1", "web2", "web3"]
 JOB = "pay/bill"
 COVERED = "covers the times that it missed"
+MERGING = {"latest_only": None, "misfire": "all", "overlap": "queue_one"}
 
 
 class Fleet(Billing):
@@ -164,7 +165,7 @@ async def test_a_time_without_any_host_is_repaired_on_those_that_joined(fleet):
 async def test_dismissing_a_host_that_a_later_run_covers_leaves_the_others_undone(fleet):
     run = f"{JOB}/20270101T020000Z"
     fleet.hanging = {(1, "web1"), (2, "web2"), (2, "web3")}
-    await fleet.start()
+    await fleet.start(**MERGING)
     await fleet.until(2)
     await fleet.client.cancel_runs([f"{run}@web2"])
     await fleet.until(7)
@@ -177,7 +178,7 @@ async def test_dismissing_a_host_that_a_later_run_covers_leaves_the_others_undon
 
 async def test_dismissing_a_covering_host_ends_the_runs_that_it_covers(fleet):
     fleet.hanging = {(1, "web1"), (3, "web1")}
-    await fleet.start(finish_within="30m")
+    await fleet.start(finish_within="30m", **MERGING)
     await fleet.until(3)
     fleet.tocsin(f"job dismiss {JOB} --run {JOB}/20270101T010000Z --part web1")
     await fleet.until(3, 50)

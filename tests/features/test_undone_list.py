@@ -210,7 +210,7 @@ async def test_a_skip_in_a_pipeline_is_quiet_unless_a_run_needs_it(nights, repor
 
 @pytest.mark.parametrize("fails", [False, True])
 async def test_a_merged_time_has_the_result_of_its_covering_run(nights, fails):
-    await nights.job("a", HOURLY, **EACH_TIME)
+    await nights.job("a", HOURLY, misfire="all", overlap="queue_one")
     nights.hanging.add("a 01T01")
     nights.broken |= {"a 01T02"} if fails else set()
     await nights.to("01T04:10")

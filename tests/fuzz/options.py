@@ -116,7 +116,7 @@ _NEEDS = [
         ("schedules needs exclusions jitter_ms misfire catchup_limit", _SCHEDULES),
         ("overlap=in_order", f"concurrency_key={BY_P} concurrency_key={BY_A}"),
         (f"concurrency_key={BY_P}", "params=0"),
-        (f"concurrency_key={BY_A}", "params=1"),
+        (f"concurrency_key={BY_A}", "params=2"),
         (f"concurrency_key={BY_PART}", "fan_out.count fan_out.names fan_out.host_wait_ms"),
         ("max_concurrent_per_key", " ".join(n for n in OPTIONS if n.startswith("concurrency_key"))),
         ("hold_key", "overlap=in_order"),

@@ -197,6 +197,7 @@ def view(state, namespace):
                 "last_edits",
                 "undone",
                 "unlisted_until",
+                "runs_dismissed_until",
             )
         },
         "witnesses": {

@@ -7,6 +7,7 @@ from google.rpc.code_pb2 import OK, PERMISSION_DENIED
 
 from tests.support.access import greeting
 from tests.support.api import until
+from tocsin.access import AccessPolicy, Principal
 from tocsin.v1 import job_pb2, queue_pb2, run_pb2, worker_pb2
 from tocsin_node.core.batch import Grants
 from tocsin_node.service._pages import encode_token
@@ -101,7 +102,8 @@ async def test_a_dependency_needs_viewer_on_the_upstream(teams, red):
     for method in ("CreateJob", "UpdateJob"):
         assert (await red.error(method, job=job)).detail == {"role": "viewer:blue"}
     assert (await red.call("ApplyJobs", jobs=[job])).results[0].status.code == PERMISSION_DENIED
-    await teams.user("viewer:blue", name="ann")
+    ann = Principal("ann", ["editor:red", "viewer:blue"])
+    await teams.admin.apply_access(AccessPolicy(principals=[ann]))
     await red.call("CreateJob", job=job)
 
 
