@@ -189,7 +189,7 @@ async def test_a_resume_counts_separate_runs(team):
 
 
 async def test_validate_gives_the_same_warnings_without_a_cluster(team):
-    text = "[{job: a, every: 1h, handler: h}, {job: b, every: 1h, handler: h, needs: a}]"
+    text = "[{job: a, every: 1h, handler: h}, {job: b, handler: h, after: a, overlap: skip}]"
     (line,) = warnings(team.tocsin("job validate -f -", text))
     assert [line] == warnings(team.tocsin("job apply -f -", text))
 

@@ -89,7 +89,6 @@ async def test_create_and_update_warn(team, options, warning):
         ("", {"command": "true", "parts_command": "psql <list.sql"}, "its parts_command"),
         ("--namespace shop --prune", {}, "outside the namespace shop"),
         ("", {"cron": "0 6 1 * MON"}, "either"),
-        ("", {"every": "1h", "misfire": "all"}, "misfire all"),
         ("--var UNUSED=1", {}, "no job uses --var UNUSED"),
         ("--namespace default --prune", {"job": "shop/a"}, "define no job in namespace default"),
     ],

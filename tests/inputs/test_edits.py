@@ -148,12 +148,12 @@ def test_a_local_interval_keeps_its_time_across_dst(run, client):
 
 
 def test_commands_that_store_a_schedule_explain_it(run):
-    files = {"a.yaml": "{job: b, handler: h, cron: '0 0 9 ? * 2-6', misfire: all}"}
-    create = "create a --handler h --cron '0 0 9 ? * 2-6' --misfire all"
+    files = {"a.yaml": "{job: b, handler: h, cron: '0 0 9 ? * 2-6'}"}
+    create = "create a --handler h --cron '0 0 9 ? * 2-6'"
     for command in (create, "update a --priority 1", "validate -f a.yaml", "apply -f a.yaml"):
         notes = run(f"job {command}", files).stderr
-        assert all(text in notes for text in ("Tuesday to Saturday", "Quartz", "queue_all"))
-    notes = run("job update a --cron '0 0 9 ? * 2-6' --cron-dialect quartz --overlap allow").stderr
+        assert all(text in notes for text in ("Tuesday to Saturday", "Quartz"))
+    notes = run("job update a --cron '0 0 9 ? * 2-6' --cron-dialect quartz").stderr
     assert notes == "default/a runs at 09:00 every Monday to Friday, UTC\n"
     assert "restart at 0" in run("crontab import tab --tz UTC", {"tab": "*/7 * * * * x\n"}).stderr
 

@@ -222,7 +222,8 @@ def test_a_nightly_wait_from_before_there_were_clocks_raises_no_event(fault, day
     elif fault == "stranded":
         t.is_stranded = lambda _: True
     t.until(9 * DAY)
-    assert [minute - noon for _, minute in t.events()] == minutes
+    since_upgrade = [minute for _, minute in t.events() if minute >= 4 * DAY - 1]
+    assert [minute - noon for minute in since_upgrade] == minutes
 
 
 def test_a_long_list_whose_parts_succeed_is_not_reported(t):

@@ -190,7 +190,7 @@ async def test_dependencies_parameters_and_parts_need_no_yaml(editor):
     assert (job.parts, job.tolerate, job.needs_timeout) == (("eu", "us"), 1, timedelta(hours=2))
 
     form = await editor.form("/jobs/red/report/edit")
-    assert form["more"] == "overlap: queue_all\n"
+    assert "more" not in form  # The overlap policy that needs imply is not written.
     assert "Nothing has changed" in await editor.text("/editor/review", form)
     form = {key: text for key, text in form.items() if not key.startswith("needs.")}
     form |= {"after.1.job": "up", "after.1.condition": "failure"}

@@ -73,7 +73,8 @@ class RecoveryCalls(ServiceCalls):
         """Gives a job that is `held_for_restore` its own pause back. Any other is left unchanged.
 
         Example:
-            >>> old = client.pause_job(client.create_job(Job(name="tidy", handler="clean")).name)
+            >>> created = client.create_job(Job(name="tidy", handler="clean"))
+            >>> old = client.pause_job(created.name, hold=False)
             >>> client.delete_job("tidy")
             >>> job = client.restore_job(old, anchor_time=old.create_time, keep_pause=True)
             >>> job.held, client.end_restore("tidy").held

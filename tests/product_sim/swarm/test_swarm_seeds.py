@@ -18,6 +18,8 @@ from tocsin_node.core.model import FanOut
 NOT_GENERATED = {
     "content_type": "nodes only pass it to workers",
     "labels": "only seeds with subscriptions edit those of jobs, and the fuzzer those of hosts",
+    "inferred": "admission derives it from the settings that are left out",
+    "hold_key": "it needs `in_order`, which the seeds of tests/product_sim/keys generate",
     "calendars": "the leader derives it from `exclusions`",
     "notify": "actions/notifications.py creates the subscriptions, and the fuzzer edits them",
 }

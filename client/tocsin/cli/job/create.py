@@ -43,7 +43,7 @@ from tocsin.types import (
 )
 
 
-@click.command(cls=SectionedCommand, sections=option_sections("--update", "--dry-run", "--yes"))
+@click.command(cls=SectionedCommand, sections=option_sections("--update", "--dry-run"))
 @click.argument("name", shell_complete=_complete.jobs)
 @field_options(*FIELDS)
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")
