@@ -119,4 +119,4 @@ def test_a_line_can_be_folded_inside_a_character(run, fold):
 def test_a_file_that_is_not_utf_8_is_refused(run):
     content = ics(START).replace("Feast", "Fête").encode("latin-1")
     refused = run("calendar apply -f a.ics --dry-run", {"a.ics": content}, 2)
-    assert "line 5 is not UTF-8" in refused.stderr
+    assert "line 5 is not UTF-8" in refused.output
