@@ -62,8 +62,10 @@ class AttemptDetails:
         output_truncated_bytes: The number of bytes cut from the middle of `output`.
         traceback: The traceback of the exception that the handler raised.
         process: None if the attempt had no process of its own.
-        signalled_by: For a JavaScript handler that succeeded after it was asked to stop, the
-            cause: `drain`, `timeout`, `cancellation` or `lost lease`.
+        signalled_by: For an attempt that succeeded after it was asked to stop, the cause: `drain`,
+            `timeout`, `cancellation` or `lost lease`.
+        result_error: For an attempt that succeeded without a result, why the handler's return
+            value could not be stored.
     """
 
     output: str = ""
@@ -71,6 +73,7 @@ class AttemptDetails:
     traceback: str = ""
     process: ProcessExit | None = None
     signalled_by: str = ""
+    result_error: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1027,6 +1027,7 @@ class AttemptDetails(_message.Message):
     TRACEBACK_FIELD_NUMBER: _builtins.int
     PROCESS_FIELD_NUMBER: _builtins.int
     SIGNALLED_BY_FIELD_NUMBER: _builtins.int
+    RESULT_ERROR_FIELD_NUMBER: _builtins.int
     output: _builtins.str
     """Standard output and error of an unsuccessful attempt: about 16 KiB, with any cut marked."""
     output_truncated_bytes: _builtins.int
@@ -1034,8 +1035,12 @@ class AttemptDetails(_message.Message):
     traceback: _builtins.str
     """The traceback of the exception that the handler raised."""
     signalled_by: _builtins.str
-    """For a JavaScript handler that succeeded after it was asked to stop, the cause: `drain`,
-    `timeout`, `cancellation` or `lost lease`. A command has this in its result.
+    """For an attempt that succeeded after it was asked to stop, the cause: `drain`, `timeout`,
+    `cancellation` or `lost lease`.
+    """
+    result_error: _builtins.str
+    """For an attempt that succeeded without a result, why the handler's return value could not be
+    stored. A client should raise an error when its caller reads that result.
     """
     @_builtins.property
     def process(self) -> Global___ProcessExit:
@@ -1049,10 +1054,11 @@ class AttemptDetails(_message.Message):
         traceback: _builtins.str = ...,
         process: Global___ProcessExit | None = ...,
         signalled_by: _builtins.str = ...,
+        result_error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["process", b"process"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["output", b"output", "output_truncated_bytes", b"output_truncated_bytes", "process", b"process", "signalled_by", b"signalled_by", "traceback", b"traceback"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["output", b"output", "output_truncated_bytes", b"output_truncated_bytes", "process", b"process", "result_error", b"result_error", "signalled_by", b"signalled_by", "traceback", b"traceback"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

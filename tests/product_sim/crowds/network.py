@@ -10,7 +10,7 @@ from tocsin._transport.directory import SHARD
 BALANCER = "balancer.example:7102"
 # The optional fields of a session's frames that an old worker neither sends nor reads.
 NEW_FIELDS = {
-    "AttemptDetails": {"signalled_by"},
+    "AttemptDetails": {"signalled_by", "result_error"},
     "Assignments": {"log_delay"},
     "Completions": {"logs"},
     "Completions.Item": {"parts"},
