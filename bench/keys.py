@@ -155,9 +155,7 @@ async def _trigger(client: AsyncClient, job: str, keys: range, delay: str | None
 
 
 async def _send(client: AsyncClient, triggers: Iterable[Trigger]) -> None:
-    runs = await client.trigger_many(triggers)
-    if runs.refused:
-        raise RuntimeError(runs.refused[0].message)
+    await client.trigger_many(triggers)
 
 
 if __name__ == "__main__":

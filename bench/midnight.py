@@ -241,9 +241,7 @@ async def store(
         )
         for number, team in enumerate(teams_of(count, company.teams))
     ]
-    for result in await company.client.apply_jobs(jobs):
-        if not result.ok:
-            raise SystemExit(f"a job was refused: {result}")
+    await company.client.apply_jobs(jobs)
 
 
 def unpin(company: Company) -> None:

@@ -114,8 +114,6 @@ async def _store(
     names: list[str] = []
     for start in range(0, len(numbers), CHUNK):
         runs = await client.trigger_many(map(make, numbers[start : start + CHUNK]))
-        if runs.refused:
-            raise RuntimeError(runs.refused[0].message)
         names += (run.name for run in runs)
     return names
 

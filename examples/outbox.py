@@ -65,7 +65,9 @@ def client() -> Client:
 
 
 def connect() -> psycopg.Connection[Any]:
-    return psycopg.connect(os.environ["DATABASE_URL"], row_factory=namedtuple_row)
+    # Prepared statements can fail behind a pooler such as PgBouncer.
+    url = os.environ["DATABASE_URL"]
+    return psycopg.connect(url, row_factory=namedtuple_row, prepare_threshold=None)
 
 
 def enqueue(db: psycopg.Connection[Any], job: JobFunction[..., Any], /, **arguments: Any) -> None:
@@ -109,9 +111,8 @@ def relay() -> None:
 
 def send(rows: list[Any]) -> dict[str, str]:
     """Triggers a run for each row, and returns the errors by request ID."""
-    runs = client().trigger_many(
-        Trigger(row.job, row.payload.encode(), request_id=row.request_id) for row in rows
-    )
+    triggers = [Trigger(row.job, row.payload.encode(), request_id=row.request_id) for row in rows]
+    runs = client().trigger_many(triggers, check=False)
     with_run = {run.name.rpartition("/manual-")[2] for run in runs}
     without_run = [row.request_id for row in rows if row.request_id not in with_run]
     return {

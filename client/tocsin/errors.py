@@ -6,6 +6,7 @@ Exception
     ├── NotAHandler              no worker has registered the function
     ├── RunFailed                an awaited run did not succeed
     ├── SyncError                an application's jobs were refused
+    │   └── BatchError           some items of a batch were refused
     ├── WaitTimeout              an awaited run has not ended in time
     ├── ApiError                 a call was rejected or got no response
     │   ├── InvalidArgument      fix the request
@@ -37,15 +38,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from tocsin.types import Run
+    from tocsin.types import ItemResult, Run
 
 __all__ = [
     "AlreadyExists",
     "ApiError",
     "AttemptFailed",
+    "BatchError",
     "Cancelled",
     "ConfigError",
     "Conflict",
@@ -75,6 +77,7 @@ __all__ = [
     "error_class",
 ]
 
+_REFUSALS_SHOWN = 10  # in the message of a BatchError
 SNOOZE_MIN_S = 1
 SNOOZE_MAX_S = 31 * 86_400
 
@@ -92,7 +95,7 @@ class NotAHandler(TocsinError):
 
 
 class SyncError(TocsinError):
-    """`Worker.sync`, or `Client.apply_jobs` with `check=True`, could not store every job.
+    """`Worker.sync` could not store every job.
 
     Attributes:
         refusals: One message for each problem.
@@ -111,6 +114,53 @@ class SyncError(TocsinError):
 
     def __str__(self) -> str:
         return "\n".join([*self.refusals, self.outcome])
+
+
+class BatchError(SyncError):
+    """The cluster refused some items of a batch call, such as `Client.trigger_many`.
+
+    The other items have taken effect, so repeating the whole batch would repeat them.
+
+    Attributes:
+        refused: An `ItemResult` for each refused item, in order.
+        results: What the call returns with `check=False`, which includes the accepted items.
+        request_id: For `trigger_many`, the ID with which a repeated call creates no second runs.
+    """
+
+    def __init__(
+        self,
+        refused: Sequence[ItemResult],
+        results: Any,
+        accepted_count: int,
+        item_count: int,
+        request_id: str = "",
+    ) -> None:
+        refusals = [f"{each.name}: {each.message}" for each in refused]
+        super().__init__(refusals, partial=accepted_count > 0)
+        self.refused = list(refused)
+        self.results = results
+        self.request_id = request_id
+        self._accepted_count = accepted_count
+        self._item_count = item_count
+
+    @property
+    def outcome(self) -> str:
+        """A sentence that states how many items were accepted."""
+        if not self.partial:
+            return "no item was accepted"
+        advice = "send only the refused ones"
+        if self.request_id:
+            advice += f", or repeat it with request_id={self.request_id!r}"
+        return (
+            f"{self._accepted_count} of {self._item_count} items were accepted, and repeating the "
+            f"whole batch would repeat them; {advice}"
+        )
+
+    def __str__(self) -> str:
+        lines = list(self.refusals[:_REFUSALS_SHOWN])
+        if len(self.refusals) > _REFUSALS_SHOWN:
+            lines.append(f"and {len(self.refusals) - _REFUSALS_SHOWN} more")
+        return "\n".join([*lines, self.outcome])
 
 
 class RunFailed(TocsinError):

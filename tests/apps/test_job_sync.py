@@ -283,11 +283,8 @@ def test_apply_jobs_does_not_hide_refusals(client, caplog):
     jobs = [Job(name="digest", handler="digest", schedules=[Cron("0 25 * * *")])]
     assert not client.apply_jobs(jobs, check=False)[0].ok
     assert caplog.messages == []
-    assert not client.apply_jobs(jobs)[0].ok
-    (warning,) = caplog.messages
-    assert "1 of 1 jobs were refused" in warning
     with pytest.raises(SyncError, match=r"digest: .*25"):
-        client.apply_jobs([*jobs, Job(name="good", handler="h")], check=True)
+        client.apply_jobs([*jobs, Job(name="good", handler="h")])
     assert names(client) == ["good"]
 
 

@@ -116,7 +116,7 @@ class Soak:
         for _, name in cancelled + lost:
             until(lambda name=name: self.client.get_run(name).state == RunState.LEASED)
         self.finish(self.trigger("times-out"))
-        self.client.cancel_runs([name for _, name in cancelled])
+        self.client.cancel_runs([name for _, name in cancelled], check=False)
         self.finish(cancelled)
         self.signal_workers(signal.SIGSTOP)
         try:

@@ -99,7 +99,7 @@ def test_a_handled_time_meets_needs_and_runs_again_only_on_request(site):
     assert (hours(site, "each"), hours(site, "sum")) == ([4, 5], [4])
     assert site.client.repair("a", at(1)).complete
     assert not site.client.backfill("a", at(1)).total_count
-    assert site.client.retry_runs(["a/20270301T010000Z"])[0].reason == "RUN_LAPSED"
+    assert site.client.retry_runs(["a/20270301T010000Z"], check=False)[0].reason == "RUN_LAPSED"
     row = site.client.job_grid("a", at(1), at(4), period="hour").rows[0]
     assert [cell.state for cell in row.cells] == [*["handled"] * 3, "succeeded"]
     site.client.backfill("a", at(3), at(3), again=True, downstream=True)

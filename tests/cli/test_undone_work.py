@@ -73,7 +73,7 @@ def test_a_batch_marks_each_repeat(tocsin, forget_ids):
     client.create_job(Job(name="j", handler="h"))
     client.trigger_many(["j", "j"], request_id="b")
     client = forget_ids()
-    runs = client.trigger_many(["j", Trigger("j", b"{}"), "j"], request_id="b")
+    runs = client.trigger_many(["j", Trigger("j", b"{}"), "j"], request_id="b", check=False)
     assert [run.repeated for run in runs] == [True, False]
     assert [each.reason for each in runs.refused] == ["REQUEST_ID_REUSED"]
 

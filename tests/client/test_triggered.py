@@ -111,9 +111,9 @@ async def test_a_batch_makes_one_run_for_each_tells_what_was_refused_and_is_repe
             *(Trigger(f"a/{'bc'[n % 2]}", Job.json(n=n)) for n in range(1, 30)),
             "a/nothing",
         ]
-        runs = await c.client.trigger_many(triggers, request_id="batch")
+        runs = await c.client.trigger_many(triggers, request_id="batch", check=False)
         assert [(r.name, r.reason) for r in runs.refused] == [("a/nothing", "JOB_NOT_FOUND")]
-        again = await c.client.trigger_many(triggers, request_id="batch")
+        again = await c.client.trigger_many(triggers, request_id="batch", check=False)
         assert [run.name for run in again] == [run.name for run in runs]
         assert runs[1].name == "a/c/manual-batch-1"
         with pytest.raises(tocsin.WaitTimeout, match="30 runs have not ended"):

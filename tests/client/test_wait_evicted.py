@@ -8,7 +8,7 @@ import pytest
 
 from tests.client.test_overload import PENDING, run_at, sent
 from tests.support.async_waiting import until
-from tocsin import AsyncClient, Job, NotFound, RunState, Trigger, WaitTimeout
+from tocsin import AsyncClient, Job, NotFound, RunState, WaitTimeout
 from tocsin.client import _waiting
 from tocsin.testing import Cluster
 from tocsin.v1 import run_pb2
@@ -129,11 +129,3 @@ async def test_a_wait_outlasts_an_archive_that_is_behind(kit, first):
     async with AsyncClient([node.address]) as client:
         (run,) = await client.wait_for_runs([PENDING], 60)
     assert run.state is RunState.SUCCEEDED
-
-
-@pytest.mark.parametrize("check", [False, True])
-async def test_a_wait_for_a_batch_warns_of_its_refused_triggers(client, caplog, check):
-    runs = await client.trigger_many([Trigger("typo", key="a"), Trigger("typo", key="b")])
-    assert await runs.wait(60, check=check) == []
-    assert "2 of 2 triggers were refused" in caplog.text
-    assert runs.refused[0].message in caplog.text

@@ -168,7 +168,7 @@ async def test_an_export_resumes_and_reports_what_expired(cluster, monkeypatch):
 
 async def test_an_archived_run_is_not_retried(cluster):
     old, _ = [await ran(cluster, fail=True) for _ in range(2)]
-    archived, unknown = await cluster.client.retry_runs([old, "red/a/manual-x"])
+    archived, unknown = await cluster.client.retry_runs([old, "red/a/manual-x"], check=False)
     assert archived.reason == unknown.reason == "RUN_NOT_FOUND"
     assert ("job repair" in archived.message, "job repair" in unknown.message) == (True, False)
     assert (await cluster.client.retry_matching("state=FAILED")).matched_count == 1

@@ -40,7 +40,8 @@ async def test_each_answer_of_a_batch_describes_its_own_run(c):
             Trigger("a", key="too late", delay="400d"),
             Trigger("b", key="k", delay="3h"),
             Trigger("b", delay="4h", only=[1]),
-        ]
+        ],
+        check=False,
     )
     assert [(each.key, each.reason) for each in runs.refused] == [("too late", "FIELD_INVALID")]
     assert [round((run.due_time - now) / HOUR) for run in runs] == [1, 2, 3, 4]

@@ -203,7 +203,7 @@ async def test_a_partial_run_never_takes_a_definition_that_would_run_something_e
     run = await f.client.trigger("j", only=["a"], delay="1h")
     await f.client.cancel_runs([run.name])
     await f.job()
-    (result,) = await f.client.retry_runs([run.name], current_definition=True)
+    (result,) = await f.client.retry_runs([run.name], current_definition=True, check=False)
     assert result.reason == "PARTS_CHANGED"
 
 

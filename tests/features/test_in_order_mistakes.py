@@ -57,7 +57,7 @@ async def test_a_retry_with_another_key_waits_until_the_old_line_is_empty(bank):
     await bank.c.advance(5 * SECOND)
     await bank.client.cancel_runs([second.name])
     await bank.define(concurrency_key=NEW_KEY)
-    (refused,) = await bank.client.retry_runs([second.name], current_definition=True)
+    (refused,) = await bank.client.retry_runs([second.name], current_definition=True, check=False)
     await bank.c.advance(5 * MINUTE)
     assert (bank.numbers("acme"), refused.reason) == ([0, 0], "KEY_CHANGED")
     await bank.client.retry_runs([second.name], current_definition=True)
@@ -109,7 +109,8 @@ async def test_a_trigger_key_without_a_time_is_refused(bank):
     with pytest.raises(InvalidArgument, match=r"timer.*concurrency_key.*request_id"):
         await bank.client.trigger(JOB, params={"account": "acme"}, key="acme")
     batch = await bank.client.trigger_many(
-        [Trigger(JOB, params={"account": "acme", "number": n}, key="acme") for n in range(5)]
+        [Trigger(JOB, params={"account": "acme", "number": n}, key="acme") for n in range(5)],
+        check=False,
     )
     assert len(batch.refused) == 5
     await bank.send("acme", 5, key="a", keep_existing=True)
@@ -138,7 +139,7 @@ async def test_a_retry_warns_if_later_runs_of_its_key_have_run(bank):
     overtaken, last = await bank.send("acme", 0, 1)
     _, newest = await bank.send("globex", 0, 1)
     await bank.c.advance(MINUTE)
-    late, timely = await bank.client.retry_runs([overtaken.name, newest.name])
+    late, timely = await bank.client.retry_runs([overtaken.name, newest.name], check=False)
     assert f"have already run, such as {last.name}" in late.warning
     assert timely.warning == ""
     await bank.c.advance(MINUTE)

@@ -215,7 +215,7 @@ async def test_definitions_and_triggers_that_cannot_list_are_refused(unserved):
     ]:
         with pytest.raises(InvalidArgument, match=words):
             await client.create_job(Job(name="bad", **fields))
-        (result,) = await client.apply_jobs([Job(name="bad", **fields)])
+        (result,) = await client.apply_jobs([Job(name="bad", **fields)], check=False)
         assert words in str(result)
     for job, payload in ("listed", plain["payload"]), ("plain", LISTS):
         with pytest.raises(InvalidArgument, match="parts_command"):

@@ -89,11 +89,15 @@ async def test_the_order_holds_when_the_leader_is_killed(c, monkeypatch):
 
 async def test_a_mixed_call_creates_each_run_once(c, monkeypatch):
     before_batch(monkeypatch, 0, lose_the_leader)
-    runs = await c.client.trigger_many(numbered("post", "mail", "typo"), request_id="mine")
+    runs = await c.client.trigger_many(
+        numbered("post", "mail", "typo"), request_id="mine", check=False
+    )
     assert [run.params["number"] for run in runs] == [str(n) for n in range(COUNT) if n % 3 < 2]
     assert not any(run.repeated for run in runs)
     assert [each.reason for each in runs.refused] == ["JOB_NOT_FOUND"] * (COUNT // 3)
-    again = await c.client.trigger_many(numbered("post", "mail", "typo"), request_id="mine")
+    again = await c.client.trigger_many(
+        numbered("post", "mail", "typo"), request_id="mine", check=False
+    )
     assert [(run.name, run.repeated) for run in again] == [(run.name, True) for run in runs]
     calls = await calls_of(c)
     assert [number for job, number in calls if job == "post"] == list(range(0, COUNT, 3))

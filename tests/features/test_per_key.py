@@ -76,7 +76,7 @@ async def test_a_new_input_supersedes_a_failing_one(target, keep_existing, minut
     assert (old.state, old.superseded, len(old.attempts)) == ("CANCELLED", True, 1)
     assert [run.upstream async for run in client.list_runs("default/next")] == [new.name]
     assert [run async for run in client.list_runs("default/page")] == []
-    (refused,) = await client.retry_runs([old.name])
+    (refused,) = await client.retry_runs([old.name], check=False)
     assert refused.reason == "RUN_SUPERSEDED"
 
 

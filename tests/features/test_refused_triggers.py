@@ -29,7 +29,7 @@ async def test_the_refusal_names_the_repair_that_charges_everyone_once(billing):
     await fail_one_customer(billing)
     await assert_refused(billing)
     await assert_refused(billing, delay="1m")
-    batch = await billing.client.trigger_many([BILL])
+    batch = await billing.client.trigger_many([BILL], check=False)
     assert [each.reason for each in batch.refused] == [REASON]
     await billing.follow(billing.tocsin(f"job trigger {BILL}", 4))
     billing.assert_charged_once([1])

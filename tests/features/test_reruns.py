@@ -99,7 +99,7 @@ class Purge:
         await self.client.apply_job(Job(name="purge", handler="purge", params=params, **fields))
 
     async def retry(self):
-        (result,) = await self.client.retry_runs([self.run], current_definition=True)
+        (result,) = await self.client.retry_runs([self.run], current_definition=True, check=False)
         await self.cluster.advance(1)
         return result
 

@@ -165,7 +165,9 @@ def test_a_viewers_copy_of_a_job_cannot_erase_its_payload(client):
         client.apply_job(copy)
     for _ in range(2):  # the second batch is sent by column
         other = Job(name="b", handler="h")
-        results = client.apply_jobs([other, copy, replace(other, name="c", payload_hidden=True)])
+        results = client.apply_jobs(
+            [other, copy, replace(other, name="c", payload_hidden=True)], check=False
+        )
         assert ["read by a viewer" in each.message for each in results] == [False, True, True]
     assert client.get_job("a").payload == stored.payload
     assert client.apply_job(replace(copy, payload=b"{}")).job.payload == b"{}"

@@ -9,6 +9,9 @@ from tocsin.client import AsyncClient
 from tocsin.errors import ApiError
 from tocsin.types import Job
 
+# The checks judge each item's result, so these do not raise for a refused one.
+BATCH_CALLS = "apply_jobs", "trigger_many", "cancel_runs", "retry_runs"
+
 
 class Request(SimpleNamespace):
     """One call. Its arguments are attributes, under the names that the client gives them."""
@@ -39,6 +42,8 @@ class User:
         signature = inspect.signature(function)
         if "request_id" in signature.parameters:
             kwargs["request_id"] = f"r{sim.number()}"
+        if method in BATCH_CALLS:
+            kwargs["check"] = False
         bound = signature.bind(*args, **kwargs)
         bound.apply_defaults()
         request = Request(user=self, method=method, **bound.arguments)

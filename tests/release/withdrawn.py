@@ -3,7 +3,7 @@
 # Options, Python parameters and proto fields.
 WITHDRAWN = {"--keep-paused-times", "keep_paused_times"}
 # The new defaults of Python parameters, by method and parameter.
-NEW_DEFAULTS = {("pause_job", "hold"): "True"}
+NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
 
 
 def without_withdrawn(interface):

@@ -87,7 +87,9 @@ async def trigger_later(sim, job):
 
 
 async def trigger_many(sim, job):
-    await sim.client.trigger_many([job, *sim.rng.choices(JOBS, k=sim.rng.randint(1, 6))])
+    await sim.client.trigger_many(
+        [job, *sim.rng.choices(JOBS, k=sim.rng.randint(1, 6))], check=False
+    )
 
 
 async def retry(sim, job):
@@ -95,7 +97,10 @@ async def retry(sim, job):
     states = RunState.FAILED, RunState.CANCELLED, RunState.PENDING, RunState.RETRY_WAIT
     if names := _some_runs(sim, job, *states):
         await sim.client.retry_runs(
-            names, current_definition=sim.rng.random() < 0.6, downstream=sim.rng.random() < 0.3
+            names,
+            current_definition=sim.rng.random() < 0.6,
+            downstream=sim.rng.random() < 0.3,
+            check=False,
         )
 
 
@@ -115,7 +120,7 @@ async def move_runs(sim, job):
 
 async def cancel(sim, job):
     if names := _some_runs(sim, job, RunState.PENDING, RunState.LEASED, RunState.RETRY_WAIT):
-        await sim.client.cancel_runs(names)
+        await sim.client.cancel_runs(names, check=False)
 
 
 async def cancel_all(sim, job):

@@ -145,7 +145,7 @@ def random_steps(sim):
         await sim.client.apply_job(job("c", **odd))
 
     async def burst(sim, _):
-        await sim.client.trigger_many(sim.rng.choices(actions.JOBS, (12, 6, 1), k=60))
+        await sim.client.trigger_many(sim.rng.choices(actions.JOBS, (12, 6, 1), k=60), check=False)
 
     sim.behaviours = [short]
     sim.run_until(sim.act(define, "").done)

@@ -381,7 +381,9 @@ class Simulation(simulation.Simulation):
         """Uses a client that need not search for the leader."""
         pool = self.endpoint.pool(addresses={leader.id: leader.server.node.api_address})
         with contextlib.suppress(ApiError):  # another election
-            await AsyncClient(pool, timeout=2).trigger_many([f"default/{each}" for each in PROBES])
+            await AsyncClient(pool, timeout=2).trigger_many(
+                [f"default/{each}" for each in PROBES], check=False
+            )
 
     def _ping(self):
         """Stands in for gRPC's pings, which alone end a standby whose other end is gone."""

@@ -335,7 +335,10 @@ class FakeClient:
         self._note("list_runs", parent, filter, stale_ok=stale_ok)
         return iter(self.runs)
 
-    def cancel_runs(self, names: Sequence[str], reason: str = "") -> list[ItemResult]:
+    def cancel_runs(
+        self, names: Sequence[str], reason: str = "", *, check: bool = True
+    ) -> list[ItemResult]:
+        assert not check, "the command shows each result"
         self._note("cancel_runs", names, reason=reason)
         refusals = {"j/gone": "RUN_NOT_FOUND", "j/over": "RUN_FINISHED"}
         return [ItemResult(name=n, reason=refusals.get(n, ""), message="") for n in names]
@@ -347,7 +350,9 @@ class FakeClient:
         current_definition: bool = False,
         ignore_needs: bool = False,
         downstream: bool = False,
+        check: bool = True,
     ) -> list[ItemResult]:
+        assert not check, "the command shows each result"
         self._note("retry_runs", names)
         refusals = {"j/gone": "RUN_NOT_FOUND", "j/well": "RUN_SUCCEEDED"}
         return [ItemResult(name=n, reason=refusals.get(n, ""), message="") for n in names]

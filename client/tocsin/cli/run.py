@@ -603,7 +603,7 @@ def cancel(
         )
     with settings.client() as client:
         lost = losses.of_cancelling(client, runs=names)
-        results = client.cancel_runs(names, reason=reason)
+        results = client.cancel_runs(names, reason=reason, check=False)
     by_result = {result.name: lost[name] for name, result in zip(names, results, strict=True)}
     show_results(ctx, settings, results, done="cancel requested", lost=by_result)
 
@@ -734,6 +734,7 @@ def retry(
             current_definition=bulk["current"],
             ignore_needs=bulk["ignore_needs"],
             downstream=bulk["downstream"],
+            check=False,
         )
     show_results(ctx, settings, results, done="requeued")
 

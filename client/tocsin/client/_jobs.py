@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import collections
 import dataclasses
-import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Unpack
@@ -20,6 +19,7 @@ from tocsin._owner_labels import owned
 from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE
+from tocsin.client._batch_errors import check_items
 from tocsin.client._handlers import job_of
 from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
@@ -28,7 +28,7 @@ from tocsin.client._runs import RunCalls
 from tocsin.client._script_requests import settle
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
-from tocsin.errors import Conflict, SyncError
+from tocsin.errors import Conflict
 from tocsin.schedule import Cron, Schedule
 from tocsin.types import (
     Applied,
@@ -39,8 +39,6 @@ from tocsin.types import (
 )
 from tocsin.types._jobs import before_edit, with_overlap_for_needs
 from tocsin.v1 import job_pb2, queue_pb2
-
-log = logging.getLogger("tocsin.client")
 
 UPDATE_TRIES = 10  # when others change the job at the same time
 BATCH_JOBS = 500  # maximum jobs in one ApplyJobs call
@@ -205,7 +203,7 @@ class JobCalls(RunCalls):
         jobs: Iterable[Job],
         *,
         request_id: str | None = None,
-        check: bool | None = None,
+        check: bool = True,
     ) -> list[JobResult]:
         """Creates or replaces many jobs in batches, which is much faster than `apply_job`.
 
@@ -214,14 +212,13 @@ class JobCalls(RunCalls):
         Args:
             request_id: Each batch uses this ID with its number appended, so a repeated call must
                 have the same jobs in the same order.
-            check: If a job is rejected: True raises `SyncError` once the others are stored, None
-                logs a warning, and False does neither.
+            check: Raise if a job is refused. With False, read each result's `ok`.
 
         Returns:
-            One result per job, in order. A rejected job does not affect the others, and its
-            result is not `ok`.
+            One result per job, in order.
 
         Raises:
+            BatchError: A job was refused. The others are stored.
             ApiError: A batch failed, and some jobs may have been stored. Repeat the call.
 
         Example:
@@ -245,13 +242,8 @@ class JobCalls(RunCalls):
             for call in calls:
                 call.cancel()
             await asyncio.gather(*calls, return_exceptions=True)
-        if check is not False and (refused := [each for each in results if not each.ok]):
-            messages = [f"{each.name}: {each.message}" for each in refused]
-            if check:
-                raise SyncError(messages, partial=True)
-            log.warning(
-                "%d of %d jobs were refused, such as %s", len(refused), len(results), messages[0]
-            )
+        if check:
+            check_items(results)
         return results
 
     async def _prepare(self, request: Message) -> None:
@@ -510,7 +502,11 @@ class JobCalls(RunCalls):
         return AsyncTriggeredRun._read(run, self)
 
     async def trigger_many(
-        self, triggers: Iterable[Trigger | str], *, request_id: str | None = None
+        self,
+        triggers: Iterable[Trigger | str],
+        *,
+        request_id: str | None = None,
+        check: bool = True,
     ) -> AsyncTriggeredRuns:
         """Creates many runs, in batches. The client's timeout applies to each batch.
 
@@ -520,20 +516,22 @@ class JobCalls(RunCalls):
                 `overlap: in_order`.
             request_id: Each trigger uses this ID with its number appended, so a repeated call must
                 have the same triggers in the same order. 1 to 56 characters.
+            check: Raise if a trigger is refused. With False, read the result's `refused`.
 
         Returns:
-            The created runs, in order. A rejected trigger does not affect the others or raise an
-            exception; it is listed in the result's `refused`.
+            The created runs, in order.
 
         Raises:
+            BatchError: A trigger was refused. The others have their runs. A repeated trigger whose
+                run has left the history is no error, and is in `refused` as `RUN_NOT_FOUND`.
             ApiError: A batch failed, and some runs may exist. Repeat the call with the error's
                 `request_id`.
 
         Example:
-            >>> runs = client.trigger_many([Trigger("report", Job.json(region="eu")), "typo"])
+            >>> runs = client.trigger_many([Trigger("report", Job.json(region="eu"))])
             >>> [run.result_json for run in runs.wait(timeout=60)]
             [{'region': 'eu'}]
-            >>> [each.reason for each in runs.refused]
+            >>> [each.reason for each in client.trigger_many(["typo"], check=False).refused]
             ['JOB_NOT_FOUND']
         """
         wanted = [Trigger(each) if isinstance(each, str) else each for each in items(triggers)]
@@ -554,7 +552,7 @@ class JobCalls(RunCalls):
                     result.run.repeated = False
             return done
 
-        return await trigger_all(self, send, wanted, request_id_or_new(request_id))
+        return await trigger_all(self, send, wanted, request_id_or_new(request_id), check=check)
 
 
 def _with_expression(job: Job, expr: str) -> tuple[Schedule, ...]:

@@ -10,6 +10,7 @@ from tocsin import _convert
 from tocsin._convert.common import to_enum
 from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client._base import ServiceCalls
+from tocsin.client._batch_errors import check_items
 from tocsin.client._names import to_name
 from tocsin.client._triggered import batches
 from tocsin.types import HandledJob, ItemResult, Job, PauseCause, Trigger
@@ -94,6 +95,7 @@ class RecoveryCalls(ServiceCalls):
         if_unknown: bool = False,
         backup_time: datetime | None = None,
         validate_only: bool = False,
+        check: bool = True,
     ) -> list[ItemResult]:
         """Sets timers from a backup, and returns a result for each.
 
@@ -104,6 +106,10 @@ class RecoveryCalls(ServiceCalls):
             if_unknown: Set a timer instead of refusing it as `KEY_UNKNOWN`.
             backup_time: If the namespace was offboarded after this, every timer is `KEY_UNKNOWN`.
             validate_only: Only check the keys.
+            check: Raise if a timer is refused. With False, read each result's `ok`.
+
+        Raises:
+            BatchError: A timer was refused, other than as `KEY_USED`. The others are set.
 
         Example:
             >>> client.cancel_by_key("report", "order-7")
@@ -121,6 +127,8 @@ class RecoveryCalls(ServiceCalls):
             for each, result in zip(batch.triggers, done.results, strict=True):
                 item = _convert.from_item_status(each.name, result.status)
                 results.append(replace(item, key=each.key))
+        if check:
+            check_items(results, harmless=["KEY_USED"])
         return results
 
     async def skip_handled(

@@ -15,10 +15,10 @@ from tocsin._items import items
 from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client import _later, _waiting
 from tocsin.client._base import PAGE_SIZE
+from tocsin.client._batch_errors import check_items
 from tocsin.client._filter_warnings import undeclared
 from tocsin.client._history import report_reach
 from tocsin.client._names import to_name
-from tocsin.client._triggered import warn_of_refused
 from tocsin.client._workers import WorkerCalls
 from tocsin.errors import (
     DeadlineExceeded,
@@ -264,8 +264,7 @@ class RunCalls(WorkerCalls):
         """Waits for several runs to end, and returns them in the same order.
 
         Args:
-            runs: Runs from `trigger`, `get_run` or `list_runs`. For the result of `trigger_many`,
-                a warning is logged if some of its triggers were refused.
+            runs: Runs from `trigger`, `trigger_many`, `get_run` or `list_runs`.
             timeout: Seconds to wait. Default: no limit.
             check: Raise `RunFailed` unless every run succeeds.
 
@@ -274,23 +273,33 @@ class RunCalls(WorkerCalls):
             RunFailed: `check` is true, and a run failed or was cancelled.
             NotFound: A run has ended, and neither memory nor the archive has it.
         """
-        warn_of_refused(runs)
         ended = await _waiting.ends(self, runs, timeout)
         if check:
             _waiting.checked(ended)
         return ended
 
     async def cancel_runs(
-        self, names: Sequence[str], reason: str = "", *, request_id: str | None = None
+        self,
+        names: Sequence[str],
+        reason: str = "",
+        *,
+        request_id: str | None = None,
+        check: bool = True,
     ) -> list[ItemResult]:
         """Cancels the named runs, 1 to 1,000 of them.
 
         A waiting run ends immediately. A leased run ends when its worker has stopped it or its
         lease expires.
 
+        Args:
+            check: Raise if a run cannot be cancelled. With False, read each result's `ok`.
+
         Returns:
-            One result per name, in order. A run that is missing or has ended raises no exception,
-            so check each result's `ok`.
+            One result per name, in order.
+
+        Raises:
+            BatchError: A run is missing or may not be cancelled. The others are cancelled. A run
+                that has already ended is no error, and its result has the reason `RUN_FINISHED`.
 
         Example:
             >>> queue = client.pause_queue("default")
@@ -304,7 +313,10 @@ class RunCalls(WorkerCalls):
             names=items(names), reason=reason, request_id=request_id or new_request_id()
         )
         response = await self._pool.call(lambda s: s.runs.CancelRuns, request, within=self.timeout)
-        return _convert.from_item_results(response.results)
+        results = _convert.from_item_results(response.results)
+        if check:
+            check_items(results, harmless=["RUN_FINISHED"])
+        return results
 
     async def retry_runs(
         self,
@@ -314,6 +326,7 @@ class RunCalls(WorkerCalls):
         ignore_needs: bool = False,
         downstream: bool = False,
         request_id: str | None = None,
+        check: bool = True,
     ) -> list[ItemResult]:
         """Makes the named failed or cancelled runs pending again, 1 to 1,000 of them.
 
@@ -326,10 +339,14 @@ class RunCalls(WorkerCalls):
                 waiting for them.
             downstream: Also retry the runs that failed as `upstream-unmet` and need these.
                 Those keep their definitions.
+            check: Raise if a run cannot be retried. With False, read each result's `ok`.
 
         Returns:
-            One result per name, in order, then one per downstream run. A run that cannot be retried
-            raises no exception, so check each result's `ok`.
+            One result per name, in order, then one per downstream run.
+
+        Raises:
+            BatchError: A run cannot be retried. The others are retried. A run that has succeeded or
+                has not ended is no error, and its result has the reason.
 
         Example:
             >>> run = client.trigger("report").wait(timeout=60)
@@ -345,7 +362,10 @@ class RunCalls(WorkerCalls):
         )
         await self._require_fields(request)
         response = await self._pool.call(lambda s: s.runs.RetryRuns, request, within=self.timeout)
-        return _convert.from_item_results([*response.results, *response.downstream])
+        results = _convert.from_item_results([*response.results, *response.downstream])
+        if check:
+            check_items(results, harmless=["RUN_SUCCEEDED", "RUN_NOT_ENDED"])
+        return results
 
     async def reschedule_run(
         self,

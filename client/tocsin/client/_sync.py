@@ -19,6 +19,7 @@ from tocsin.client._triggered import (
     TriggeredRun,
     TriggeredRuns,
 )
+from tocsin.errors import BatchError
 from tocsin.types import Run
 
 OPTIONAL_TIMEOUT = 3.0  # seconds
@@ -55,7 +56,12 @@ def _blocking(
         work = getattr(self._async, name)(*args, **kwargs)
         if name in _WAITS:
             return self._portal.wait(work)
-        result = self._portal.iterate(work) if iterates else self._portal.run(work)
+        try:
+            result = self._portal.iterate(work) if iterates else self._portal.run(work)
+        except BatchError as error:
+            if convert:
+                error.results = convert(error.results, self)
+            raise
         return convert(result, self) if convert else result
 
     signature = inspect.signature(method, eval_str=True)

@@ -17,8 +17,9 @@ from tocsin import _convert
 from tocsin._convert.params import default_args, put_input, put_key, repeats_key, to_only
 from tocsin._tracing import propagation
 from tocsin.client import _waiting
+from tocsin.client._batch_errors import refused_among
 from tocsin.client._later import put_due
-from tocsin.errors import ApiError
+from tocsin.errors import ApiError, BatchError
 from tocsin.types import ItemResult, Run, Trigger
 from tocsin.v1 import job_pb2, run_pb2
 
@@ -153,7 +154,7 @@ class AsyncTriggeredRuns(list[AsyncTriggeredRun]):
     """The list of runs that `AsyncClient.trigger_many` created, in order.
 
     Attributes:
-        refused: An `ItemResult` for each trigger that was rejected.
+        refused: An `ItemResult` for each trigger that created no run.
     """
 
     def __init__(
@@ -172,7 +173,7 @@ class TriggeredRuns(list[TriggeredRun]):
     """The list of runs that `Client.trigger_many` created, in order.
 
     Attributes:
-        refused: An `ItemResult` for each trigger that was rejected.
+        refused: An `ItemResult` for each trigger that created no run.
     """
 
     def __init__(
@@ -187,25 +188,12 @@ class TriggeredRuns(list[TriggeredRun]):
         return self._client.wait_for_runs(self, timeout, check=check)
 
 
-def warn_of_refused(runs: Iterable[Run]) -> None:
-    """Logs a warning if `runs` came from a batch in which some triggers created no run."""
-    if not isinstance(runs, TriggeredRuns | AsyncTriggeredRuns) or not runs.refused:
-        return
-    logging.getLogger("tocsin.client").warning(
-        "warning: %d of %d triggers were refused and will not run, so this wait leaves them out; "
-        "see `refused`. The first: %s",
-        len(runs.refused),
-        len(runs.refused) + len(runs),
-        runs.refused[0].message,
-    )
-
-
 Send = Callable[[job_pb2.TriggerJobsRequest], Awaitable[job_pb2.TriggerJobsResponse]]
 _Result = job_pb2.TriggerJobsResponse.Result
 
 
 async def trigger_all(
-    client: _AsyncClient, send: Send, triggers: Sequence[Trigger], request_id: str
+    client: _AsyncClient, send: Send, triggers: Sequence[Trigger], request_id: str, *, check: bool
 ) -> AsyncTriggeredRuns:
     """See AsyncClient.trigger_many."""
     parts = [_Batch(each) for each in batches(triggers, request_id)]
@@ -234,7 +222,11 @@ async def trigger_all(
             f"request_id={request_id!r}, which creates no duplicates"
         )
         raise error
-    return AsyncTriggeredRuns(made, refused, client)
+    runs = AsyncTriggeredRuns(made, refused, client)
+    # RUN_NOT_FOUND means that the trigger was accepted before, and its run has left the history.
+    if check and (dropped := refused_among(refused, harmless=["RUN_NOT_FOUND"])):
+        raise BatchError(dropped, runs, len(made), len(triggers), request_id)
+    return runs
 
 
 class _Batch:

@@ -277,7 +277,7 @@ class Returning:
             if not (each.key in used or name in keys or manual_run_name(job.name, id_) in keys):
                 found.append(replace(each, request_id=id_, keep_existing=each.key is not None))
         by_reason = defaultdict(list)
-        results = self._client.restore_timers(found, validate_only=True)
+        results = self._client.restore_timers(found, validate_only=True, check=False)
         for each, result in zip(found, results, strict=True):
             # Any other refusal is reported when the timer is set.
             is_about_key = result.reason in ("KEY_USED", "KEY_UNKNOWN")
@@ -289,7 +289,9 @@ class Returning:
         if not known:
             return False
         at = self._saved.time
-        (result,) = self._client.restore_timers(known[:1], backup_time=at, validate_only=True)
+        (result,) = self._client.restore_timers(
+            known[:1], backup_time=at, validate_only=True, check=False
+        )
         return result.reason == "KEY_UNKNOWN"
 
     def _set(self, triggers: Sequence[Trigger], include_unknown: bool) -> None:
@@ -298,7 +300,7 @@ class Returning:
             part = triggers[at : at + TIMERS_AT_ONCE]
             if part[0].request_id in self._places:
                 part = self._with_rising_times(part)
-            results = self._client.restore_timers(part, if_unknown=include_unknown)
+            results = self._client.restore_timers(part, if_unknown=include_unknown, check=False)
             refused += (each for each in results if each.reason not in ("", "KEY_USED"))
         if refused:
             message = f"{len(refused):,} of {len(triggers):,} timers were refused, the first with"

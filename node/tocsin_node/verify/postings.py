@@ -69,7 +69,7 @@ async def _send(drill: Drill, triggers: Sequence[Trigger]) -> None:
     """Repeats the call under one request ID until it succeeds, as an application should."""
 
     async def is_sent() -> bool:
-        runs = await drill.cluster.client.trigger_many(triggers, request_id="postings")
+        runs = await drill.cluster.client.trigger_many(triggers, request_id="postings", check=False)
         drill.expect(not runs.refused, f"{len(runs.refused)} triggers were refused")
         return True
 

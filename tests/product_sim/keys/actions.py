@@ -27,7 +27,7 @@ def send(sim, works, delays):
         Trigger(work.job, params=_params(work), delay=delay, request_id=work.request_id)
         for work, delay in zip(works, delays, strict=True)
     ]
-    runs = {run.name: run for run in sim.client.trigger_many(triggers)}
+    runs = {run.name: run for run in sim.client.trigger_many(triggers, check=False)}
     for work in works:
         _triggered(sim, work, runs.get(work.name))
 
@@ -90,7 +90,7 @@ def _read_rules(sim, works):
 def cancel(sim):
     for work in _some(sim, 2):
         with _changing(sim, [work]):
-            if sim.client.cancel_runs([work.name])[0].ok:
+            if sim.client.cancel_runs([work.name], check=False)[0].ok:
                 work.is_open = False
 
 
@@ -110,7 +110,9 @@ def retry(sim):
     current = sim.rng.random() < 0.5
     with _reopening(sim, works) as retried:
         names = [work.name for work in works]
-        results = sim.client.retry_runs(names, current_definition=current) if names else []
+        results = (
+            sim.client.retry_runs(names, current_definition=current, check=False) if names else []
+        )
         retried.update(each.name for each in results if each.ok)
 
 

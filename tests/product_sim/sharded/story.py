@@ -82,7 +82,7 @@ async def trigger(sim, rng):
 
 
 async def trigger_all(sim, rng):
-    await sim.write("admin", "trigger_many", sorted(sim.jobs))
+    await sim.write("admin", "trigger_many", sorted(sim.jobs), check=False)
 
 
 async def pause(sim, rng):

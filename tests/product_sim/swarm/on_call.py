@@ -196,7 +196,7 @@ class OnCall:
         sim, incident = self._sim, run.event.incident
         self._deliveries.add(run.name)
         sim.note(f"{site.ON_CALL} gets {run.event.kind} {incident}")
-        sim.endpoint.loop.spawn(self._admin.cancel_runs([run.name]))
+        sim.endpoint.loop.spawn(self._admin.cancel_runs([run.name], check=False))
         if (run.event.kind == "blocked") == (incident.id in self.open):
             sim.fail(f"OnCall: {run.event.kind} is repeated for {incident}")
         elif run.event.kind == "blocked":

@@ -126,7 +126,7 @@ class Play(simulation.Simulation):
             runs = [name for name in names if name.rpartition("/")[0] in incident.jobs]
             if runs and incident.message.endswith("is no longer known"):
                 self._episode_of(runs[0]).refused("UNKNOWN_TIMES")
-                await self.clients["admin"].cancel_runs(runs)
+                await self.clients["admin"].cancel_runs(runs, check=False)
 
     def client_with(self, token):
         return AsyncClient(self.endpoint.pool(token), timeout=RECOVER_WITHIN)

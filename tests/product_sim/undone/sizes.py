@@ -202,7 +202,9 @@ async def cancel_a_repair(sim):
     await sim.client.repair_undone("default/")
     runs = list(sim.owed)
     for start in range(0, len(runs), 1_000):
-        await sim.client.cancel_runs(runs[start : start + 1_000], sim.rng.choice(POLICY_TEXTS))
+        await sim.client.cancel_runs(
+            runs[start : start + 1_000], sim.rng.choice(POLICY_TEXTS), check=False
+        )
     await sim.client.resume_queue("default")
     return "Repairable"
 
@@ -227,7 +229,7 @@ async def cancel_a_key(sim):
 async def cancel_with_a_text(sim):
     """A person's own cancellation of a timer leaves no row, whatever its reason says."""
     run = await sim.client.trigger(SEND, delay="1d")
-    await sim.client.cancel_runs([run.name], endings.REPLACED)
+    await sim.client.cancel_runs([run.name], endings.REPLACED, check=False)
     return "Worded"
 
 
