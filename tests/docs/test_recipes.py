@@ -4,7 +4,9 @@ tests/system/test_outbox.py tests the page's first section.
 """
 
 import asyncio
+import functools
 import hmac
+import importlib
 import json
 import shlex
 import subprocess
@@ -15,12 +17,11 @@ from types import ModuleType, SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from tests.docs.pages import block
-from tests.support.postgres import running_postgres
+from tests.docs.pages import ROOT, block
+from tests.support.postgres import running_pgbouncer, running_postgres
 from tocsin import Context, Unavailable
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
-from tocsin.idempotency import create_table
 from tocsin.testing import Cluster, run_handler
 
 pytestmark = pytest.mark.slow
@@ -66,9 +67,14 @@ class Shop:
 
 
 @pytest.fixture(scope="module")
-def postgres():
+def server():
     with running_postgres() as server:
-        yield f"host={server.folder} user=tocsin dbname=postgres"
+        yield server
+
+
+@pytest.fixture(scope="module")
+def postgres(server):
+    return f"host={server.folder} user=tocsin dbname=postgres"
 
 
 @pytest.fixture
@@ -83,15 +89,19 @@ async def shop(postgres, monkeypatch):
 
 
 class Payments:
-    """A feed with pages of two payments."""
+    """A feed that returns its payments in pages."""
 
     def __init__(self):
         self.count = 0
+        self.page_size = 2
+        self.is_newest_first = False
         self.broken = None  # the ID of a payment that the database rejects
         self.meanwhile = []  # functions to call before a page is returned
 
     def payments(self, after):
-        ids = range(after + 1, self.count + 1)[:2]
+        ids = range(after + 1, self.count + 1)[: self.page_size]
+        if self.is_newest_first:
+            ids = ids[::-1]
         page = [SimpleNamespace(id=n, cents="?" if n == self.broken else 100) for n in ids]
         if self.meanwhile:
             self.meanwhile.pop()()
@@ -138,6 +148,21 @@ async def test_an_attempt_that_was_overtaken_does_not_store_its_page(shop, feed)
     await shop.cluster.advance("1h")
     assert (len(shop.calls), feed.meanwhile, imported(shop)) == (1, [], [1, 2, 3])
     assert shop.cluster.handler_errors == []
+
+
+@pytest.mark.parametrize("page_size", [4, 10])
+async def test_a_page_that_is_newest_first_is_stored_once(shop, feed, page_size):
+    feed.count, feed.page_size, feed.is_newest_first = 10, page_size, True
+    await shop.cluster.advance("1h")
+    assert (len(shop.calls), imported(shop)) == (1, list(range(1, 11)))
+
+
+async def test_a_cursor_works_behind_pgbouncer(shop, feed, server, monkeypatch):
+    feed.count, feed.page_size = 30, 10
+    with running_pgbouncer(server) as pooled:
+        monkeypatch.setenv("DATABASE_URL", pooled)
+        await shop.cluster.advance("1h")
+        assert (len(shop.calls), imported(shop)) == (1, list(range(1, 31)))
 
 
 class Sms:
@@ -296,11 +321,25 @@ async def test_a_backup_that_stops_reporting_raises_an_alert(shop, tmp_path):
 
 
 @pytest.fixture
-async def deliver(shop, monkeypatch):
+def outbox(shop, monkeypatch):
+    """The example's module. The tests call its relay themselves."""
+    monkeypatch.syspath_prepend(ROOT / "examples")
+    module = importlib.import_module("outbox")
+    module.client = functools.cache(shop.cluster.sync_client)
+    module.create_tables()
+    yield module
+    del sys.modules["outbox"]
+
+
+async def relay(shop, outbox):
+    await asyncio.to_thread(outbox.relay)
+    await shop.cluster.advance(1)
+
+
+@pytest.fixture
+async def deliver(shop, outbox, monkeypatch):
     monkeypatch.setenv("WEBHOOK_SECRET", "shared")
     shop.sql("CREATE TABLE account (id INT, cents INT); INSERT INTO account VALUES (7, 0)")
-    with shop.module.connect() as db:
-        create_table(db)
     await shop.start("def receive")
 
     async def deliver(event_id, *, signature=None, **more):
@@ -310,7 +349,8 @@ async def deliver(shop, monkeypatch):
         headers = {"Signature": signature, "Content-Type": "application/json"}
         post = shop.module.app.test_client().post
         answer = await asyncio.to_thread(post, "/webhooks/bank", data=body, headers=headers)
-        await shop.cluster.advance(1)
+        if answer.status_code == 202:
+            await relay(shop, outbox)
         return answer.status_code
 
     return deliver
@@ -333,10 +373,19 @@ async def test_an_event_is_credited_once_however_late_it_is_delivered_again(shop
     assert (len(shop.calls), balance(shop)) == (4, 200)
 
 
-async def test_a_webhook_that_was_not_stored_is_an_error_for_its_sender(shop, deliver):
+async def test_an_event_that_is_delivered_only_once_outlasts_a_refusal(shop, outbox, deliver):
     await shop.cluster.client.delete_job("shop/credit")
-    assert await deliver("a") == 500
+    status = await deliver("a")
     await shop.module.worker.sync_async()
+    shop.sql("UPDATE outbox SET send_time = now()")
+    await relay(shop, outbox)
+    assert (status, len(shop.calls), balance(shop)) == (202, 1, 100)
+
+
+async def test_a_webhook_that_was_not_stored_is_an_error_for_its_sender(shop, deliver):
+    shop.sql("ALTER TABLE outbox ADD CONSTRAINT closed CHECK (false)")
+    assert await deliver("a") == 500
+    shop.sql("ALTER TABLE outbox DROP CONSTRAINT closed")
     assert await deliver("a") == 202
     assert (len(shop.calls), balance(shop)) == (1, 100)
 

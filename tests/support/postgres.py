@@ -3,6 +3,7 @@
 import contextlib
 import os
 import shutil
+import socket
 import subprocess
 import tempfile
 from pathlib import Path
@@ -10,6 +11,19 @@ from pathlib import Path
 import pytest
 
 from tests.support.sql_guards import WITHIN
+from tests.support.waiting import until
+
+# One server connection serves every client, one transaction at a time.
+PGBOUNCER_SETTINGS = """
+[databases]
+postgres = host={folder} user=tocsin
+[pgbouncer]
+unix_socket_dir = {folder}
+listen_port = 6432
+auth_type = any
+pool_mode = transaction
+default_pool_size = 1
+"""
 
 
 def postgres_program(name):
@@ -23,15 +37,15 @@ class Postgres:
 
     def __init__(self):
         self.folder = Path(tempfile.mkdtemp(prefix="tocsin-pg-"))  # a socket's path must be short
-        self._user = {}
+        self.user = {}
         if os.geteuid() == 0:
-            self._user = {"user": "postgres", "group": "postgres", "extra_groups": []}
+            self.user = {"user": "postgres", "group": "postgres", "extra_groups": []}
             shutil.chown(self.folder, "postgres", "postgres")
 
     def run(self, program, *arguments):
         words = [postgres_program(program), "-D", str(self.folder / "data"), *arguments]
         quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-        subprocess.run(words, check=True, timeout=WITHIN, cwd="/", **quiet, **self._user)
+        subprocess.run(words, check=True, timeout=WITHIN, cwd="/", **quiet, **self.user)
 
     def start(self):
         self.run(
@@ -45,8 +59,7 @@ class Postgres:
 @contextlib.contextmanager
 def running_postgres():
     if not (postgres_program("initdb") and postgres_program("pg_ctl")):
-        stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        stop("PostgreSQL is not installed")
+        _stop_without("PostgreSQL")
     server = Postgres()
     try:
         server.run("initdb", "-U", "tocsin", "-A", "trust", "--no-sync")
@@ -56,3 +69,29 @@ def running_postgres():
         with contextlib.suppress(subprocess.CalledProcessError):
             server.stop("immediate")
         shutil.rmtree(server.folder, ignore_errors=True)
+
+
+@contextlib.contextmanager
+def running_pgbouncer(server):
+    """Yields the connection string of a PgBouncer in transaction mode, in the server's folder."""
+    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+    if not program:
+        _stop_without("PgBouncer")
+    settings = server.folder / "pgbouncer.ini"
+    settings.write_text(PGBOUNCER_SETTINGS.format(folder=server.folder))
+    with subprocess.Popen([program, "-q", settings], cwd="/", **server.user) as process:
+        try:
+            until(lambda: _listens(server.folder / ".s.PGSQL.6432"), "PgBouncer listens")
+            yield f"host={server.folder} port=6432 user=tocsin dbname=postgres"
+        finally:
+            process.kill()
+
+
+def _listens(path):
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(str(path)) == 0
+
+
+def _stop_without(program):
+    stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
+    stop(f"{program} is not installed")

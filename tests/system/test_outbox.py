@@ -19,7 +19,7 @@ import pytest
 from tests.docs.pages import ROOT, block, blocks
 from tests.support import waiting
 from tests.support.cluster import running
-from tests.support.postgres import running_postgres
+from tests.support.postgres import running_pgbouncer, running_postgres
 from tocsin import ApiError, Client, Permanent
 from tocsin.testing import Cluster
 
@@ -38,9 +38,14 @@ worker.run()
 
 
 @pytest.fixture(scope="module")
-def postgres():
+def server():
     with running_postgres() as server:
-        yield f"host={server.folder} user=tocsin dbname=postgres"
+        yield server
+
+
+@pytest.fixture(scope="module")
+def postgres(server):
+    return f"host={server.folder} user=tocsin dbname=postgres"
 
 
 @pytest.fixture
@@ -305,6 +310,18 @@ async def test_refused_rows_stay_and_are_reported_while_the_others_are_sent(shop
     await shop.relay()
     assert (len(shop.keys), confirmations(outbox), rows(outbox)) == (3, [1, 1, 1], [])
     outbox.check_outbox()
+
+
+async def test_the_relay_works_behind_pgbouncer(shop, outbox, server, monkeypatch):
+    """psycopg would prepare the sixth equal statement, under a name that every client uses."""
+    insert = "INSERT INTO outbox (job, payload) SELECT 'shop/typo', '{}' FROM generate_series(1, 6)"
+    with running_pgbouncer(server) as pooled:
+        monkeypatch.setenv("DATABASE_URL", pooled)
+        for _ in range(3):
+            query(outbox, insert)
+            place(outbox)
+            await shop.relay()
+        assert (len(shop.keys), confirmations(outbox), len(rows(outbox))) == (3, [1, 1, 1], 18)
 
 
 def test_a_trigger_that_can_never_work_fails_its_transaction(outbox):
