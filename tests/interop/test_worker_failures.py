@@ -19,11 +19,15 @@ from tocsin._transport.cluster_file import endpoints
 
 pytestmark = needs_node
 
+UNCERTAIN = "uncaught-error: an uncaught error may belong to another attempt: Error: refused"
+
 HANDLERS = r"""
 function connect() { return Object.assign(new Error('refused'), { password: 'hunter2' }); }
 const fs = require('node:fs');
 const { setTimeout: sleep } = require('node:timers/promises');
+const { once } = require('node:events');
 const { exit } = process;
+const callbacks = []; // as in a pool, they run in the context that opened it
 const forever = new Promise(() => {});
 const aborted = (signal) => new Promise((done) => signal.addEventListener('abort', done));
 const cycle = new Error('again');
@@ -69,8 +73,20 @@ module.exports = {
   },
   async polls(_, { signal }) { while (!signal.aborted) await sleep(10); return 'half'; },
   async finishes(_, { signal, finished }) { while (!signal.aborted) await sleep(10); finished(); },
-  async unaware(_, { signal }) { if (!signal.aborted) await aborted(signal); },
-  async catches(_, { signal }) { await aborted(signal); try { signal.throwIfAborted(); } catch {} },
+  async unaware(_, { signal }) { if (!signal.aborted) await module.exports.bystander(); },
+  listens: (_, { signal }) => aborted(signal),
+  sleeps: (_, { signal }) => sleep(1e6, null, { signal }).catch(() => {}),
+  derives: (_, { signal }) => module.exports.sleeps(_, { signal: AbortSignal.any([signal]) }),
+  async fetches(_, { signal }) {
+    const silent = require('node:net').createServer().listen(0, '127.0.0.1');
+    await once(silent, 'listening');
+    await fetch(`http://127.0.0.1:${silent.address().port}`, { signal }).catch(() => {});
+  },
+  async reasons(_, { signal }) { while (!signal.reason) await sleep(10); },
+  async opens() { setInterval(() => callbacks.shift()?.(), 10); },
+  async shares(_, { signal }) { module.exports.opens(); await sleep(1e6, null, { signal }); },
+  borrows() { callbacks.push(() => JSON.parse('<html>')); return forever; },
+  async catches(_, { signal }) { try { for (;;) await sleep(10, signal.throwIfAborted()); } catch {} },
   async cleans(_, context) { await module.exports.catches(_, context); context.finished(); },
   ids(input, { log }) { log('%j', input); return [typeof input.id, input]; },
 };
@@ -139,7 +155,7 @@ async def test_any_thrown_value_fails_its_attempt_and_is_retried(tmp_path):
 
 @pytest.mark.parametrize(
     ("handler", "error"),
-    [("unawaited", "Error: refused"), ("forgetful", "Error: refused"), ("late", "None")],
+    [("unawaited", UNCERTAIN), ("forgetful", UNCERTAIN), ("late", "None")],
 )
 async def test_an_unhandled_rejection_lets_other_attempts_finish(tmp_path, handler, error):
     async with serving(tmp_path) as site:
@@ -150,6 +166,32 @@ async def test_an_unhandled_rejection_lets_other_attempts_finish(tmp_path, handl
         assert "hunter2" not in str(site.events)
         site.process.send_signal(signal.SIGUSR2)
         await other.wait(check=True)
+        assert await site.process.wait() == 1
+
+
+@pytest.mark.parametrize("handler", ["unawaited", "forgetful", "callback"])
+async def test_an_uncaught_error_is_an_attempts_own_if_no_other_ran_beside_it(tmp_path, handler):
+    async with serving(tmp_path) as site:
+        await (await site.start("ids")).wait(check=True)
+        assert str((await site.attempt(await site.start(handler))).error) == "Error: refused"
+
+
+async def test_an_error_in_a_shared_callback_blames_nobody_and_the_drain_ends(tmp_path):
+    async with serving(tmp_path, "--drain-timeout=200ms") as site:
+        owner, borrower = await site.start("shares"), await site.start("borrows")
+        error = (await site.attempt(owner)).error
+        assert error.kind == "uncaught-error"
+        assert "may belong to another attempt: SyntaxError" in error.message
+        assert await site.process.wait() == 1
+        error = (await site.attempt(borrower)).error
+        assert (error.kind, "uncaught exception" in error.message) == ("draining", True)
+
+
+async def test_a_failed_handler_is_reported_although_another_ignores_the_deadline(tmp_path):
+    async with serving(tmp_path, "--drain-timeout=0s") as site:
+        await site.start("hang")
+        attempt = await site.attempt(await site.start("pipe"))
+        assert (attempt.outcome, "ENOENT" in attempt.error.message) == ("FAILED", True)
         assert await site.process.wait() == 1
 
 
@@ -170,7 +212,7 @@ async def test_an_error_after_a_success_is_named_with_its_run(tmp_path):
     ],
 )
 async def test_what_would_end_the_process_fails_one_attempt(tmp_path, handler, error, exit_code):
-    async with serving(tmp_path, "--drain-timeout=0s", web=True) as site:
+    async with serving(tmp_path, web=True) as site:
         other = await site.start("bystander")
         obeying = await site.start("obey")
         run = await site.start(handler)
@@ -239,36 +281,40 @@ async def test_an_application_can_handle_stray_errors_itself(tmp_path, handler):
             await (await site.start(handler)).wait(check=True)
 
 
-async def test_in_a_drain_only_a_handler_that_saw_the_signal_and_gave_up_fails(tmp_path):
-    async with serving(tmp_path, "--drain-timeout=100ms", "--slots=5", web=True) as site:
-        gave_up = [await site.start(each) for each in ("polls", "catches")]
-        others = [await site.start(each) for each in ("finishes", "unaware", "cleans")]
-        site.process.terminate()
-        assert await site.process.wait() == 0
+@pytest.mark.parametrize(
+    ("cause", "ending"),
+    [("drain", "draining"), ("timeout", "timed-out"), ("cancellation", "CANCELLED")],
+)
+async def test_only_a_handler_that_saw_the_stop_and_gave_up_fails(tmp_path, cause, ending):
+    seeing = "polls", "reasons", "catches", "listens", "sleeps", "derives", "fetches"
+    job = {"attempt_timeout": timedelta(seconds=1)} if cause == "timeout" else {}
+    async with serving(tmp_path, "--drain-timeout=0s", "--slots=10", web=True) as site:
+        others = [await site.start(each, **job) for each in ("unaware", "finishes", "cleans")]
+        gave_up = [await site.start(each, **job) for each in seeing]
+        if cause == "drain":
+            site.process.terminate()
+        elif cause == "cancellation":
+            for run in others + gave_up:
+                await site.client.cancel_runs([run.name])
         for run in gave_up:
             attempt = await site.attempt(run)
-            assert attempt.outcome != "SUCCEEDED"
-            assert (attempt.error.kind, "finished()" in attempt.error.message) == ("draining", True)
+            assert (attempt.error.kind if attempt.error else attempt.outcome) == ending, run.job
+            assert not attempt.error or "finished()" in attempt.error.message
+        site.process.send_signal(signal.SIGUSR2)
         for run in others:
             attempt = await site.attempt(run)
-            assert (attempt.outcome, attempt.details.signalled_by) == ("SUCCEEDED", "drain")
+            assert (attempt.outcome, attempt.details.signalled_by) == ("SUCCEEDED", cause)
         _, shown, _ = await site.cluster.shell(f"tocsin run get {run.name}")
-        assert re.search(rb"(?m)^signalled_by:? +drain$", shown)
+        assert re.search(rf"(?m)^signalled_by:? +{cause}$", shown.decode())
         _, shown, _ = await site.cluster.shell(f"tocsin run list {run.job}")
-        assert b"asked to stop (drain)" in shown
+        assert f"asked to stop ({cause})" in shown.decode()
         page = f"{site.cluster.config.node('n1').web_url}/runs/{run.name}"
         _, shown, _ = await site.cluster.shell(f"curl -fsS {page}")
-        assert b"asked to stop (drain)" in shown
+        assert f"asked to stop ({cause})" in shown.decode()
 
 
-async def test_a_return_after_another_stop_succeeds_and_is_marked(tmp_path):
+async def test_an_ordinary_success_has_no_details(tmp_path):
     async with serving(tmp_path) as site:
-        cancelled = await site.start("polls")
-        await site.client.cancel_runs([cancelled.name])
-        timed_out = await site.start("polls", attempt_timeout=timedelta(seconds=1))
-        for run, stop in (cancelled, "cancellation"), (timed_out, "timeout"):
-            attempt = await site.attempt(run)
-            assert (attempt.outcome, attempt.details.signalled_by) == ("SUCCEEDED", stop)
         assert (await site.attempt(await site.start("ids"))).details is None
 
 

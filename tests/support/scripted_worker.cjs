@@ -17,14 +17,14 @@ function start(id, { endpoints, slots }) {
     signal.addEventListener('abort', () => print('stopped', name));
     const finished = new Promise((resolve) => finishers.set(name, resolve));
     print('started', [name, lease.attempt, key]);
-    return handler(input, finished, signal);
+    return handler(input, finished, context);
   };
   const aborted = (signal) => new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason)));
   const handlers = {
     echo: announced((input) => input),
     fail: announced(() => Promise.reject(new Error('broken'))),
-    obey: announced((_, finished, signal) => Promise.race([finished, aborted(signal)])),
-    linger: announced((_, finished) => finished),
+    obey: announced((_, finished, { signal }) => Promise.race([finished, aborted(signal)])),
+    linger: announced((_, finished, context) => finished.finally(context.finished)),
   };
 
   const worker = startWorker({ handlers, endpoints, slots, onEvent() {} });

@@ -6,6 +6,7 @@ const { setImmediate: nextTurn } = require('node:timers/promises');
 const { now, toMillis } = require('./clock.js');
 const { formatLine, parse } = require('./json.js');
 const { describe, failure, success } = require('./outcomes.js');
+const { StopSignal } = require('./stop-signal.js');
 
 /** @import { Context, Handler } from './types.js' */
 /** @import { Lease__Output as Lease } from '#proto/Lease' */
@@ -16,7 +17,7 @@ const { describe, failure, success } = require('./outcomes.js');
 /** @type {Record<string, string>} The value of `signalled_by`, by the kind of a stop's error. */
 const STOP_NAMES = { draining: 'drain', 'timed-out': 'timeout', 'lease-lost': 'lost lease' };
 const UNFINISHED =
-  'the handler returned after it saw its signal aborted in a drain; if it had done all its work, it must call finished()';
+  'the handler saw its signal aborted, and returned; if it had done all its work, it must call finished()';
 
 /**
  * The attempt whose handler started the calling code.
@@ -42,10 +43,9 @@ class Attempt {
   faultAt = Infinity;
   /** Ends `execute` without waiting for the handler. Only for a process that is about to exit. */
   giveUp = () => {};
-  #hasSeenAbort = false;
   #isFinished = false;
   #stoppedAt = 0;
-  #control = new AbortController();
+  #stop = new StopSignal();
 
   /** @param {Assignment} assignment */
   constructor(assignment) {
@@ -93,8 +93,7 @@ class Attempt {
   abort(outcome) {
     this.stopped = outcome;
     this.#stoppedAt = now();
-    const reason = new DOMException(outcome.error?.message ?? 'the run was cancelled', 'AbortError');
-    currentAttempt.run(this, () => this.#control.abort(reason));
+    currentAttempt.run(this, () => this.#stop.abort(this.#stopMessage));
   }
 
   /** Describes an aborted handler that still runs. */
@@ -103,10 +102,14 @@ class Attempt {
     const kind = this.stopped?.error?.kind;
     return {
       lease: this.lease,
-      message: `${this.#control.signal.reason.message}, but the handler had not stopped ${seconds} s later`,
+      message: `${this.#stopMessage}, but the handler had not stopped ${seconds} s later`,
       stack: this.fault?.traceback,
       interrupted: kind === 'draining' || kind === 'lease-lost',
     };
+  }
+
+  get #stopMessage() {
+    return this.stopped?.error?.message ?? 'the run was cancelled';
   }
 
   /** @type {(handler: Handler) => Promise<Outcome>} */
@@ -123,9 +126,13 @@ class Attempt {
   /** @type {(result: unknown) => Outcome} */
   #returned(result) {
     if (!this.stopped || this.fault) return success(result);
-    const cause = STOP_NAMES[this.stopped.error?.kind ?? ''] ?? 'cancellation';
-    if (cause === 'drain' && this.#hasSeenAbort && !this.#isFinished) return failure('draining', UNFINISHED);
-    return { ...success(result), details: { signalled_by: cause } };
+    const { error } = this.stopped;
+    if (this.#stop.isSeen && !this.#isFinished) {
+      return error?.kind ? failure(error.kind, `${error.message}: ${UNFINISHED}`) : this.stopped;
+    }
+    const outcome = success(result);
+    const cause = STOP_NAMES[error?.kind ?? ''] ?? 'cancellation';
+    return { ...outcome, details: { ...outcome.details, signalled_by: cause } };
   }
 
   /** @type {(error: ReturnType<typeof describe>) => Outcome} */
@@ -136,28 +143,11 @@ class Attempt {
   #context() {
     return /** @type {Context} */ ({
       ...this.assignment,
-      signal: this.#watchedSignal(),
+      signal: this.#stop.signal,
       log: (...values) => this.#logLine(formatLine(values)),
       finished: () => {
         this.#isFinished = true;
       },
-    });
-  }
-
-  /** A real AbortSignal, as `fetch` requires, which notes when it is seen to be aborted. */
-  #watchedSignal() {
-    const { signal } = this.#control;
-    const aborted = () => {
-      this.#hasSeenAbort ||= this.stopped !== null;
-      return this.stopped !== null;
-    };
-    // That of Node.js 18 reads `aborted`, and later ones do not.
-    const throwIfAborted = () => {
-      if (aborted()) throw signal.reason;
-    };
-    return Object.defineProperties(signal, {
-      aborted: { get: aborted, configurable: true },
-      throwIfAborted: { value: throwIfAborted, configurable: true, writable: true },
     });
   }
 

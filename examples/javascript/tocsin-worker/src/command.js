@@ -19,6 +19,7 @@ const USAGE = `Usage: tocsin-worker [OPTIONS]
   --slots N                  Attempts to run at once, 1 to 10000. Default: 4.
   --max-stuck N              Drain and exit with 1 when this many slots are stuck. Default: all.
   --drain-timeout DURATION   Stop handlers this long after SIGTERM, 0s to 30d. Default: $TOCSIN_DRAIN_TIMEOUT, or no limit.
+                             It also applies after an uncaught error, where the default is 5m.
   --no-capture-output        Leave what handlers print out of the run logs.
   --version, --help`;
 

@@ -26,6 +26,8 @@ class Leases {
   #held = new Map();
   /** @type {Set<Attempt>} Those whose handlers have not returned. */
   #running = new Set();
+  /** @type {Attempt | null} The attempt that started last, if no other was running then. */
+  #alone = null;
   #isDraining = false;
   #owner;
 
@@ -52,6 +54,15 @@ class Leases {
     return this.#running.has(attempt);
   }
 
+  /**
+   * Whether no other handler has run since this one started. Otherwise code in this attempt's async
+   * context may be another's, because a shared connection keeps the context in which it was opened.
+   * @param {Attempt} attempt
+   */
+  isAlone(attempt) {
+    return this.#alone === attempt;
+  }
+
   takenSlots() {
     return this.#running.size + this.#unstarted().length;
   }
@@ -66,6 +77,10 @@ class Leases {
 
   isDrained() {
     return this.#isDraining && [...this.held(), ...this.#running].every((each) => each.isStuck && !each.report);
+  }
+
+  faulty() {
+    return [...this.#running].filter((each) => each.fault);
   }
 
   /** Returns the running attempts with a fault, if a drain waits for nothing else. */
@@ -132,14 +147,14 @@ class Leases {
     for (const attempt of this.#unstarted()) this.#finish(attempt, { released: true });
   }
 
-  /** @param {{ drainDeadline: number, isConnected: boolean }} worker */
-  enforceDeadlines({ drainDeadline, isConnected }) {
+  /** @param {{ drainDeadline: number, drainMessage: string, isConnected: boolean }} worker */
+  enforceDeadlines({ drainDeadline, drainMessage, isConnected }) {
     const time = now();
     for (const attempt of this.#running) {
       if (attempt.isLost) this.#checkStuck(attempt, isConnected);
       else if (time >= attempt.leaseDeadline) this.lose(attempt);
       else if (time >= attempt.timeoutAt) this.stop(attempt, failure('timed-out', 'the attempt timed out'));
-      else if (time >= drainDeadline) this.stop(attempt, failure('draining', 'the worker is shutting down'));
+      else if (time >= drainDeadline) this.stop(attempt, failure('draining', drainMessage));
     }
   }
 
@@ -149,6 +164,7 @@ class Leases {
 
   /** @param {Attempt} attempt */
   async #start(attempt) {
+    this.#alone = this.#running.size ? null : attempt;
     this.#running.add(attempt);
     const outcome = await this.#owner.execute(attempt);
     this.#running.delete(attempt);

@@ -52,6 +52,16 @@ function describe(thrown) {
   }
 }
 
+/**
+ * Describes an uncaught error that cannot be traced to one attempt. It loses its kind, on which a
+ * retry policy could act.
+ * @type {(error: ReturnType<typeof describe>) => ReturnType<typeof describe>}
+ */
+function uncertain({ kind, message, traceback }) {
+  const note = 'an uncaught error may belong to another attempt';
+  return { kind: 'uncaught-error', message: `${note}: ${kind}: ${message}`, traceback: `${note}:\n${traceback}` };
+}
+
 /** @param {any} thrown */
 function withCauses(thrown) {
   const chain = new Set([thrown]);
@@ -82,4 +92,4 @@ const text = (value) => (typeof value === 'string' ? value : inspect(value, { de
  */
 const clip = (string, bytes) => Buffer.from(string).toString('utf8', 0, bytes);
 
-module.exports = { describe, failure, success };
+module.exports = { describe, failure, success, uncertain };

@@ -46,9 +46,9 @@ export type Handler<Input = Record<string, unknown>> = (input: Input, context: C
 /** The main fields of `Assignments.Item` in worker.proto, and the attempt's controls. 64-bit integers are strings. */
 export interface Context {
   /**
-   * Aborted by a cancellation, a timeout, a lost lease or a drain's deadline. Stop by throwing, because a
-   * return is a success. Only in a drain does a handler fail if it returns after it has read `aborted`
-   * as true, or has caught the error of `throwIfAborted()`.
+   * Aborted by a cancellation, a timeout, a lost lease or a drain's deadline. A handler that sees
+   * the abort fails even if it returns, unless it calls `finished`. It sees the abort by reading this
+   * signal, by listening to it, or through a call that was given it.
    *
    * @example
    * for (const item of items) {
@@ -57,7 +57,7 @@ export interface Context {
    * }
    */
   signal: AbortSignal;
-  /** Says that all the work is done, so that a return succeeds even after `signal.aborted` was read in a drain. */
+  /** Says that all the work is done, so that a return succeeds even though the handler saw `signal` aborted. */
   finished: () => void;
   /** Adds a line to the run's log, formatted as by `console.log`. */
   log: (...values: unknown[]) => void;

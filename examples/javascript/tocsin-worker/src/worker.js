@@ -12,7 +12,7 @@ const { now, toMillis } = require('./clock.js');
 const { Connection } = require('./connection.js');
 const { Dialer } = require('./dialer.js');
 const { Leases } = require('./leases.js');
-const { describe, failure } = require('./outcomes.js');
+const { describe, failure, uncertain } = require('./outcomes.js');
 const { Session } = require('./session.js');
 const { Uploader } = require('./uploader.js');
 
@@ -29,6 +29,7 @@ const TICK_MS = 50;
 const END_AFTER_DEADLINE_MS = 5000; // for handlers, reports and logs, after a drain's deadline
 const FLUSH_MS = 10_000; // for logs, after a drain's last report
 const CLEAN_UP_MS = 5000; // for a handler, after its fault
+const FAULT_DRAIN_MS = 300_000; // for the other handlers, unless the worker has a drain timeout
 const FLUSH_BESIDE_HANDLER_MS = 1000; // for logs, while a reported handler may still run
 const HELD_MAX = 10_000; // leases that a Hello or heartbeat can name
 
@@ -101,12 +102,13 @@ class Worker {
   }
 
   /**
-   * Fails the attempt whose code would have ended the process, and lets the others finish.
+   * Fails the attempt in whose context an error would have ended the process. The others get a limited
+   * time to finish, because one of them may be waiting for the callback that threw.
    * @type {import('./faults.js').OnFault}
    */
   onFault(kind, reason) {
     const attempt = currentAttempt.getStore();
-    const error = describe(reason);
+    const error = attempt && !this.#leases.isAlone(attempt) ? uncertain(describe(reason)) : describe(reason);
     const run = attempt?.lease.run ?? null;
     this.#config.emit({ unhandled: run, ...error });
     if (attempt && this.#leases.isRunning(attempt)) {
@@ -116,17 +118,17 @@ class Worker {
       const warning = `run ${run} has succeeded, but work that it did not await then failed: ${error.message}`;
       this.#config.emit({ warning });
     }
-    this.fail(kind);
+    const { drainTimeoutMs } = this.#config;
+    this.fail(kind, drainTimeoutMs < Infinity ? drainTimeoutMs : FAULT_DRAIN_MS);
   }
 
   /**
-   * Drains without a deadline, which would cost healthy runs their attempts. `run` then rejects.
+   * Drains the worker, after which `run` rejects.
    * @param {string} reason
    */
-  fail(reason) {
-    if (this.#failure) return;
-    this.#failure = new Error(reason);
-    this.drain(reason);
+  fail(reason, withinMs = Infinity) {
+    this.#failure ??= new Error(reason);
+    this.drain(reason, withinMs);
   }
 
   async #connect() {
@@ -283,7 +285,11 @@ class Worker {
 
   #tick() {
     const session = this.#session;
-    this.#leases.enforceDeadlines({ drainDeadline: this.#drainDeadline, isConnected: session !== null });
+    this.#leases.enforceDeadlines({
+      drainDeadline: this.#drainDeadline,
+      drainMessage: `the worker is shutting down${this.#failure ? ` (${this.#failure.message})` : ''}`,
+      isConnected: session !== null,
+    });
     if (session) {
       const thirds = this.#leases.held().map((each) => each.leaseDurationMs / 3);
       if (now() - session.heartbeatAt >= Math.min(session.heartbeatIntervalMs, ...thirds)) this.#sendHeartbeat();
@@ -298,8 +304,9 @@ class Worker {
    * must not start beside it, so it is reported only when the process is about to exit.
    */
   #giveUpOnFaulty() {
-    const faulty = this.#leases.lastFaulty();
-    if (faulty.some((each) => now() < each.faultAt + CLEAN_UP_MS)) return;
+    const isLastChance = now() >= this.#endDeadline - FLUSH_BESIDE_HANDLER_MS;
+    const faulty = isLastChance ? this.#leases.faulty() : this.#leases.lastFaulty();
+    if (!isLastChance && faulty.some((each) => now() < each.faultAt + CLEAN_UP_MS)) return;
     for (const attempt of faulty) {
       this.#flushMs = FLUSH_BESIDE_HANDLER_MS;
       attempt.giveUp();
