@@ -203,6 +203,13 @@ class OnCall:
             self.open[incident.id] = incident
         else:
             del self.open[incident.id]
+            self._let_catch_up(incident, run.event.time_ms)
+
+    def _let_catch_up(self, ended, now_ms):
+        """A job that an incident named as blocked by another job was reported for that cause."""
+        for name in set(ended.jobs) - {ended.subject} if ended.blocked_by else ():
+            until_ms = now_ms + self.scale.floor_ms
+            self._catch_up_ms[name] = max(until_ms, self._catch_up_ms.get(name, 0))
 
     def keep_judging(self):
         self.judge()
