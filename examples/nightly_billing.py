@@ -37,12 +37,7 @@ def customers(day: date) -> list[str]:
     return [row[0] for row in sql("SELECT id FROM customer WHERE since <= ?", str(day))]
 
 
-@worker.job(
-    cron="0 1 * * *",
-    parts=customers,
-    min_parts=1,  # An empty list means that the query is broken.
-    params={"day": "today"},
-)
+@worker.job(cron="0 1 * * *", parts=customers, params={"day": "today"})
 def bill(ctx: Context, day: date) -> None:
     found = sql("SELECT cents, card FROM customer WHERE id = ?", ctx.part)
     if not found:

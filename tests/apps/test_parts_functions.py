@@ -83,8 +83,9 @@ async def test_a_handler_with_a_parts_function_gives_its_job_listed_parts():
     assert list(done.parts) == ["1", "eu", "gold"]
 
 
-async def test_an_empty_list_succeeds():
-    done = await run_once(declared(lambda: iter(()))[0])
+async def test_an_empty_list_succeeds_only_if_the_job_allows_it():
+    assert (await run_once(declared(lambda: iter(()))[0])).error.kind == "parts-too-few"
+    done = await run_once(declared(lambda: iter(()), min_parts=0)[0])
     assert (done.parent.state, done.parts) == ("SUCCEEDED", {})
 
 

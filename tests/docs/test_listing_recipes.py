@@ -1,6 +1,6 @@
 """Every listing in the manual fails when its source fails, with the real programs.
 
-The recipes are read from the guide. None has `min_parts` here, so each must notice by itself.
+The recipes are read from the guide. Each has `min_parts: 0` here, so each must notice by itself.
 """
 
 import importlib
@@ -68,7 +68,8 @@ def test_every_recipe_has_a_test():
 
 
 async def run_command(command, **keys):
-    return await run_once(create_shell_worker(), command="true", parts_command=command, **keys)
+    keys |= {"command": "true", "parts_command": command, "min_parts": 0}
+    return await run_once(create_shell_worker(), **keys)
 
 
 def assert_failed(done):
@@ -130,7 +131,8 @@ def run_request(request, site, tmp_path):
         (job,) = (each for each in JOBS if "parts_url" in each)
         url = job["url"].replace("https://shop.example.com", site.url)
         worker = create_http_worker(policy=AddressPolicy(allow_private=True))
-        return await run_once(worker, url=url, parts_url=job["parts_url"].partition("?")[0])
+        path = job["parts_url"].partition("?")[0]
+        return await run_once(worker, url=url, parts_url=path, min_parts=0)
 
     if request.param == "parts_url":
         return with_url

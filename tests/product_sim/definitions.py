@@ -141,7 +141,7 @@ def _consistent(job):
     if job.each_host:
         job = replace(job, max_concurrent_runs=0)
     if not job.is_listed:
-        job = replace(job, min_parts=0)
+        job = replace(job, min_parts=None)
     return job
 
 
@@ -200,7 +200,7 @@ def listed_parts(sim, job):
     fixed = parts(sim, job)
     if sim.rng.random() < 0.15:
         return fixed
-    return fixed | {"parts": (LISTING,), "min_parts": sim.rng.choice((0, 0, 0, 1, 2))}
+    return fixed | {"parts": (LISTING,), "min_parts": sim.rng.choice((0, 0, None, 1, 2))}
 
 
 def each_host(sim, job):

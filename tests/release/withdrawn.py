@@ -2,14 +2,16 @@
 
 # Options, Python parameters and proto fields.
 WITHDRAWN = {"--keep-paused-times", "keep_paused_times"}
+WITHDRAWN |= {"listing_warning", "listing_warning_run"}
 # The new defaults of Python parameters, by method and parameter.
 NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
+NEW_DEFAULTS |= {(job, "min_parts"): "None" for job in ("tocsin:Job", "types:Job")}
 
 
 def without_withdrawn(interface):
     """A recorded interface without the options and parameters that were withdrawn."""
     kept = {
-        name: dict(facts) for name, facts in interface.items() if name.split()[-1] not in WITHDRAWN
+        name: dict(facts) for name, facts in interface.items() if _last_word(name) not in WITHDRAWN
     }
     for facts in kept.values():
         if "parameters" in facts:
@@ -22,3 +24,8 @@ def without_withdrawn(interface):
                 for parameter, kind, default in facts["parameters"]
             ]
     return kept
+
+
+def _last_word(name):
+    """An option of a command, or an attribute of a class."""
+    return name.split()[-1].rpartition(".")[2]

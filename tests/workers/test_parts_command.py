@@ -54,7 +54,7 @@ async def test_output_in_utf_16_starts_nothing(printed, encoding, tmp_path):
 
 @pytest.mark.parametrize("command", ["true", "echo '[ ]'"])
 async def test_no_output_is_an_empty_list(command):
-    assert billed(await run(command)) == []
+    assert billed(await run(command, min_parts=0)) == []
 
 
 @pytest.mark.parametrize("word", ["null", "NULL", "None", "undefined"])

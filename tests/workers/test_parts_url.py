@@ -44,8 +44,8 @@ async def test_the_listing_is_a_get_with_credentials_and_no_idempotency_key(run,
     assert sorted(each[:2] for each in parts) == [("POST", "/bill/7"), ("POST", "/bill/a")]
 
 
-async def test_an_empty_array_succeeds(run):
-    done = await run(reply(200, b"[]"))
+async def test_an_empty_array_succeeds_if_the_job_allows_it(run):
+    done = await run(reply(200, b"[]"), min_parts=0)
     assert (done.parent.state, done.parts) == ("SUCCEEDED", {})
 
 

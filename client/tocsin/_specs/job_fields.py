@@ -593,10 +593,11 @@ ATTRIBUTE_FIELDS = (
     ),
     Field(
         "min_parts",
-        Number(1, 10_000),
-        "Fail a listing that finds fewer than N parts, before any of them starts.",
+        Number(0, 10_000),
+        "Fail a listing that finds fewer than N parts, before any of them starts. With 0, an "
+        "empty list succeeds.",
         attribute="min_parts",
-        default="an empty list succeeds",
+        default="1",
     ),
     Field(
         "each_host",

@@ -124,10 +124,8 @@ def _family_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     if run.part is not None:
         place = f"{run.part.name} ({run.part.index + 1} of {run.part.count})"
         return [("parent", run.parent), ("host" if run.host else "part", place)]
-    if (found := run.children) is None:
+    if (found := run.children) is None or not found.count:
         return []
-    if not found.count:
-        return [("standard error", escape(found.listing_warning))] if found.listing_warning else []
     retried = f" ({found.retried_count} after a retry)" if found.retried_count else ""
     counts = (
         f"{found.count}: {found.succeeded_count} succeeded{retried}, {found.failed_count} failed, "

@@ -51,7 +51,7 @@ class JobFields(TypedDict, total=False):
     latest_only: bool | None
     params: Sequence[Param] | Mapping[str, Any]
     parts: int | Sequence[str] | Mapping[str, bool]
-    min_parts: int
+    min_parts: int | None
     each_host: bool | str | Mapping[str, str]
     max_parallel: int
     tolerate: int

@@ -356,10 +356,7 @@ class Job:
         parts: Splits each run into children: a number up to 10,000, or up to 1,000 names.
             With `["_list"]`, each run lists its own parts.
         min_parts: With listed parts, the fewest names that a list must have. A shorter list fails
-            the listing's attempt, and starts no part. 0 accepts an empty list.
-        listing_warning_run: Output only. The job's last success, if its list of parts was empty and
-            the listing wrote to standard error.
-        listing_warning: Output only. That run's `Children.listing_warning`.
+            the listing's attempt, and starts no part. The default is 1; 0 accepts an empty list.
         each_host: Runs a child on every host of the queue, or on those that have these labels.
         max_parallel: The most children of the job that run at once. 0 for no limit.
         tolerate: How many children of a run may fail while the run succeeds.
@@ -499,9 +496,7 @@ class Job:
     undone_count: int = 0
     quiet_undone_count: int = 0
     hidden_undone_count: int = 0
-    min_parts: int = 0
-    listing_warning_run: str = ""
-    listing_warning: str = ""
+    min_parts: int | None = None
 
     def __post_init__(self) -> None:
         # Policies may be given as strings. An unknown name raises ValueError.

@@ -137,8 +137,6 @@ class Children:
             those that wait. Only `get_run` sets it.
         cancelled: The first 10 that were cancelled and are still kept. Only `get_run` sets it.
         dismissed_count: Those that a person has dismissed. They count as tolerated.
-        listing_warning: If the list was empty and its command wrote to standard error, that output
-            as one line. Empty for a viewer, and once the output is no longer kept.
         retried_count: Those that succeeded only in a later attempt, or in a retry of the run.
     """
 
@@ -153,7 +151,6 @@ class Children:
     unfinished: tuple[str, ...] = field(default=(), compare=False)
     cancelled: tuple[str, ...] = field(default=(), compare=False)
     dismissed_count: int = 0
-    listing_warning: str = field(default="", compare=False)
     retried_count: int = field(default=0, compare=False)
 
 

@@ -879,7 +879,6 @@ class Children(_message.Message):
     UNFINISHED_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
     DISMISSED_COUNT_FIELD_NUMBER: _builtins.int
-    LISTING_WARNING_FIELD_NUMBER: _builtins.int
     RETRIED_COUNT_FIELD_NUMBER: _builtins.int
     count: _builtins.int
     """The number of children. 0 for an `each_host` run that has yet to select its hosts, and after
@@ -897,10 +896,6 @@ class Children(_message.Message):
     """
     dismissed_count: _builtins.int
     """Those that a person has dismissed. They count as tolerated, and a retry leaves them out."""
-    listing_warning: _builtins.str
-    """If the list was empty and its command wrote to standard error, that output as one line. Empty
-    for a viewer, and once the output is no longer kept; `Run.state_reason` still has the fact.
-    """
     retried_count: _builtins.int
     """Those in `succeeded_count` that needed a later attempt, or a retry of the run. 0 before command
     schema 12.
@@ -943,12 +938,11 @@ class Children(_message.Message):
         unfinished: _abc.Iterable[_builtins.str] | None = ...,
         cancelled: _abc.Iterable[_builtins.str] | None = ...,
         dismissed_count: _builtins.int = ...,
-        listing_warning: _builtins.str = ...,
         retried_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "start_time", b"start_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "cancelled_count", b"cancelled_count", "count", b"count", "dismissed_count", b"dismissed_count", "error", b"error", "failed", b"failed", "failed_count", b"failed_count", "listing", b"listing", "listing_warning", b"listing_warning", "retried_count", b"retried_count", "start_time", b"start_time", "succeeded_count", b"succeeded_count", "unfinished", b"unfinished"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "cancelled_count", b"cancelled_count", "count", b"count", "dismissed_count", b"dismissed_count", "error", b"error", "failed", b"failed", "failed_count", b"failed_count", "listing", b"listing", "retried_count", b"retried_count", "start_time", b"start_time", "succeeded_count", b"succeeded_count", "unfinished", b"unfinished"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

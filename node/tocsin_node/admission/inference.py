@@ -16,8 +16,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from tocsin._parts import LISTING
 from tocsin.v1 import job_pb2
-from tocsin_node.admission import every_time, in_order, run_days
+from tocsin_node.admission import every_time, in_order, min_parts, run_days
 from tocsin_node.config import Config
 from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
@@ -50,6 +51,10 @@ _SETTINGS = {
         lambda job: str(job.retry_policy.max_attempts or ""),
         lambda job: job.retry_policy.ClearField("max_attempts"),
     ),
+    "min_parts": _Setting(
+        lambda job: str(job.min_parts) if job.HasField("min_parts") else "",
+        lambda job: job.ClearField("min_parts"),
+    ),
 }
 
 
@@ -72,6 +77,8 @@ def unset(written: job_pb2.Job) -> tuple[Inferred, ...] | None:
         return None
     is_in_order = written.overlap_policy == job_pb2.OVERLAP_POLICY_IN_ORDER
     keys = (key for key in sorted(_SETTINGS) if is_in_order or key not in in_order.SETTINGS)
+    if LISTING not in written.parts.names:
+        keys = (key for key in keys if key != min_parts.SETTING)
     settings = (Inferred(key) for key in keys if not _SETTINGS[key].text(written))
     return (*settings, *run_days.unset_types(written))
 
@@ -85,11 +92,21 @@ def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
     if schema < schemas.INFERRED_SETTINGS or spec.inferred is None:
         return replace(spec, inferred=None)
     spec = in_order.applied(run_days.with_types(spec))
+    spec = min_parts.applied(spec)
     return every_time.applied(spec, uses_time=uses_time)
 
 
 def completed_with_payload(spec: JobSpec, schema: int) -> JobSpec:
     return completed(spec, schema, uses_time=every_time.has_placeholder(spec.payload))
+
+
+def with_new_listing(
+    spec: JobSpec, before: JobSpec, schema: int, sent: Callable[[], job_pb2.Job]
+) -> JobSpec:
+    """Gives `min_parts` its default if an edit adds listed parts to a job with earlier defaults."""
+    if schema < schemas.INFERRED_SETTINGS or before.is_listed or not spec.is_listed:
+        return spec
+    return spec if sent().HasField("min_parts") else min_parts.with_default(spec)
 
 
 def after_edit(spec: JobSpec, before: JobSpec, schema: int, config: Config) -> JobSpec:
@@ -123,6 +140,7 @@ def outdated(spec: JobSpec) -> list[str]:
         return []
     uses_time = every_time.has_placeholder(spec.payload)
     keys = every_time.outdated(spec, uses_time=uses_time) + in_order.outdated(spec)
+    keys += min_parts.outdated(spec)
     return [*keys, "params"] if dates.may_follow(spec) else keys
 
 

@@ -28,7 +28,7 @@ SCHEDULED = ["bill", "export", "meter"]
 JOBS = [*SCHEDULED, "report", "remind"]
 EVERY_TIME = {"misfire": "all", "overlap": "queue_all"}
 CAREFUL = {
-    "bill": EVERY_TIME | {"min_parts": 1},
+    "bill": EVERY_TIME,
     "export": EVERY_TIME,
     "meter": EVERY_TIME,
     "report": {"latest_only": False},

@@ -297,22 +297,3 @@ async def test_reinstating_shows_and_starts_the_runs_again(teams):  # noqa: F811
     await teams.root.call("ApplyAccess", **policy)
     assert (await user.run(name)).name == name
     assert (await (await (await teams.user("worker:red")).work("red")).lease()).run == name
-
-
-async def test_the_warning_of_an_earlier_teams_listing_is_hidden(teams):  # noqa: F811
-    old = await teams.user("editor:red")
-    await old.create(JOB, parts={"names": ["_list"]})
-    session = await (await teams.user("worker:red")).work("red", features=["listed-parts"])
-    await old.trigger(JOB)
-    details = {"output": "secret-error"}
-    await session.report(items=[{"lease": await session.lease(), "parts": {}, "details": details}])
-    session.stream.cancel()
-
-    async def warning(user):
-        job = (await user.call("GetJob", name=JOB)).job
-        return bool(job.listing_warning_run), job.listing_warning
-
-    await until(lambda: not state_of(teams).leases)
-    assert await warning(old) == (True, "secret-error")
-    assert await warning(await teams.user("viewer:red")) == (True, "")
-    assert await warning(await hand_over(teams)) == (False, "")

@@ -119,7 +119,6 @@ def _print_job(
             *_notify_fields(job),
             ("last run", f"{job.last_run} {job.last_run_state}" if job.last_run else "-"),
             *errors,
-            *_listing_warning_fields(job),
             ("next", shown_next(job)),
             ("processed to", shown_instant(job.mark_time)),
             *_exclusion_fields(job),
@@ -168,13 +167,6 @@ def _print_job(
             ("updated", shown_instant(job.update_time)),
         ]
     )
-
-
-def _listing_warning_fields(job: Job) -> list[tuple[str, str]]:
-    if not job.listing_warning_run:
-        return []
-    warning = f"{job.listing_warning_run} had no parts, but its listing wrote to standard error"
-    return [("warning", ": ".join(filter(None, (warning, escape(job.listing_warning)))))]
 
 
 def _hold_key_field(job: Job) -> list[tuple[str, str]]:
@@ -260,7 +252,7 @@ def _fan_out_fields(job: Job) -> list[tuple[str, str]]:
         hosts = ", ".join(map("=".join, sorted(job.each_host.items())))
     fields = {
         "parts": parts,
-        "min parts": str(job.min_parts or ""),
+        "min parts": f"{job.min_parts or 0}{_origin(job, 'min_parts')}" if job.is_listed else "",
         "each host": hosts and f"{hosts}; waits {shown_duration(job.host_wait)} for an absent one",
         "max parallel": str(job.max_parallel or ""),
         "tolerate": str(job.tolerate or ""),

@@ -92,9 +92,6 @@ class _Hider:
                 job.ClearField(name)
         if state.access.is_earlier(job.name, job.last_success_time.ToMilliseconds()):
             job.ClearField("last_success_time")
-        if self._is_hidden(job.listing_warning_run):
-            job.ClearField("listing_warning_run")
-            job.ClearField("listing_warning")
         for is_hidden in hides_failed_runs(state, job.name, self._caller):
             job.failed_run_count = max(0, job.failed_run_count - is_hidden)
             yield

@@ -36,7 +36,6 @@ def _walk(message: object, caller: Caller) -> None:
         if not caller.has(Role.OPERATOR, namespace_of(message.name)):
             message.payload_hidden = bool(message.payload)
             message.ClearField("payload")
-            message.ClearField("listing_warning")
     elif isinstance(message, run_pb2.Run):
         if not caller.has(Role.OPERATOR, namespace_of(message.name)):
             _redact_run(message)
@@ -56,8 +55,6 @@ def _redact_run(run: run_pb2.Run) -> None:
         for event in (run.event, *run.event.events):
             event.ClearField("error_message")
             event.ClearField("output")
-    if run.children.listing_warning:
-        run.children.ClearField("listing_warning")
     if run.children.HasField("error"):
         run.children.error.ClearField("message")
     for attempt in run.attempts:

@@ -64,7 +64,7 @@ def failure(state: State, run: Run, parts: str | None, details: bytes) -> Comple
         return None
     if parts is None:
         return invalid(run.name, run.last_token, "the worker sent a result, not a list of parts")
-    if problem := _shortfall(run, parts):
+    if problem := _shortfall(state, run, parts):
         return replace(_retryable(run, TOO_FEW, problem), details=details)
     refused = capacity.refusal(state, shares.PAYLOADS, run.name, len(parts))
     if refused is None:
@@ -73,7 +73,7 @@ def failure(state: State, run: Run, parts: str | None, details: bytes) -> Comple
     return _retryable(run, OVER_QUOTA, message)
 
 
-def _shortfall(run: Run, parts: str) -> str:
+def _shortfall(state: State, run: Run, parts: str) -> str:
     """The error for a list with fewer names than `min_parts`; "" if it has enough."""
     fan_out = run.template.fan_out
     least = fan_out.min_parts if fan_out else 0
@@ -81,9 +81,11 @@ def _shortfall(run: Run, parts: str) -> str:
     if count >= least:
         return ""
     found = "1 part" if count == 1 else f"{count or 'no'} parts"
+    allows_none = not count and state.schema >= schemas.EMPTY_LIST_ADVICE
+    remedy = "set min_parts to 0" if allows_none else "lower min_parts"
     return (
         f"the listing found {found}, but min_parts is {least}; check its log, and if the list is "
-        "right, lower min_parts and retry the run with --current"
+        f"right, {remedy} and retry the run with --current"
     )
 
 
