@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -20,6 +20,8 @@ class Losses:
         kept_run_count: The runs that stay in the archive until they expire.
         is_lower_bound: The archive may hold more runs than were counted.
         waiting_run_count: A deleted job's other waiting runs, such as held or snoozed ones.
+        owed_count: A deleted job's unfinished runs and undone work, without the times of a
+            latest-only job. A deploy retires a job that has any.
     """
 
     timer_count: int | None = 0
@@ -28,6 +30,7 @@ class Losses:
     kept_run_count: int | None = 0
     is_lower_bound: bool = False
     waiting_run_count: int | None = field(default=0, compare=False, repr=False)
+    owed_count: int | None = field(default=0, compare=False, repr=False)
 
     def __str__(self) -> str:
         parts = [
@@ -50,6 +53,7 @@ def total(several: Iterable[Losses]) -> Losses:
     return Losses(
         timer_count=summed("timer_count"),
         waiting_run_count=summed("waiting_run_count"),
+        owed_count=summed("owed_count"),
         failed_run_count=summed("failed_run_count"),
         archived_run_count=summed("archived_run_count"),
         kept_run_count=summed("kept_run_count"),
@@ -63,10 +67,16 @@ def suffix(losses: Losses, lead: str = "with") -> str:
     return (f", {lead} {losses}" if str(losses) else "") + (f", keeping {kept}" if kept else "")
 
 
+def kept_suffix(losses: Losses) -> str:
+    """The end of a line about a retired job, with the runs that it keeps."""
+    return suffix(replace(losses, archived_run_count=0, kept_run_count=0), "keeping")
+
+
 def losses_json(losses: Losses) -> dict[str, int | bool | None]:
     return {
         "timerCount": losses.timer_count,
         "waitingRunCount": losses.waiting_run_count,
+        "owedCount": losses.owed_count,
         "failedRunCount": losses.failed_run_count,
         "archivedRunCount": losses.archived_run_count,
         "keptRunCount": losses.kept_run_count,

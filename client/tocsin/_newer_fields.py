@@ -17,6 +17,7 @@ from tocsin.v1 import job_pb2
 # By the schema that they need, and then by message, as in `{13: {"Job": ("priority",)}}`.
 FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     13: {
+        "DeleteJobRequest": ("removed_by",),
         "Job": ("hold_key",),
         "Param": ("yesterday",),
     },

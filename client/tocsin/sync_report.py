@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from tocsin._losses import Losses, suffix
+from tocsin._losses import Losses, kept_suffix, suffix
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -18,10 +18,10 @@ class SyncReport:
         app: The application's name.
         dry_run: Nothing was changed.
         created, updated, unchanged: The full names of the declared jobs.
-        resumed: Jobs that an earlier sync paused, and that are declared again.
+        resumed: Jobs that an earlier sync retired, and that are declared again.
         deleted: Jobs that are no longer declared.
-        paused: Jobs that are no longer declared, each with its number of unfinished runs. A later
-            sync deletes them.
+        paused: Jobs that are no longer declared and are retired, each with its number of unfinished
+            runs. They are deleted once those and their undone work are done or dismissed.
         kept: Jobs that are no longer declared, but that a person paused. No sync deletes them.
         diff: The changed settings and times, as `tocsin job diff` prints them.
         warnings: Jobs that will not run, options that probably do not have the intended effect,
@@ -31,7 +31,7 @@ class SyncReport:
         renames: For each likely rename, a line with its effects and the options that keep the old
             job. The line for a job that returns to an earlier name has no options.
         moved: The number of waiting runs that `move_runs` moved, by job.
-        losses: What goes with each job in `deleted`, and is at stake for each in `paused`.
+        losses: What goes with each job in `deleted`, and stays with each in `paused`.
     """
 
     app: str
@@ -56,9 +56,8 @@ class SyncReport:
         lines += [f"~ {name}: declared again, so it is resumed" for name in self.resumed]
         lines += [f"- {name}{suffix(lost[name])}" for name in self.deleted]
         lines += [
-            f"! {name}: removed, but paused until a later sync; unfinished runs: {count}"
-            + suffix(Losses(timer_count=lost[name].timer_count), "including")
-            for name, count in self.paused.items()
+            f"! {name}: retired until its work is done{kept_suffix(lost[name])}"
+            for name in self.paused
             if name not in self.kept
         ]
         lines += [f"~ {name}: waiting runs moved: {count}" for name, count in self.moved.items()]

@@ -32,6 +32,7 @@ from tocsin_node.leader.passed_parents import PassedParents
 from tocsin_node.leader.paused_restore import safe_mode_ended
 from tocsin_node.leader.pauses_and_deadlines import PauseAndDeadlineLoop
 from tocsin_node.leader.resumer import Resumer
+from tocsin_node.leader.retirements import Retirements
 from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.start_deadlines import Deadlines
 from tocsin_node.leader.ticker import Ticker
@@ -108,6 +109,7 @@ class RaftGroup:
             Watchdog(self.replica),
             PauseAndDeadlineLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
             JobCleaner(self.replica),
+            Retirements(self.replica),
             WithheldRuns(self.replica),
             HeldRetries(self.replica),
             PassedParents(self.replica),

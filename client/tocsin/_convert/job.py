@@ -255,6 +255,7 @@ def from_job(message: job_pb2.Job) -> Job:
         skipped_timer_count=message.skipped_timer_count,
         held_for_restore=message.held_for_restore,
         held_for_removal=message.held_for_removal,
+        retired=message.retired,
         catchup_count=message.catchup_count,
         due_allowance=optional_duration(message, "due_allowance"),
         run_allowance=optional_duration(message, "run_allowance"),

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 from tocsin._losses import Losses, suffix
 from tocsin._owner_labels import APP_LABEL
-from tocsin.errors import FailedPrecondition
+from tocsin.errors import Conflict, FailedPrecondition
 from tocsin.types import Job, PauseCause
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
+DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
 NOTES = {
     PauseCause.SYNC: "removed from the application's code; a later sync deletes it",
     PauseCause.PRUNE: "removed from the job files; a later prune deletes it",
@@ -31,21 +32,41 @@ def is_retired(job: Job, *causes: PauseCause) -> bool:
 
 
 def remove(client: Client, job: Job, cause: PauseCause) -> Job | None:
-    """Deletes a job, or pauses and returns it. The cluster decides, as a run can start any time."""
-    if not is_paused_by_a_person(job):
-        try:
-            client.delete_job(job.name, etag=job.etag, keep_archived_runs=True)
-        except FailedPrecondition as error:
-            if error.reason != "JOB_HAS_ACTIVE_RUNS":
-                raise
-        else:
-            return None
-    # Upstream jobs start runs even during a pause. The etag in `job` protects other changes.
-    if job.after:
-        client.apply_job(replace(job, after=()))
+    """Deletes a job, or returns it if it stays. Only the cluster knows whether it has work."""
+    try:
+        remaining = job if is_paused_by_a_person(job) else _delete_or_retire(client, job, cause)
+        if remaining is None or remaining.retired:
+            return remaining
+        # Upstream jobs start runs even during a pause. The etag in `job` protects other changes.
+        if job.after:
+            client.apply_job(replace(job, after=()))
+    except Conflict:
+        current = client.get_job(job.name)
+        is_done = current.paused and (current.retired or not current.after)
+        if not is_done or is_paused_by_a_person(current) != is_paused_by_a_person(job):
+            raise
+        return current  # An equal deploy came first.
     if job.paused:
         return client.get_job(job.name)
     return client.pause_job(job.name, NOTES[cause], hold=False, paused_by=cause)
+
+
+def _delete_or_retire(client: Client, job: Job, cause: PauseCause) -> Job | None:
+    try:
+        return client._remove_job(job.name, cause, job.etag)
+    except FailedPrecondition as error:
+        if error.reason != "SCHEMA_TOO_OLD":
+            raise
+    # Until an upgrade is complete, a job with work is only paused, and a later deploy deletes it.
+    if job.undone_count and (job.failed_run_count or not job.effective_latest_only):
+        return job
+    try:
+        client.delete_job(job.name, etag=job.etag)
+    except FailedPrecondition as error:
+        if error.reason != "JOB_HAS_ACTIVE_RUNS":
+            raise
+        return job
+    return None
 
 
 def reinstate(client: Client, name: str, *causes: PauseCause) -> Job | None:
@@ -53,17 +74,12 @@ def reinstate(client: Client, name: str, *causes: PauseCause) -> Job | None:
     job = client.get_job(name)
     if not is_retired(job, *causes):
         return None
-    if job.held_for_removal:
+    if job.held_for_removal and not job.retired:
         # Its timers must take the new definition before they start. The new pause ends its removal.
         client.pause_job(name, RETURNED_NOTE)
         if any(each.held_count for each in client.reconcile_runs(name).jobs):
             return None
     return client.resume_job(name)
-
-
-def timers_among(losses: Losses) -> str:
-    """The end of a phrase about a job's unfinished runs."""
-    return suffix(Losses(timer_count=losses.timer_count), "including")
 
 
 def kept_line(job: Job) -> str:
@@ -74,7 +90,7 @@ def kept_line(job: Job) -> str:
         hold = f"its waiting runs still start, unless you run: tocsin job pause {job.name}; "
     return (
         f"{job.name} is no longer defined, but is kept because a person paused it{note}; {hold}"
-        f"to remove it and its history{timers}, run: tocsin job delete {job.name}"
+        f"to remove it{timers}, run: tocsin job delete {job.name}"
         + " --cancel-running"
         * bool(job.active_run_count)
     )

@@ -1,7 +1,8 @@
 """Makes an application's stored jobs match the jobs that its code declares.
 
 A label records the owner. Creating, updating and deleting are conditional on what the plan read, so
-a job that someone else creates or changes meanwhile is refused instead of overwritten.
+a job that someone else creates or changes meanwhile is refused instead of overwritten, unless
+that change was the same.
 """
 
 from __future__ import annotations
@@ -12,18 +13,25 @@ from typing import TYPE_CHECKING, Any
 
 from tocsin._losses import Losses
 from tocsin._owner_labels import APP_LABEL
-from tocsin._specs import losses
+from tocsin._specs import job_removals, losses
 from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import Declaration, check_arguments
 from tocsin._specs.job_diff import Change, change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
 from tocsin._specs.job_others import OtherJobs
 from tocsin._specs.job_outlook import Outlooks
-from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
+from tocsin._specs.job_owners import (
+    DEPLOYS,
+    is_paused_by_a_person,
+    is_retired,
+    kept_line,
+    reinstate,
+    remove,
+)
 from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_stranded import Review, foresee, review_edits
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace
-from tocsin._specs.job_undo import removal_warnings, undone_warnings
+from tocsin._specs.job_undo import removal_warnings
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_waiting import WaitingRuns
 from tocsin._transport import partial
@@ -42,7 +50,6 @@ from tocsin.types import Applied, Job, PauseCause
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-_DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
 _REFUSED = (AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotAllowed, NotFound)
 _NO_EDITOR = (
     "a sync needs the role editor in the namespace of its jobs, and this credential has no role in "
@@ -73,7 +80,7 @@ class _Plan:
 
     def returning(self) -> list[str]:
         """The declared jobs that an earlier deploy has paused."""
-        return [job.name for job in self._staying() if is_retired(job, *_DEPLOYS)]
+        return [job.name for job in self._staying() if is_retired(job, *DEPLOYS)]
 
     def _staying(self) -> list[Job]:
         return [job for job in self.owned.values() if job.name in self.declared]
@@ -104,6 +111,7 @@ def sync(
     prune: bool,
     dry_run: bool,
     allow_empty: bool,
+    force: bool = False,
     move_runs: bool = False,
     strict: bool = False,
     fail_on_warning: bool = False,
@@ -116,6 +124,7 @@ def sync(
         declarations,
         prune=prune,
         allow_empty=allow_empty,
+        force=force,
     )
     if fail_on_warning:
         foreseen = _foreseen(client, plan, move=move_runs, handlers=handlers, queues=queues)
@@ -142,6 +151,7 @@ def _plan(
     *,
     prune: bool,
     allow_empty: bool,
+    force: bool,
 ) -> _Plan:
     """Changes nothing. Raises SyncError with every reason for which the sync must not begin."""
     ambiguous: list[str] = []
@@ -158,24 +168,24 @@ def _plan(
     owned = _stored_jobs(client, app)
     declared = {document.name for document in documents}
     obsolete = [job for name, job in owned.items() if prune and name not in declared]
-    if obsolete and not declared and not allow_empty:
-        errors.append(
-            f"the worker declares no jobs, so every job of {app} would be removed; import the "
-            "modules that declare them, or pass --allow-empty (in Python, allow_empty=True)"
-        )
+    if not allow_empty:
+        errors += _emptied_errors(app, obsolete, declared)
     answers, refused = _validate(client, app, documents, owned)
     errors += refused
     errors += _needed(client, documents, obsolete)
     created = {answer.job.name for answer in answers if answer.created}
     new = (document for document in documents if document.name in created)
     errors += map(str, displaced(new, obsolete))
+    lost = losses.of_jobs(client, obsolete, keep=True)
+    if not force:
+        errors += _rename_errors(client, obsolete, answers, lost)
     if errors:
         raise SyncError(errors)
 
     pairs = zip(documents, answers, strict=True)
     differing = [(document, answer) for document, answer in pairs if _differs(answer)]
     outlooks = Outlooks(answers)
-    outlooks.resume(name for name, job in owned.items() if is_retired(job, *_DEPLOYS))
+    outlooks.resume(name for name, job in owned.items() if is_retired(job, *DEPLOYS))
     return _Plan(
         app=app,
         declarations=declarations,
@@ -189,7 +199,7 @@ def _plan(
             change_of(client, document.job, answer, fires=outlooks.fires(document.name))
             for document, answer in differing
         ],
-        lost=losses.of_jobs(client, obsolete, keep=True),
+        lost=lost,
         ambiguous=ambiguous,
         outlooks=outlooks,
     )
@@ -218,7 +228,7 @@ def _validate(
             continue
         valid.append(answer)
         if not answer.created and document.name not in owned:
-            errors.append(_taken(client, document, app))
+            errors += _taken(client, document, app)
     return valid, errors
 
 
@@ -235,8 +245,15 @@ def _foreseen(
 
 
 def _predict(plan: _Plan) -> _Outcome:
-    paused = {job.name: job.active_run_count for job in plan.obsolete if job.active_run_count}
+    staying = (job for job in plan.obsolete if _would_stay(job, plan.lost[job.name]))
+    paused = {job.name: job.active_run_count for job in staying}
     return _Outcome(plan.returning(), paused)
+
+
+def _would_stay(job: Job, lost: Losses) -> bool:
+    if is_paused_by_a_person(job):
+        return job.active_run_count > 0
+    return job_removals.owes_work(job, lost)
 
 
 def _apply(client: Client, plan: _Plan) -> _Outcome:
@@ -244,7 +261,7 @@ def _apply(client: Client, plan: _Plan) -> _Outcome:
     for layer in layers(plan.documents):
         changed = [document for document in layer if document.name in plan.changed]
         _store(client, changed, plan.owned)
-    resumed = [name for name in plan.returning() if reinstate(client, name, *_DEPLOYS)]
+    resumed = list(_reinstate_all(client, plan))
     paused = _remove_all(client, plan.obsolete)
     return _Outcome(resumed, paused)
 
@@ -288,16 +305,35 @@ def _unfit_warnings(
     return warnings
 
 
-def _emptied(plan: _Plan) -> set[str]:
-    """The namespaces from which a sync removes jobs, and in which it declares none."""
-    removed = (job.name for job in plan.obsolete if not is_paused_by_a_person(job))
-    return set(map(_namespace, removed)) - set(map(_namespace, plan.declared))
+def _emptied_errors(app: str, obsolete: Sequence[Job], declared: Collection[str]) -> Iterator[str]:
+    advice = "import the modules that declare them"
+    if declared:
+        advice = (
+            "an application owns its jobs in all namespaces, so give each environment its own "
+            f'name, as in Worker(app="{app}-staging")'
+        )
+    for namespace in job_removals.emptied(obsolete, declared):
+        yield (
+            f"the worker declares no jobs in the namespace {namespace}, so every job of {app} "
+            f"there would be removed; {advice}, or pass --allow-empty (in Python, allow_empty=True)"
+        )
+
+
+def _rename_errors(
+    client: Client, obsolete: Sequence[Job], answers: Sequence[Applied], lost: Mapping[str, Losses]
+) -> Iterator[str]:
+    for old, new in job_removals.replaced_with_work(client, obsolete, answers, lost):
+        yield (
+            f"{job_removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the "
+            f'job with name="{old.name}", handler="{old.handler}". Otherwise pass --force (in '
+            "Python, force=True), and the old job is retired with its work"
+        )
 
 
 def _renames(plan: _Plan) -> Iterator[str]:
     # The advice for a rename would store one environment's code under the other's names.
-    emptied = _emptied(plan)
-    renamed = [job for job in plan.obsolete if _namespace(job.name) not in emptied]
+    emptied = job_removals.emptied(plan.obsolete, plan.declared)
+    renamed = [job for job in plan.obsolete if job.name.partition("/")[0] not in emptied]
     return rename_hints(renamed, [answer for answer in plan.changed.values() if answer.created])
 
 
@@ -329,25 +365,10 @@ def _report(
             *plan.ambiguous,
             *plan.outlooks.warnings(),
             *map(kept_line, kept.values()),
-            *undone_warnings(plan.owned[name] for name in deleted),
             *review.warnings,
             *unfit,
-            *(_emptied_warning(plan.app, each, dry_run=dry_run) for each in sorted(_emptied(plan))),
+            *job_removals.schedule_warnings(plan.obsolete),
         ),
-    )
-
-
-def _namespace(name: str) -> str:
-    return name.partition("/")[0]
-
-
-def _emptied_warning(app: str, namespace: str, *, dry_run: bool) -> str:
-    return (
-        f"this sync {'would remove' if dry_run else 'removes'} every job of {app} in the namespace "
-        f"{namespace}, because the code declares none there. An application owns its jobs in all "
-        f'namespaces, so give each environment its own name, as in Worker(app="{app}-staging"). '
-        f'To undo the removal, sync the code and settings of {namespace} again, with app="{app}"; '
-        "then backfill the times since the removal"
     )
 
 
@@ -368,11 +389,13 @@ def _argument_errors(declarations: Sequence[Declaration]) -> Iterator[str]:
             yield f"{each.document.where}: args: {error}"
 
 
-def _taken(client: Client, document: Document, app: str) -> str:
+def _taken(client: Client, document: Document, app: str) -> Iterator[str]:
     job = stored_job(client, document.name)
     owner = job.labels.get(APP_LABEL) if job else None
+    if owner == app:
+        return  # Another sync of this application has just created it.
     whose = f"belongs to the application {owner}" if owner else "was not created by a sync"
-    return (
+    yield (
         f"{document.where}: job {document.name} exists and {whose}; choose another name, or hand "
         f"it over with `tocsin job update {document.name} --label {APP_LABEL}={app}`"
     )
@@ -403,13 +426,38 @@ def _store(
 ) -> None:
     for document in documents:
         try:
-            if before := owned.get(document.name):
-                client.apply_job(replace(document.job, etag=before.etag))
-            else:
-                client.create_job(document.job)
+            _store_one(client, document.job, owned.get(document.name))
         except _REFUSED as error:
             message = f"{document.where}: {document.explain(str(error))}"
             raise SyncError([message], partial=True) from error
+
+
+def _store_one(client: Client, job: Job, before: Job | None) -> None:
+    try:
+        if before is None:
+            client.create_job(job)
+        else:
+            client.apply_job(replace(job, etag=before.etag))
+    except (AlreadyExists, Conflict):
+        # Replicas that sync the same code at once agree, so only a different change is refused.
+        if _differs(client.apply_job(job, validate_only=True)):
+            raise
+    except NotFound:
+        if before is None or not before.retired:
+            raise
+        _store_one(client, job, None)  # The cluster has just completed its deletion.
+
+
+def _reinstate_all(client: Client, plan: _Plan) -> Iterator[str]:
+    """Brings back the retired jobs that are declared again, and yields their names."""
+    documents = {each.name: each for each in plan.documents}
+    for name in plan.returning():
+        try:
+            if reinstate(client, name, *DEPLOYS):
+                yield name
+        except NotFound:  # The cluster has just completed its deletion.
+            _store(client, [documents[name]], {})
+            yield name
 
 
 def _remove_all(client: Client, obsolete: Sequence[Job]) -> dict[str, int]:

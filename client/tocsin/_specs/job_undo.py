@@ -27,31 +27,27 @@ def is_stopped(client: Client, namespace: str, queue: str) -> bool:
 
 
 def removal_warnings(client: Client, removed: Iterable[Job]) -> Iterator[str]:
-    """Warns if the end of a pause would start the runs of jobs that a deploy could not delete."""
-    by_route: dict[tuple[str, str], list[Job]] = {}
+    """Names the step for the waiting runs of the jobs that a rollback could not delete.
+
+    Args:
+        removed: the jobs as they were before this deploy.
+    """
+    by_route: dict[tuple[str, str], set[str]] = {}
     for job in removed:
         if not job.held:
-            by_route.setdefault((job.name.partition("/")[0], job.queue), []).append(job)
+            by_route.setdefault((job.name.partition("/")[0], job.queue), set()).add(job.name)
     for (namespace, queue), jobs in by_route.items():
         if not is_stopped(client, namespace, queue):
             continue
-        # A cluster that cannot reconcile yet answers with no jobs.
-        waiting = {each.job for each in _survey(client, namespace).jobs if each.removed}
-        if names := [job.name for job in jobs if job.name in waiting]:
-            yield (
-                f"{_some(names, len(names))}: removed, but waiting runs would still start; "
-                f"before you resume, run: tocsin job reconcile {namespace}/"
-            )
-
-
-def undone_warnings(deleted: Iterable[Job]) -> Iterator[str]:
-    """Warns of the undone work that a deploy takes off the list by deleting its job."""
-    for job in deleted:
-        if job.undone_count:
-            yield (
-                f"{job.name} is deleted with undone work, which is then neither listed nor paged; "
-                "it returns if you define the job again within 30 days"
-            )
+        found = [each for each in _survey(client, namespace).jobs if each.removed]
+        found = [each for each in found if each.job in jobs]
+        step = f"run: tocsin job reconcile {namespace}/"
+        if names := [each.job for each in found if not each.job_held]:
+            problem = "removed, but waiting runs would still start; before you resume"
+            yield f"{_some(names, len(names))}: {problem}, {step}"
+        if names := [each.job for each in found if each.job_held and each.changed_count]:
+            problem = "removed, with scheduled runs that are held and listed; to cancel them"
+            yield f"{_some(names, len(names))}: {problem}, {step}"
 
 
 def job_resume_warnings(client: Client, job: Job) -> list[str]:

@@ -62,18 +62,9 @@ class WaitingRuns:
         problem = f"it has no handler {run.handler}; "
         if run.job in self._declared:
             return problem + f'declare the job with handler="{run.handler}", or use --move-runs'
-        if run.key:
-            problem += (
-                "no other job can move or cancel them by key, so after a rename declare "
-                f'name="{run.job}", handler="{run.handler}". Otherwise '
-            )
         if self._is_stopped(run.job.partition("/")[0], run.queue):
-            # `removal_warnings` names the step that keeps timers and history.
-            return problem + "they wait until they are cancelled or a worker has that handler"
-        return problem + (
-            "keep an old worker until they finish, or cancel them and remove the job and its "
-            f"history: tocsin job delete {run.job} --cancel-running"
-        )
+            return ""  # A rollback holds and lists them.
+        return problem + "they run while an old worker has it, and are otherwise listed as undone"
 
     def _wrong_arguments(self, run: Run) -> str:
         try:

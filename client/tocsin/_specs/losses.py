@@ -27,7 +27,7 @@ def of_jobs(client: Client, jobs: Iterable[Job | str], *, keep: bool = False) ->
 
 def without_count(job: Job | str) -> Losses:
     """What the job itself shows."""
-    unknown = partial(Losses, archived_run_count=None, waiting_run_count=None)
+    unknown = partial(Losses, archived_run_count=None, waiting_run_count=None, owed_count=None)
     if isinstance(job, str):
         return unknown(timer_count=None, failed_run_count=None)
     return unknown(timer_count=job.deferred_run_count, failed_run_count=job.dead_letter_count)

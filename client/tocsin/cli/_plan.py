@@ -22,7 +22,9 @@ yes_option = click.option(
     "-y", "--yes", is_flag=True, help="Print the plan, but do not ask for confirmation."
 )
 keep_history_option = click.option(
-    "--keep-history", is_flag=True, help="Keep the archived runs until they expire."
+    "--keep-history/--erase",
+    default=None,
+    help="Keep the archived runs until they expire, or erase them.  [default: keep]",
 )
 
 

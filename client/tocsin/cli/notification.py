@@ -462,7 +462,7 @@ def get(settings: Settings, /, *, name: str) -> None:
 @global_options
 @pass_settings
 def delete(
-    settings: Settings, /, *, names: Sequence[str], cancel_waiting: bool, keep_history: bool
+    settings: Settings, /, *, names: Sequence[str], cancel_waiting: bool, keep_history: bool | None
 ) -> None:
     """Delete subscriptions in the order given, stopping at the first error.
 
@@ -473,16 +473,17 @@ def delete(
     """
     with settings.client() as client:
         lost: dict[str, Losses] = {}
+        keeps = keep_history is not False
         for name in names:
             found = _subscription(client, name)
-            lost |= losses.of_jobs(client, [found], keep=keep_history)
+            lost |= losses.of_jobs(client, [found], keep=keeps)
             if keep_history:
                 _plan.require_kept_history(client, {found.name: lost[found.name]})
             client.delete_job(
                 name,
                 cancel_active_runs=cancel_waiting,
                 etag=found.etag,
-                keep_archived_runs=keep_history,
+                keep_archived_runs=keeps,
             )
             _output.note(f"deleted {found.name}{suffix(lost[found.name])}")
     _plan.show_deleted(settings, lost)

@@ -218,7 +218,7 @@ def _plan_jobs(plan: Plan, client: Client, team: str, *, keep: bool) -> None:
             ]
         elif not keep:
             plan.steps[f"delete job {job.name} with its runs"] = partial(
-                client.delete_job, job.name, cancel_active_runs=True
+                client.delete_job, job.name, cancel_active_runs=True, keep_archived_runs=False
             )
         else:
             # A pause alone does not stop the runs that another team's job starts.

@@ -149,11 +149,11 @@ def _sync_to_dev_node(worker: Worker, settings: Settings) -> None:
     with settings.client() as client:
         grant(client, uses)
         if worker.app is not None or worker._declarations:
-            report = worker.sync(client, allow_empty=True)
+            report = worker.sync(client, allow_empty=True, force=True)
             # No old worker remains to finish the runs of a removed job.
             if removed := [name for name in report.paused if name not in report.kept]:
                 for name in removed:
-                    client.delete_job(name, cancel_active_runs=True, keep_archived_runs=True)
+                    client.delete_job(name, cancel_active_runs=True)
                 report = replace(
                     report,
                     deleted=(*report.deleted, *removed),

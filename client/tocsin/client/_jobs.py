@@ -305,7 +305,7 @@ class JobCalls(RunCalls):
         name: str,
         *,
         cancel_active_runs: bool = False,
-        keep_archived_runs: bool = False,
+        keep_archived_runs: bool = True,
         etag: int = 0,
         request_id: str | None = None,
     ) -> None:
@@ -313,8 +313,8 @@ class JobCalls(RunCalls):
 
         Args:
             cancel_active_runs: Cancel its unfinished runs, including future timers.
-            keep_archived_runs: Keep its archived runs until they expire, as a sync does. A later
-                call without it erases them.
+            keep_archived_runs: Keep its archived runs until they expire. False erases them, also
+                after the job's deletion.
             etag: If not 0, delete the job only if this is its current etag.
 
         Raises:
@@ -335,6 +335,18 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
         )
         await self._pool.call(lambda s: s.jobs.DeleteJob, request, within=self.timeout)
+
+    async def _remove_job(self, name: str, cause: PauseCause, etag: int) -> Job | None:
+        """Deletes a job that a deploy no longer defines, or returns it if it still owes work."""
+        request = job_pb2.DeleteJobRequest(
+            name=to_name(name),
+            etag=etag,
+            removed_by=to_enum(queue_pb2.PauseCause, cause),
+            request_id=request_id_or_new(None),
+        )
+        await self._require_fields(request)
+        response = await self._pool.call(lambda s: s.jobs.DeleteJob, request, within=self.timeout)
+        return _convert.from_job(response.job) if response.HasField("job") else None
 
     async def pause_job(
         self,

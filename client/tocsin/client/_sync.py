@@ -296,6 +296,7 @@ class Client:
     access_log = _blocking(AsyncClient.access_log)
 
     # Workers
+    _remove_job = _blocking(AsyncClient._remove_job)
     _list_fleet = _blocking(AsyncClient._list_fleet)
     list_workers = _blocking(AsyncClient.list_workers)
     list_hosts = _blocking(AsyncClient.list_hosts)

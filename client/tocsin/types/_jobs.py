@@ -377,7 +377,8 @@ class Job:
         skipped_run_count, skipped_timer_count: Output only. The held runs that `resume_job`
             cancelled with `skip`, and how many of them were timers. The first is None if unknown.
         held_for_restore: Output only. `restore_job` holds it in place of its own pause.
-        held_for_removal: Output only. A deploy removed it, and `reconcile_runs` has held it.
+        held_for_removal: Output only. A deploy removed it, and its waiting runs cannot start.
+        retired: Output only. A deploy removed it, and the cluster deletes it once its work is done.
         last_run, last_run_state, last_run_time: Output only. Describes the retained run that
             finished last.
         payload_hidden: Output only. `payload` is empty because the caller is only a viewer.
@@ -468,6 +469,7 @@ class Job:
     skipped_timer_count: int = field(default=0, compare=False, repr=False)
     held_for_restore: bool = field(default=False, compare=False, repr=False)
     held_for_removal: bool = field(default=False, compare=False, repr=False)
+    retired: bool = field(default=False, compare=False, repr=False)
     catchup_count: int = 0
     catchup_run_count: int = 0
     due_allowance: timedelta | None = field(default=None, compare=False)

@@ -12,9 +12,10 @@ class UndoneWork:
 
     Attributes:
         job: The job's name.
-        kind: `failed`, `cancelled`, `skipped`, `tolerated`, `gap`, `stuck` or `retrying`. `older`
-            counts the entries beyond a job's 1,000, `dropped` the failed triggered runs that
-            were evicted, and `retried` those that are being retried and have no row of their own.
+        kind: `failed`, `cancelled`, `skipped`, `tolerated`, `gap`, `removed`, `stuck` or
+            `retrying`. `older` counts the entries beyond a job's 1,000, `dropped` the failed
+            triggered runs that were evicted, and `retried` those that are being retried and have
+            no row of their own.
         reason: Why, as text.
         error: The first line of the last error, while the run is kept. Empty for a viewer.
         run: The run's name, even if it was evicted. Empty if there was no run.

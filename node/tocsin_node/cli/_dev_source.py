@@ -112,7 +112,7 @@ class Source:
         removed = [name for name, owner in owners.items() if owner == own and name not in defined]
         for name, lost in losses.of_jobs(client, removed, keep=True).items():
             with contextlib.suppress(NotFound):
-                client.delete_job(name, cancel_active_runs=True, keep_archived_runs=True)
+                client.delete_job(name, cancel_active_runs=True)
                 click.echo(f"deleted {name}{suffix(lost)}")
             del owners[name]
         owners |= dict.fromkeys(sorted(defined), own)

@@ -54,6 +54,7 @@ class Kind(enum.StrEnum):
     RETRYING = "retrying"
     DROPPED = "dropped"
     RETRIED = "retried"
+    REMOVED = "removed"  # a waiting run of a retired job, which nothing will start
 
 
 class Policy(Record, frozen=True):

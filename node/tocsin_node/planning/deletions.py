@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from tocsin_node.core.model import Job
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Job, JobSpec, ScheduleKind
+from tocsin_node.core.rules.definitions import erasing, retiring
+from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State
 
@@ -21,6 +25,46 @@ def with_gap(state: State, name: str) -> Removed | None:
     """Like `latest`, if the job would have run had it not been deleted."""
     found = latest(state, name)
     return None if found is None or found.was_paused or found.was_finished else found
+
+
+def of_retired(state: State, job: Job) -> Removed | None:
+    """Like `with_gap`, for a job that is retired. Its times have stopped as if it was deleted.
+
+    A job with an `at` time has no gap. That time runs late, as when such a job is created.
+    """
+    has_one_off = any(each.kind is ScheduleKind.AT for each in job.template.schedules)
+    if has_one_off or not holds.is_retired(state, job.name):
+        return None
+    retired_ms = state.pauses[job.name].retired_ms
+    record = Removed(job.name, job.uid, retired_ms, job.next_time_ms or 0)
+    record = erasing.with_status(state, job, record)
+    return None if record.was_finished else record
+
+
+def before_return(state: State, name: str) -> Removed | None:
+    """The removal that begins the gap of a job which is about to be created or resumed."""
+    job = state.job(name)
+    return with_gap(state, name) if job is None else of_retired(state, job)
+
+
+def continued(state: State, name: str, spec: JobSpec) -> Removed | None:
+    """The job that a deploy removed, if a new one has its name and schedule and so continues it."""
+    found = latest(state, name)
+    if found is None or found.schedule_digest != retiring.schedule_digest(spec):
+        return None
+    return found
+
+
+def undecided(state: State, name: str, spec: JobSpec) -> JobSpec:
+    """A new job's definition, without the `at` times that the job which it continues has had."""
+    if (earlier := continued(state, name, spec)) is None:
+        return spec
+    schedules = (
+        each
+        for each in spec.schedules
+        if each.kind is not ScheduleKind.AT or each.at_time_ms > earlier.mark_time_ms
+    )
+    return replace(spec, schedules=tuple(schedules))
 
 
 def gap_after_ms(deletion: Removed) -> int:

@@ -151,18 +151,18 @@ def _intervals(entries: Sequence[Entry]) -> tuple[tuple[int, int], ...]:
     return tuple((period.from_ms, period.to_ms) for period in periods if period)
 
 
-def of_new_job(
+def of_returning_job(
     state: State, name: str, spec: JobSpec, *, anchor_ms: int, now_ms: int
 ) -> Gap | None:
-    """The gap that a job has if it is created now."""
-    deletion = deletions.with_gap(state, name)
+    """The gap that a job has if it is created now, or returns now from its retirement."""
+    deletion = deletions.before_return(state, name)
     if deletion is None or (calendars := state.current_calendars(spec)) is None:
         return None
     spec = replace(spec, calendars=calendars)
     return _gap(state, deletion, spec, anchor_ms=anchor_ms, until_ms=now_ms)
 
 
-def creation_warnings(
+def return_warnings(
     state: State,
     name: str,
     spec: JobSpec,
@@ -171,15 +171,16 @@ def creation_warnings(
     created: tuple[str, ...] = (),
     entries: Sequence[Entry] = (),
 ) -> tuple[str, ...]:
-    """The notes about a job that is created now, if one of its name was deleted.
+    """The notes about a job that is defined now, if it was deleted or is retired.
 
     Args:
         entries: those that its gap adds to the list of undone work.
     """
-    deletion = deletions.latest(state, name)
-    if deletion is not None and deletion.was_finished:
+    stored, deletion = state.job(name), deletions.latest(state, name)
+    if stored is None and deletion and deletion.was_finished and not deletion.schedule_digest:
         return (FINISHED.format(time=time_text(deletion.time_ms)),)
-    gap = of_new_job(state, name, spec, anchor_ms=now_ms, now_ms=now_ms)
+    anchor_ms = now_ms if stored is None else stored.anchor_time_ms
+    gap = of_returning_job(state, name, spec, anchor_ms=anchor_ms, now_ms=now_ms)
     if gap is None:
         return ()
     gap = dataclasses.replace(
@@ -238,12 +239,15 @@ def _of_follower(state: State, deletion: Removed, spec: JobSpec, until_ms: int) 
     if upstream is None or source is None or not source.template.schedules:
         return None
     stored = after_results.of(state, name, upstream.name)
-    after_ms = max(deletion.time_ms, stored.floor_ms)
+    after_ms = max(deletion.removal_time_ms or deletion.time_ms, stored.floor_ms)
     filled = [(row.first_ms - row.reach[0], row.last_ms + row.reach[1]) for row in stored.series]
     filled.append(_absence(state, upstream, until_ms))
     # A time whose upstream run is unfinished will still start the job.
     for job in {name, upstream.name, source.name}:
         filled += _unfinished_periods(state, job)
+    # So will the repair of an upstream job that was retired too.
+    for job in {upstream.name, source.name}:
+        filled += _intervals(undone.entries(state, job))
     table, exclusion = windows.timetable(source), skipping_calendars(state, source.template)
     until_ms = min(until_ms, source.mark_time_ms)
     return Gap(name, source.name, after_ms, until_ms, table, exclusion, sorted(filled))

@@ -212,7 +212,9 @@ class LiveDrill(Drill):
                 names = [job.name async for job in client.list_jobs(self.namespace)]
                 for name in names:
                     with suppress(NotFound):
-                        await client.delete_job(name, cancel_active_runs=True)
+                        await client.delete_job(
+                            name, cancel_active_runs=True, keep_archived_runs=False
+                        )
                 if not names:
                     self.say(f"removed everything in {self.namespace}")
                     return

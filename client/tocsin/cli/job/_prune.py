@@ -1,25 +1,23 @@
 """`--prune` of `tocsin job apply` and `diff`: removes the jobs that the files do not define.
 
-A job with unfinished runs is paused instead. A later prune deletes it, and an apply that defines it
-again resumes it.
+A job with unfinished or undone work is retired instead. An apply that defines it again resumes it.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from tocsin._losses import Losses, suffix, total
-from tocsin._owner_labels import APP_LABEL, owner_label
-from tocsin._specs import job_owners, losses
+from tocsin._losses import Losses, kept_suffix, suffix, total
+from tocsin._owner_labels import APP_LABEL, from_file, owner_label
+from tocsin._specs import job_removals, losses
 from tocsin._specs.job_documents import Document, comes_after
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
 from tocsin._specs.job_team import is_bare
-from tocsin._specs.job_undo import is_stopped, removal_warnings
+from tocsin._specs.job_undo import removal_warnings
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._files import BadInput, list_files, warn
 from tocsin.cli._options import labels_callback
@@ -33,6 +31,17 @@ if TYPE_CHECKING:
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 NAMES_SHOWN = 20  # of the jobs that one other owner has
+
+allow_empty_option = click.option(
+    "--allow-empty",
+    is_flag=True,
+    help="Remove jobs even from a namespace in which none is defined.",
+)
+force_option = click.option(
+    "--force",
+    is_flag=True,
+    help="Retire a job with waiting work although another is created, which looks like a rename.",
+)
 
 
 def scope_options(function: Function) -> Function:
@@ -57,7 +66,7 @@ def scope_options(function: Function) -> Function:
         is_flag=True,
         help="Also prune applications' jobs, and subscriptions that no file stored.",
     )
-    return namespace(labels(all_owners(function)))
+    return namespace(labels(all_owners(allow_empty_option(force_option(function)))))
 
 
 def checked_files(
@@ -165,20 +174,34 @@ def _leave_to_owners(obsolete: dict[str, Job], selected: Mapping[str, str]) -> N
 
 
 def count(client: Client, obsolete: Sequence[Job]) -> dict[str, Losses]:
-    """What deleting each job takes with it. A job that is only paused loses nothing yet."""
+    """What deleting each job takes with it. A job that is retired keeps all of it."""
     return losses.of_jobs(client, obsolete, keep=True)
 
 
-def scope_warnings(documents: Sequence[Document], obsolete: Sequence[Job]) -> Iterator[str]:
-    """Warns of each namespace that loses jobs although the files define none in it."""
-    defined = {each.name.partition("/")[0] for each in documents}
-    for namespace, count in Counter(job.name.partition("/")[0] for job in obsolete).items():
-        if namespace not in defined:
-            yield (
-                f"the files define no job in namespace {namespace}, so --prune removes {count:,} "
-                "of its jobs; if these are the wrong files, only a backup can undo that: "
-                f"tocsin backup restore-jobs FILE --namespace {namespace}"
-            )
+def refuse_emptying(documents: Sequence[Document], obsolete: Sequence[Job]) -> None:
+    """Raises BadInput if a namespace would lose jobs although the files define none in it."""
+    emptied = job_removals.emptied(obsolete, (each.name for each in documents))
+    problems = [
+        f"the files define no job in namespace {namespace}, so --prune would remove {count:,} of "
+        "its jobs; if these are the right files, pass --allow-empty"
+        for namespace, count in emptied.items()
+    ]
+    if problems:
+        raise BadInput("\n".join(problems))
+
+
+def refuse_renames(client: Client, obsolete: Sequence[Job], created: Sequence[Applied]) -> None:
+    """Raises BadInput if a job with waiting work seems to be replaced by a new one."""
+    if not (obsolete and created):
+        return
+    lost = count(client, obsolete)
+    problems = [
+        f"{job_removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the name: "
+        f"job: {old.name}. Otherwise pass --force, and the old job is retired with its work"
+        for old, new in job_removals.replaced_with_work(client, obsolete, created, lost)
+    ]
+    if problems:
+        raise BadInput("\n".join(problems))
 
 
 def confirm(
@@ -186,7 +209,6 @@ def confirm(
     obsolete: Sequence[Job],
     results: Sequence[JobResult],
     edits: Iterable[Applied],
-    warnings: Iterable[str],
     *,
     yes: bool,
 ) -> None:
@@ -198,19 +220,24 @@ def confirm(
     ]
     steps += (f"resume {name}" for name in returning(client, edits))
     lost = count(client, obsolete)
+    steps += (f"{verb(job, lost)} {job.name}{caveat(job, lost)}" for job in obsolete)
     _plan.review(
-        [*steps, *(f"delete {job.name}{caveat(job, lost[job.name])}" for job in obsolete)],
-        losses=total(lost[job.name] for job in obsolete if not job.active_run_count),
+        steps,
+        losses=total(lost[job.name] for job in obsolete if verb(job, lost) == "delete"),
         yes=yes,
-        warnings=warnings,
         required=True,
     )
 
 
-def caveat(job: Job, lost: Losses) -> str:
-    if not job.active_run_count:
-        return suffix(lost)
-    return f" (only paused while it has unfinished runs{job_owners.timers_among(lost)})"
+def verb(job: Job, lost: Mapping[str, Losses]) -> str:
+    """What a prune would do to a job: "delete" or "retire"."""
+    return "retire" if job_removals.owes_work(job, lost[job.name]) else "delete"
+
+
+def caveat(job: Job, lost: Mapping[str, Losses]) -> str:
+    if verb(job, lost) == "delete":
+        return suffix(lost[job.name])
+    return f" until its work is done{kept_suffix(lost[job.name])}"
 
 
 def remove_all(
@@ -218,19 +245,17 @@ def remove_all(
 ) -> tuple[list[JobResult], dict[str, str]]:
     """Removes each job that has not changed since the plan.
 
-    Returns the results, and "delete" or "pause" by the name of each job that was changed.
+    Returns the results, and "delete" or "retire" by the name of each job that was changed.
     """
     results, verbs = [], {}
     progress = Progress("pruned", len(obsolete))
     for job in obsolete:
         reason = message = ""
         try:
-            remains = job.active_run_count if dry_run else remove(client, job, PauseCause.PRUNE)
-            verbs[job.name] = "pause" if remains else "delete"
-            if remains and not dry_run:
-                # Scripts rely on exit code 0 to mean that the job is gone.
-                reason = "JOB_HAS_ACTIVE_RUNS"
-                message = _why_kept(client, job, lost[job.name])
+            if dry_run:
+                verbs[job.name] = verb(job, lost)
+            else:
+                verbs[job.name] = "retire" if remove(client, job, PauseCause.PRUNE) else "delete"
         except NotFound:
             verbs[job.name] = "delete"  # Someone else deleted it.
         except (Conflict, FailedPrecondition, NotAllowed) as error:
@@ -243,27 +268,10 @@ def remove_all(
             )
         )
         progress.advance()
-    paused = [job for job in obsolete if verbs.get(job.name) == "pause" and not dry_run]
-    for warning in removal_warnings(client, paused):
+    retired = [job for job in obsolete if verbs.get(job.name) == "retire" and not dry_run]
+    for warning in removal_warnings(client, retired):
         _output.note(f"warning: {warning}")
     return results, verbs
-
-
-def _why_kept(client: Client, job: Job, lost: Losses) -> str:
-    fact = f"it has unfinished runs{job_owners.timers_among(lost)}"
-    if job.held_for_removal:
-        return (
-            f"{fact}, and is held, so those that wait will not start; define the job again, or "
-            f"cancel them before the next prune: tocsin run cancel --job {job.name} "
-            "--filter '*' --yes"
-        )
-    kept = f"{fact}, so it is paused; prune again once they have ended"
-    if is_stopped(client, job.name.partition("/")[0], job.queue):
-        return kept  # `removal_warnings` names the step that keeps timers and history.
-    return (
-        f"{kept}, or cancel them all and erase its history: "
-        f"tocsin job delete {job.name} --cancel-running"
-    )
 
 
 def is_pruned(job: Job) -> bool:
@@ -271,7 +279,7 @@ def is_pruned(job: Job) -> bool:
 
 
 def returning(client: Client, answers: Iterable[Applied]) -> list[str]:
-    """The names of the validated jobs that an earlier prune has paused."""
+    """The names of the validated jobs that an earlier prune has retired."""
     stored = [each for each in answers if not each.created]
     jobs = [each.job for each in stored if not each.changed]
     # The answer for a changed job has only its new definition.
@@ -281,9 +289,12 @@ def returning(client: Client, answers: Iterable[Applied]) -> list[str]:
     return [job.name for job in jobs if is_pruned(job)]
 
 
-def resume(client: Client, names: Iterable[str], *, dry_run: bool) -> Iterator[str]:
+def resume(client: Client, documents: Iterable[Document], *, dry_run: bool) -> Iterator[str]:
     """Resumes jobs that are defined again, and yields their names."""
-    for name in names:
-        with contextlib.suppress(NotFound):
-            if dry_run or reinstate(client, name, PauseCause.PRUNE):
-                yield name
+    for document in documents:
+        try:
+            if dry_run or reinstate(client, document.name, PauseCause.PRUNE):
+                yield document.name
+        except NotFound:  # The cluster has just completed its deletion.
+            client.apply_job(from_file(document.job))
+            yield document.name

@@ -10,6 +10,7 @@ import click
 from tocsin._losses import Losses, suffix, total
 from tocsin._specs import losses
 from tocsin._specs.job_owners import delete_warnings
+from tocsin._specs.job_removals import owes_work
 from tocsin._transport import partial
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._options import (
@@ -53,15 +54,16 @@ def delete(
     filter_: str | None,
     dry_run: bool,
     cancel_running: bool,
-    keep_history: bool,
+    keep_history: bool | None,
     yes: bool,
 ) -> None:
     """Delete jobs in the order given, stopping at the first error.
 
-    Prints how many future timers, failed runs and archived runs go with each job. For a job that a
-    sync or prune has removed, this erases the runs that the archive kept.
+    Prints how many future timers, waiting runs and failed runs go with each job. Its archived runs
+    are kept until they expire. --erase erases them, also for a job that is already deleted.
 
-    Asks for confirmation if a remaining job depends on a deleted one through --after or --needs.
+    Asks for confirmation if unfinished or undone work would be lost, or if a remaining job depends
+    on a deleted one through --after or --needs. Without a terminal, that needs --yes.
 
     With --filter, shows the plan and asks first. Jobs with active runs are kept, unless you pass
     --cancel-running. If a job changes after the plan, it is kept too, and the exit code is 1.
@@ -69,9 +71,9 @@ def delete(
     \b
     Examples:
       tocsin job delete hello
-      tocsin job delete hello --keep-history
+      tocsin job delete hello --erase
       tocsin job delete billing/report --cancel-running --dry-run
-      tocsin job delete billing/report --cancel-running
+      tocsin job delete billing/report --cancel-running --yes
       tocsin job delete --filter 'namespace=billing finished=true' --dry-run
     """
     if bool(names) == (filter_ is not None):
@@ -85,7 +87,7 @@ def delete(
                 client,
                 filter_,
                 cancel=cancel_running,
-                keep=keep_history,
+                keep_history=keep_history,
                 dry_run=dry_run,
                 yes=yes,
             )
@@ -97,7 +99,7 @@ def delete(
                 name,
                 gone,
                 cancel=cancel_running,
-                keep=keep_history,
+                keep_history=keep_history,
                 dry_run=dry_run,
                 yes=yes,
             )
@@ -105,8 +107,16 @@ def delete(
 
 
 def _delete_named(
-    client: Client, name: str, gone: set[str], *, cancel: bool, keep: bool, dry_run: bool, yes: bool
+    client: Client,
+    name: str,
+    gone: set[str],
+    *,
+    cancel: bool,
+    keep_history: bool | None,
+    dry_run: bool,
+    yes: bool,
 ) -> Losses:
+    keep = keep_history is not False
     try:
         job: Job | None = client.get_job(name)
     except (NotAllowed, NotFound):  # It may still have archived runs. Deleting it reports errors.
@@ -115,16 +125,15 @@ def _delete_named(
     def count() -> Losses:
         return total(losses.of_jobs(client, [job or name], keep=keep).values())
 
-    if job and (left := [each for each in client.dependants_of(name) if each not in gone]):
-        _refuse_or_warn(client, name, left, yes=yes or dry_run, lost=count())
     lost = count()
-    if keep and job:
+    if keep_history and job:
         _plan.require_kept_history(client, {job.name: lost})
     if job and job.active_run_count and not cancel:
         _output.note(f"note: --cancel-running would delete {name}{suffix(lost)}")
-        if dry_run:
-            message = f"job {job.name} has {job.active_run_count} unfinished runs"
-            raise FailedPrecondition(message, reason="JOB_HAS_ACTIVE_RUNS")
+        message = f"job {job.name} has {job.active_run_count} unfinished runs"
+        raise FailedPrecondition(message, reason="JOB_HAS_ACTIVE_RUNS")
+    if job and _ask(client, name, job, gone, lost, yes=yes or dry_run):
+        lost = count()  # The answer may have taken a while.
     if not dry_run:
         client.delete_job(name, cancel_active_runs=cancel, keep_archived_runs=keep)
     elif job is None and not lost.archived_run_count:
@@ -135,22 +144,38 @@ def _delete_named(
     return lost
 
 
+def _ask(client: Client, name: str, job: Job, gone: set[str], lost: Losses, *, yes: bool) -> bool:
+    """Asks once if work would be lost or other jobs depend on this one. Returns whether it did."""
+    problems = []
+    if left := [each for each in client.dependants_of(name) if each not in gone]:
+        problems = _dependant_problems(client, name, left, yes=yes)
+    loses_work = owes_work(job, lost)
+    if yes or not (left or loses_work):
+        return False
+    if loses_work:
+        problems.append("its unfinished and undone work would be lost")
+    question = "; ".join([*problems, f"delete {name} anyway{suffix(lost)}?"])
+    _output.confirm(question, refusal=f"{question} pass --yes to confirm")
+    return True
+
+
 def _delete_matching(
     settings: Settings,
     client: Client,
     wanted: str,
     *,
     cancel: bool,
-    keep: bool,
+    keep_history: bool | None,
     dry_run: bool,
     yes: bool,
 ) -> None:
+    keep = keep_history is not False
     with partial.collecting(None):  # The plan needs every shard.
         found = list(client.list_jobs(filter=wanted))
     planned = [job for job in found if cancel or not job.active_run_count]
     kept = [job.name for job in found if job.active_run_count and not cancel]
     lost = losses.of_jobs(client, planned, keep=keep)
-    if keep:
+    if keep_history:
         _plan.require_kept_history(client, lost)
     lines = [
         *(_plan_line(job, lost[job.name]) for job in planned),
@@ -193,7 +218,7 @@ def _warn_of_effects(client: Client, planned: Sequence[Job]) -> None:
     for job in planned:
         with contextlib.suppress(NotFound):
             if left := [each for each in client.dependants_of(job.name) if each not in gone]:
-                _refuse_or_warn(client, job.name, left, yes=True, lost=Losses())
+                _dependant_problems(client, job.name, left, yes=True)
         for warning in delete_warnings(job):
             _output.note(f"warning: {warning}")
         progress.advance()
@@ -221,17 +246,16 @@ def _jobs(count: int) -> str:
     return "1 job" if count == 1 else f"{count} jobs"
 
 
-def _refuse_or_warn(
-    client: Client, name: str, dependants: Sequence[str], *, yes: bool, lost: Losses
-) -> None:
-    """Warns about the jobs that depend on one. Asks on a terminal, and otherwise needs `--yes`."""
+def _dependant_problems(
+    client: Client, name: str, dependants: Sequence[str], *, yes: bool
+) -> list[str]:
+    """Warns about the jobs that depend on one. Returns what a question should say instead."""
     shown = dependants[:DEPENDANTS_SHOWN]
     full = client._parent_of(name)
     needing = [each for each in shown if full in needed_by(client, each)]
     following = [each for each in shown if each not in needing]
     more = f" and {len(dependants) - len(shown)} more" if len(dependants) > len(shown) else ""
     names = ", ".join(following) + more
-    question = f"delete {name} anyway{suffix(lost)}?"
     if needing:
         waiting = ", ".join(needing) + ("" if following else more)
         _output.note(
@@ -239,7 +263,4 @@ def _refuse_or_warn(
         )
     if following and yes:
         _output.note(f"warning: {name} will no longer trigger {names}")
-    elif following:
-        question = f"{names} would no longer be triggered; {question}"
-    if not yes:
-        _output.confirm(question, refusal=f"{question} pass --yes to confirm")
+    return [f"{names} would no longer be triggered"] if following else []

@@ -17,8 +17,9 @@ from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._input.files import source_name
 from tocsin._input.tree import Fault
 from tocsin._input.variables import read_variables
-from tocsin._losses import Losses, losses_json, suffix
+from tocsin._losses import Losses, kept_suffix, losses_json, suffix
 from tocsin._owner_labels import from_file
+from tocsin._specs import job_removals
 from tocsin._specs.job_apply import (
     CHUNK,
     INVALID_OR_DENIED,
@@ -39,7 +40,6 @@ from tocsin._specs.job_documents import (
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_stranded import foresee, is_edit
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, is_bare
-from tocsin._specs.job_undo import undone_warnings
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_variables import Variables
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
@@ -81,8 +81,9 @@ class _Plan:
     documents: Sequence[Document]
     results: list[JobResult] = field(default_factory=list)  # of validating each document
     edits: list[Applied] = field(default_factory=list)  # the answers that need a review
+    created: list[Applied] = field(default_factory=list)  # the answers for the new jobs
     obsolete: Sequence[Job] = ()
-    returning: Sequence[str] = ()  # the jobs that only an earlier prune has paused
+    returning: Sequence[str] = ()  # the jobs that only an earlier prune has retired
     outlooks: Outlooks = field(default_factory=Outlooks)
     queues: dict[str, str] = field(default_factory=dict)  # by job, with the defaults filled in
 
@@ -93,7 +94,7 @@ class _Outcome:
 
     results: list[JobResult]  # for each document
     pruned: list[JobResult] = field(default_factory=list)
-    verbs: dict[str, str] = field(default_factory=dict)  # for deleted, paused and resumed jobs
+    verbs: dict[str, str] = field(default_factory=dict)  # for deleted, retired and resumed jobs
     lost: dict[str, Losses] = field(default_factory=dict)
     is_abandoned: bool = False  # nothing was stored, because a document is invalid
 
@@ -157,6 +158,8 @@ def apply(
     namespace: str,
     labels: Mapping[str, str],
     all_owners: bool,
+    allow_empty: bool,
+    force: bool,
     yes: bool,
     strict: bool,
     fail_on_warning: bool,
@@ -169,8 +172,8 @@ def apply(
     validated first: if one is invalid, nothing is stored. Jobs are stored in dependency order,
     regardless of their order in the files.
 
-    --prune leaves alone the jobs of applications, and subscriptions that no file stored. It pauses
-    a job that has unfinished runs, and a later prune deletes it. Applying that job again resumes
+    --prune leaves alone the jobs of applications, and subscriptions that no file stored. It retires
+    a job that has unfinished or undone work, until that is done. Applying that job again resumes
     it. The archived runs of a pruned job are kept until they expire.
 
     \b
@@ -204,18 +207,18 @@ def apply(
             _outlook.enforce(plan.outlooks, read.warnings)
         if prune and _all_ok(plan.results):
             plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
-            _refuse_displacing(plan)
+            _refuse_removals(client, plan, allow_empty=allow_empty, force=force)
         if fail_on_warning and _all_ok(plan.results):
             warn(_foreseen(client, plan, move=move_runs))
             _outlook.enforce_none(plan.outlooks)
-        warnings = _plan_warnings(client, plan, dry_run=dry_run)
+        warnings = _plan_warnings(client, plan)
         if dry_run or _all_ok(plan.results):
             outcome = _apply_plan(client, plan, dry_run=dry_run, yes=yes)
             _follow_up(client, plan, outcome, warnings, dry_run=dry_run, move=move_runs)
         else:
             outcome = _Outcome(plan.results, is_abandoned=True)
     _show_outcome(settings, outcome, plan.outlooks, dry_run=dry_run, prune=prune)
-    _note_outcome(documents, outcome, began)
+    _note_outcome(documents, outcome, plan.outlooks, began)
     if not _all_ok(outcome.results + outcome.pruned):
         ctx.exit(1)
 
@@ -234,11 +237,21 @@ def _plan_of(
             continue
         plan.outlooks.add(answer)
         plan.queues[document.name] = answer.job.queue
+        if answer.created:
+            plan.created.append(answer)
         if is_edit(answer) or answer.job.warnings or _prune.is_pruned(answer.job):
             plan.edits.append(answer)
     plan.returning = _prune.returning(client, plan.edits)
     plan.outlooks.resume(plan.returning)
     return plan
+
+
+def _refuse_removals(client: Client, plan: _Plan, *, allow_empty: bool, force: bool) -> None:
+    _refuse_displacing(plan)
+    if not allow_empty:
+        _prune.refuse_emptying(plan.documents, plan.obsolete)
+    if not force:
+        _prune.refuse_renames(client, plan.obsolete, plan.created)
 
 
 def _refuse_displacing(plan: _Plan) -> None:
@@ -248,14 +261,12 @@ def _refuse_displacing(plan: _Plan) -> None:
         raise BadInput(BadDocuments(faults).format_message())
 
 
-def _plan_warnings(client: Client, plan: _Plan, *, dry_run: bool) -> list[str]:
+def _plan_warnings(client: Client, plan: _Plan) -> list[str]:
     """Call it before storing, because it reads the jobs that the files replace."""
     warnings = _conflicts.replaced_by_imports(client, plan.edits)
     warnings += _conflicts.owned_by_code(client, plan.edits)
     warnings += _conflicts.of_cron_jobs(client, plan.documents, plan.obsolete)
-    warnings += undone_warnings(job for job in plan.obsolete if not job.active_run_count)
-    if dry_run:  # Otherwise the confirmation shows these.
-        warnings += _prune.scope_warnings(plan.documents, plan.obsolete)
+    warnings += job_removals.schedule_warnings(plan.obsolete)
     return warnings
 
 
@@ -267,7 +278,7 @@ def _foreseen(client: Client, plan: _Plan, *, move: bool) -> list[str]:
     return [
         *schedule_warnings(client, changed),
         *foresee(client, plan.edits, move=move).warnings,
-        *_plan_warnings(client, plan, dry_run=True),
+        *_plan_warnings(client, plan),
         *_late_handovers(created, datetime.now(UTC)),
     ]
 
@@ -278,11 +289,10 @@ def _apply_plan(client: Client, plan: _Plan, *, dry_run: bool, yes: bool) -> _Ou
     if not dry_run:
         if not yes:
             pairs = zip(plan.documents, results, strict=True)
-            new = (document.job for document, result in pairs if result.created)
+            new = (each.job for each, result in pairs if _will_start(result, plan.outlooks))
             _past.confirm(_past.to_confirm(new))
         if plan.obsolete:
-            emptied = list(_prune.scope_warnings(plan.documents, plan.obsolete))
-            _prune.confirm(client, plan.obsolete, plan.results, plan.edits, emptied, yes=yes)
+            _prune.confirm(client, plan.obsolete, plan.results, plan.edits, yes=yes)
         advance = Progress("stored", len(plan.documents)).advance
         results = store_all(client, plan.documents, advance)
     if not _all_ok(results):
@@ -308,7 +318,8 @@ def _follow_up(
     note_schedules(client, jobs, plan.outlooks.stopped())
     accepted = {result.name for result in outcome.results if result.ok}
     edits = [each for each in plan.edits if each.job.name in accepted]
-    returning = [name for name in plan.returning if name in accepted]
+    names = accepted.intersection(plan.returning)
+    returning = [each for each in plan.documents if each.name in names]
     for name in _prune.resume(client, returning, dry_run=dry_run):
         outcome.verbs[name] = "resume"
     _outlook.note_next_runs(plan.outlooks.next_runs(client, changed, dry_run=dry_run))
@@ -348,7 +359,14 @@ def _show_outcome(
     )
 
 
-def _note_outcome(documents: Sequence[Document], outcome: _Outcome, began: datetime) -> None:
+def _will_start(result: JobResult, outlooks: Outlooks) -> bool:
+    """Whether a job is new, and is not a finished one that returns."""
+    return result.created and outlooks.fires(result.name)
+
+
+def _note_outcome(
+    documents: Sequence[Document], outcome: _Outcome, outlooks: Outlooks, began: datetime
+) -> None:
     pairs = list(zip(documents, outcome.results, strict=True))
     refused = [(document, result) for document, result in pairs if not result.ok]
     for document, result in refused:
@@ -356,7 +374,7 @@ def _note_outcome(documents: Sequence[Document], outcome: _Outcome, began: datet
     if outcome.is_abandoned:
         _output.note(f"nothing was stored: {len(refused)} of {len(documents)} jobs are refused")
     else:
-        note_past((document for document, result in pairs if result.created), began)
+        note_past((each for each, result in pairs if _will_start(result, outlooks)), began)
 
 
 @click.command()
@@ -385,6 +403,8 @@ def diff(
     namespace: str,
     labels: Mapping[str, str],
     all_owners: bool,
+    allow_empty: bool,
+    force: bool,
     strict: bool,
     fail_on_warning: bool,
 ) -> None:
@@ -428,17 +448,18 @@ def diff(
         lines = [line for change in changes for line in _lines(change, verbs)]
         if prune:
             plan.obsolete = _prune.plan(client, read.good, namespace, labels, all_owners=all_owners)
-            _refuse_displacing(plan)
+            _refuse_removals(client, plan, allow_empty=allow_empty, force=force)
         lost = _prune.count(client, plan.obsolete)
         for job in plan.obsolete:
-            verbs[job.name] = "pause" if job.active_run_count else "delete"
+            verbs[job.name] = _prune.verb(job, lost)
             changes.append(Change(job.name, False, {}, {}, ((), ())))
-            lines.append(f"- {job.name}{_prune.caveat(job, lost[job.name])}")
+            retired = ": retired" if verbs[job.name] == "retire" else ""
+            lines.append(f"- {job.name}{retired}{_prune.caveat(job, lost)}")
         if fail_on_warning:
             warn(_foreseen(client, plan, move=False))
         else:
             _stranded.note_stranded(client, edits, move=False, dry_run=True)
-            warn(_plan_warnings(client, plan, dry_run=True))
+            warn(_plan_warnings(client, plan))
     if settings.output in ("json", "yaml"):
         _output.show_list(
             settings,
@@ -462,7 +483,7 @@ def diff(
             _output.note("no changes")
     if fail_on_warning:
         _outlook.enforce_none(outlooks)
-    created = {change.name for change in changes if change.created}
+    created = {change.name for change in changes if change.created and outlooks.fires(change.name)}
     note_past((document for document in read.good if document.name in created), datetime.now(UTC))
     if strict:
         _outlook.enforce(outlooks, read.warnings)
@@ -662,7 +683,7 @@ def _lines(change: Change, resumed: Container[str]) -> Iterator[str]:
 
 def _verbs_json(verb: str | None, lost: Losses | None, *, prune: bool) -> dict[str, Any]:
     found: dict[str, Any] = (
-        {"deleted": verb == "delete", "paused": verb == "pause"} if prune else {}
+        {"deleted": verb == "delete", "paused": verb == "retire"} if prune else {}
     )
     if verb and lost is not None:
         found["losses" if verb == "delete" else "atStake"] = losses_json(lost)
@@ -679,8 +700,8 @@ def _shown_result(
     if not verb:
         return "no change"
     detail = suffix(lost[result.name]) if verb == "delete" else ""
-    if verb == "pause":
-        detail = suffix(Losses(timer_count=lost[result.name].timer_count))
+    if verb == "retire":
+        detail = kept_suffix(lost[result.name])
     return (f"would {verb}" if dry_run else f"{verb}d") + detail
 
 

@@ -19,14 +19,14 @@ from tocsin.types import ReconciledJob, Reconciliation
 @global_options
 @pass_settings
 def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
-    """Update the waiting runs of changed jobs, and cancel those of removed jobs.
+    """Update the waiting runs of changed jobs, and cancel the times of removed jobs.
 
     Run it after a rollback, before you resume. It includes timers, retries and snoozed runs. Each
     keeps its name, idempotency key, time and own arguments. It takes the current defaults, and is
     cancelled if the calendars or `after` would not have created it. The command is safe to repeat.
 
-    No timer is cancelled: a removed job is held with its timers. A changed job is held too if one
-    of its runs is running or cannot be updated, and the exit code is then 1.
+    A removed job is held with its timers and triggered runs. A changed job is held too if one of
+    its runs is running or cannot be updated, and the exit code is then 1.
 
     It also names the runs that keep a list of parts. Check those if the deploy changed the code or
     data of a listing.

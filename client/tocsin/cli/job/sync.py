@@ -12,11 +12,12 @@ import click
 
 from tocsin._loading import load_worker
 from tocsin._losses import losses_json
+from tocsin._specs.job_outlook import NEXT_RUNS_MAX
 from tocsin._specs.job_words import dumped
 from tocsin.cli import _output, _stranded
 from tocsin.cli._json import instant_json
 from tocsin.cli._options import Settings, global_options, pass_settings
-from tocsin.cli.job import _outlook, _past
+from tocsin.cli.job import _outlook, _past, _prune
 from tocsin.errors import SyncError
 
 if TYPE_CHECKING:
@@ -28,7 +29,8 @@ if TYPE_CHECKING:
 @click.argument("reference", metavar="MODULE:WORKER")
 @click.option("--dry-run", is_flag=True, help="Validate and show the difference; change nothing.")
 @click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")
-@click.option("--allow-empty", is_flag=True, help="Remove all jobs if the worker declares none.")
+@_prune.allow_empty_option
+@_prune.force_option
 @_stranded.move_option
 @_outlook.strict_option
 @_outlook.fail_on_warning_option
@@ -43,6 +45,7 @@ def sync(
     dry_run: bool,
     no_prune: bool,
     allow_empty: bool,
+    force: bool,
     move_runs: bool,
     strict: bool,
     fail_on_warning: bool,
@@ -51,9 +54,9 @@ def sync(
     """Import a worker, and make its application's jobs match its @worker.job functions.
 
     All jobs are validated first: if one is refused or the import fails, nothing is changed. Jobs
-    that the application no longer declares are deleted. One that has unfinished runs is paused
-    instead, and a later sync deletes it. One that a person paused is kept. Archived runs are kept
-    until they expire. Other jobs and existing pauses are not affected.
+    that the application no longer declares are deleted. One that has unfinished or undone work is
+    retired until that is done. One that a person paused is kept. Archived runs are kept until they
+    expire. Other jobs and existing pauses are not affected.
 
     If the Worker is given endpoints or credentials, they apply unless an option replaces them.
 
@@ -73,6 +76,7 @@ def sync(
                 prune=not no_prune,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
+                force=force,
                 move_runs=move_runs,
                 strict=strict,
                 fail_on_warning=fail_on_warning,
@@ -120,7 +124,10 @@ def _confirm_past(client: Client, worker: Worker) -> None:
     jobs = [each.document.job for each in worker._declarations.values()]
     if not _past.to_confirm(jobs):
         return
-    created = worker.sync(client, prune=False, dry_run=True).created
+    plan = worker.sync(client, prune=False, dry_run=True)
+    # A finished job that returns has no next run. Beyond the limit, that is not known.
+    is_known = len(plan.next_runs) < NEXT_RUNS_MAX
+    created = [name for name in plan.created if name in plan.next_runs or not is_known]
     # The credential decides the namespace of a bare name.
     names = {*created, *(name.partition("/")[2] for name in created)}
     _past.confirm(_past.to_confirm(job for job in jobs if job.name in names))

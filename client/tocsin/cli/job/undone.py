@@ -118,6 +118,8 @@ def _why(row: UndoneWork) -> str:
     text = f"{row.kind}: {detail}" if (detail := row.error or row.reason) else row.kind
     if row.kind == "stuck" and row.stuck_for is not None:
         text = f"stuck for {shown_elapsed(row.stuck_for)}"
+    elif row.kind == "removed":
+        text = row.reason
     quiet = "before the upgrade" if row.before_upgrade else "quiet"
     marks = [quiet] * row.quiet + ["running"] * row.running
     return f"{text} ({', '.join(marks)})" if marks else text

@@ -142,6 +142,7 @@ class Application:
         prune: bool = True,
         dry_run: bool = False,
         allow_empty: bool = False,
+        force: bool = False,
         move_runs: bool = False,
         strict: bool = False,
         fail_on_warning: bool = False,
@@ -149,16 +150,18 @@ class Application:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
 
         All jobs are validated first. A sync changes only jobs that carry this application's label,
-        does not resume a job that a person paused, and never cancels a run. If a job is no longer
-        declared but has unfinished runs, it is paused, and a later sync deletes it. An undeclared
-        job that a person paused is kept. The report names likely renames, and waiting runs that the
-        new code cannot execute (up to 1,000 runs are checked for each job).
+        and does not resume a job that a person paused. If a job is no longer declared but has
+        unfinished or undone work, it is retired, and the cluster deletes it once that work is done.
+        An undeclared job that a person paused is kept. The report names likely renames, and waiting
+        runs that the new code cannot execute (up to 1,000 runs are checked for each job).
 
         Args:
             client: Default: a client with the worker's endpoints and credentials.
             prune: Remove the application's jobs that are no longer declared.
             dry_run: Validate and report, but change nothing.
-            allow_empty: Let a worker that declares no jobs remove all of the application's jobs.
+            allow_empty: Let the sync remove all of the application's jobs from a namespace.
+            force: Retire a job with waiting work although the sync creates another, which looks
+                like a rename.
             move_runs: Move waiting runs to their job's current queue and handler, as
                 `Client.move_runs` does. Otherwise a warning names the runs whose old queue or
                 handler no worker serves.
@@ -168,8 +171,8 @@ class Application:
                 runs that the new code cannot take. Later releases can add warnings.
 
         Raises:
-            SyncError: The worker has no `app`, an import failed, a job was refused, or the worker
-                declares no jobs while the application has stored ones and `allow_empty` is not set.
+            SyncError: The worker has no `app`, an import failed, a job was refused, or the sync
+                needs `allow_empty` or `force`.
             ApiError: A call failed. Repeat the sync.
 
         Example:
@@ -209,6 +212,7 @@ class Application:
                 fail_on_warning=fail_on_warning,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
+                force=force,
                 move_runs=move_runs,
             )
 
@@ -219,6 +223,7 @@ class Application:
         prune: bool = True,
         dry_run: bool = False,
         allow_empty: bool = False,
+        force: bool = False,
         move_runs: bool = False,
         strict: bool = False,
         fail_on_warning: bool = False,
@@ -234,6 +239,7 @@ class Application:
             prune=prune,
             dry_run=dry_run,
             allow_empty=allow_empty,
+            force=force,
             move_runs=move_runs,
             strict=strict,
             fail_on_warning=fail_on_warning,

@@ -42,6 +42,7 @@ class CreateJob(Command, frozen=True, tag=2):
     created: Annotated[
         tuple[str, ...], Since(12)
     ] = ()  # some jobs that the deleting deploy created
+    run_count: Annotated[int, Since(13)] = 0  # of the removed job that this one continues
 
 
 class UpdateJob(Command, frozen=True, tag=3):
@@ -63,6 +64,7 @@ class DeleteJob(Command, frozen=True, tag=4):
     version: int  # the version that the job must have; 0 skips the check
     cancel_active: bool
     keep_archived_runs: Annotated[bool, Since(9)] = False
+    is_removal: Annotated[bool, Since(13)] = False  # by a deploy; the job must owe no work
 
 
 class EraseHistory(Command, frozen=True, tag=177):
@@ -90,6 +92,7 @@ class PauseJob(Command, frozen=True, tag=5):
     silent: Annotated[bool, Since(7)] = False
     cause: Annotated[PauseCause | None, Since(8)] = None
     ends_restore: Annotated[bool, Since(9)] = False  # without `hold`, this also ends a hold
+    retires: Annotated[bool, Since(13)] = False  # see rules/definitions/retiring.py
 
 
 class ResumeJob(Command, frozen=True, tag=6):
@@ -103,6 +106,7 @@ class ResumeJob(Command, frozen=True, tag=6):
     decisions: tuple[Decision, ...]
     plan: Plan
     until_ms: Annotated[int, Since(6)] = 0  # if not 0, resume only if the pause ends at this time
+    gap: Annotated[tuple[Entry, ...], Since(13)] = ()  # the times since the job was retired
 
 
 class TriggerJob(Command, frozen=True, tag=7):

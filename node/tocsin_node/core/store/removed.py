@@ -32,6 +32,10 @@ class Removed(Record, frozen=True):
     removal_time_ms: Annotated[int, Since(12)] = 0  # when a sync or a prune paused it, if one did
     inputs: Annotated[tuple[str, ...], Since(12)] = ()  # the jobs whose output it used
     created: Annotated[tuple[str, ...], Since(12)] = ()  # as in `CreateJob`, once it has returned
+    # Set if a deploy removed the job. If it returns with this schedule, it continues from here.
+    schedule_digest: Annotated[bytes, Since(13)] = b""
+    run_count: Annotated[int, Since(13)] = 0
+    mark_time_ms: Annotated[int, Since(13)] = 0
 
 
 class RemovedJobs:

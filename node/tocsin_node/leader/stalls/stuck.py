@@ -19,6 +19,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader.dispatch.sessions import Serving, Session
 from tocsin_node.leader.stalls.clocks import Clocks, Expiry, JobClocks, is_handed_back
 from tocsin_node.leader.stalls.progress import Progress
+from tocsin_node.leader.stalls.removed_work import RemovedWork
 from tocsin_node.leader.stalls.suspects import Seen, suspects, suspects_among
 
 NEXT_START_MS = 10_000  # after a run's end, the run behind it has started within this time
@@ -67,13 +68,14 @@ class StuckRuns:
         self._serving = serving
         self._clocks = Clocks(state, now_ms)
         self._progress = Progress(state, now_ms)
+        self.removed = RemovedWork(state, now_ms, serving)
         self._by_job: dict[str, dict[str, Run]] = {}
         self._sessions: dict[tuple[str, str], dict[str, Session]] = {}
 
     def scan(
         self, batches: Iterable[list[str]], *, is_narrow: bool
     ) -> Iterator[tuple[Job, list[Stuck]] | None]:
-        """Yields the jobs that have stuck runs, and None where the caller can pause.
+        """Yields the jobs that have stuck or abandoned runs, and None where the caller can pause.
 
         Args:
             batches: The names of the jobs of interest, in short lists.
@@ -84,7 +86,7 @@ class StuckRuns:
         for name in find(self._state, self._now_ms, batches):
             job = self._state.job(name) if name and done.add(name) else None
             found = self.of(job) if job else []
-            yield (job, found) if job and found else None
+            yield (job, found) if job and (found or self.removed.is_abandoned(job)) else None
         yield from done.free()
 
     def is_stuck(self, run: Run) -> bool:

@@ -114,9 +114,10 @@ class JobPlanner:
         self._causes = Causes(state)
         self._overtaken = Overtaken(state, job)
         self._is_catching_up = stuck.is_catching_up
+        self._removed = stuck.removed
         self._stuck: dict[str, list[Stuck]] = {}
         for each in stuck.of(job):
-            if not caller.is_hidden(state, each.run):
+            if not (caller.is_hidden(state, each.run) or self._removed.has(job, each.whole)):
                 self._stuck.setdefault(each.whole, []).append(each)
         self.work = JobWork(job)
         self.hidden_count = 0  # of the work that needs attention, and that the caller may not see
@@ -124,7 +125,7 @@ class JobPlanner:
     def steps(self, only: set[str] | None = None) -> Iterator[Step | None]:
         """Yields a step for each row, or for those of the runs in `only`."""
         unlisted, without_row = dict(self._stuck), set(only or ())
-        for row in undone.rows(self._state, self._job):
+        for row in self._rows():
             run = self._state.runs.get(row.run)
             is_hidden = hidden_work.is_hidden(self._state, row, self._caller)
             self.hidden_count += row.weight if is_hidden and not row.quiet else 0
@@ -150,6 +151,12 @@ class JobPlanner:
                 yield self._of_counted_retry(name) or self._of_unlisted(name)
             else:
                 yield self._of_counted_retry(name)
+
+    def _rows(self) -> Iterator[Row]:
+        for row in undone.rows(self._state, self._job):
+            if not self._removed.has(self._job, row.run):
+                yield row
+        yield from self._removed.rows(self._job)
 
     def _of_unlisted(self, name: str) -> Step | None:
         """The step for a named run to list again. A cancelled triggered run has no row."""
@@ -205,6 +212,8 @@ class JobPlanner:
         if row.is_earlier:
             why = f"it is from before the upgrade to 0.9.0; {advice.for_row(self._state, row)}"
             return Step(row, Action.LEAVE, why)
+        if row.kind is Kind.REMOVED:
+            return Step(row, Action.LEAVE if row.quiet else Action.REFUSE, row.fix)
         if row.kind is Kind.RETRIED:
             return self._waiting(row, self._first_counted_retry())
         if row.kind in (Kind.OLDER, Kind.DROPPED):

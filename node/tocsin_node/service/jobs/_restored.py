@@ -54,7 +54,7 @@ def continued(state: State, command: CreateJob, restored: RestoredJob) -> Create
         mark_time_ms=command.plan.mark_time_ms,
         calendars=state.calendars_of(command.spec),
     )
-    return replace(command, decisions=(), plan=plan, restored=restored)
+    return replace(command, decisions=(), plan=plan, restored=restored, run_count=0)
 
 
 def own_pause(state: State, key: RequestKey, job: Job) -> PauseJob | None:

@@ -37,7 +37,7 @@ from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import reconciling, updating
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import advice, gaps
+from tocsin_node.planning import advice, deletions, gaps
 from tocsin_node.planning.longest_wait import Waits
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
@@ -100,11 +100,14 @@ class Review:
         found += (*_of_payload(written, spec), *self._of_bare_names(name, written))
         earlier = stored.spec if stored else None
         found += script_review.warnings(spec, earlier)
-        if stored is None:
+        if stored is None or deletions.of_retired(self.state, stored):
             created = self.returns.created(self.state, name) if self.returns else ()
             now_ms = self.now_ms
-            gap = self.returns.gap(self.state, name, spec, now_ms, now_ms) if self.returns else ()
-            found += gaps.creation_warnings(
+            anchor_ms = now_ms if stored is None else stored.anchor_time_ms
+            gap = (
+                self.returns.gap(self.state, name, spec, anchor_ms, now_ms) if self.returns else ()
+            )
+            found += gaps.return_warnings(
                 self.state, name, spec, now_ms, created=created, entries=gap
             )
         stopped = rollback_review.of_stopped_runs(self.state, stored, spec) if stored else []

@@ -192,6 +192,7 @@ class Reader:
                     if piece is not None and (key := _key_of(piece)) > after:
                         found[key] = piece
                     await self._pace.pause_if_expired()
+            found |= await self._removed_rows(job, after, most, is_wanted)
             for key in sorted(found)[:most]:
                 yield found[key]
                 await self._pace.pause_if_expired()
@@ -207,7 +208,22 @@ class Reader:
             row
             for row in (*found, *stuck.values())
             if not hidden_work.is_hidden(self._state, row, self._caller)
+            if not self._stuck.removed.has(job, row.run)
         ]
+
+    async def _removed_rows(
+        self, job: Job, after: str, most: int, is_wanted: Callable[[bool], bool]
+    ) -> dict[str, Row]:
+        """The first rows after a position for the runs of a retired job, by their positions."""
+        first: dict[str, Row] = {}
+        for row in self._stuck.removed.rows(job):
+            is_shown = not hidden_work.is_hidden(self._state, row, self._caller)
+            if is_shown and is_wanted(row.quiet) and (key := _key_of(row)) > after:
+                first[key] = row
+            if len(first) > 2 * most:
+                first = {key: first[key] for key in nsmallest(most, first)}
+            await self._pace.pause_if_expired()
+        return first
 
     async def _failed_runs(
         self, job: str, after: str, most: int, is_wanted: Callable[[bool], bool]

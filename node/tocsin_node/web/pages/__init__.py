@@ -10,6 +10,7 @@ from starlette.staticfiles import StaticFiles
 from tocsin_node.web.pages import (
     calendars,
     cluster,
+    deletion,
     editor,
     graph,
     grid,
@@ -38,6 +39,7 @@ ROUTES = [
     Route(_JOB + "/graph", page(graph.graph)),
     Route(_JOB + "/history", page(history.history)),
     Route(_JOB + "/edit", page(editor.edit)),
+    Route(_JOB + "/deletion", deletion.effects, methods=["POST"]),
     Route(_JOB + "/backfill", page(jobs.backfill)),
     Route(_JOB + "/trigger", page(trigger.form)),
     Route("/editor/choices", editor.choices, methods=["POST"]),

@@ -11,13 +11,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from tocsin._convert.job import from_job, to_job
-from tocsin._convert.reader import read
 from tocsin._specs.job_documents import Document, full_name
 from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_past import long_past_warning, past_times
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
 from tocsin._specs.line_diff import changed_lines
-from tocsin._specs.losses import without_count
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import (
     ApiError,
@@ -26,7 +24,6 @@ from tocsin.errors import (
     NotFound,
     Unavailable,
 )
-from tocsin.types import Job, Losses
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.web import guards
@@ -74,25 +71,7 @@ async def edit(view: View) -> Response:
         template, form = "editor", job_form.form_of(document)
     else:
         template, form = "subscription_editor", subscription_form.form_of(document, job)
-    warnings, lost = edit_warnings(job, job), str(await _losses(view, job))
-    return await _page(
-        view,
-        template,
-        form,
-        etag=job.etag,
-        dependants=found.dependants,
-        warnings=warnings,
-        lost=f" This deletes {lost}." if lost else "",
-    )
-
-
-async def _losses(view: View, job: Job) -> Losses:
-    namespace, _, own = job.name.partition("/")
-    try:
-        found = await view.call(job_pb2.CountLossesRequest(parent=namespace, relative_names=[own]))
-    except ApiError:
-        return without_count(job)
-    return read(Losses, found.losses[0])
+    return await _page(view, template, form, etag=job.etag, warnings=edit_warnings(job, job))
 
 
 async def _page(view: View, template: str, form: Form, **stored: Any) -> Response:
@@ -102,7 +81,7 @@ async def _page(view: View, template: str, form: Form, **stored: Any) -> Respons
         rows=partial(rows_of, form),
         events=subscription_form.EVENTS,
         alarms=subscription_form.ALARMS,
-        **{"etag": 0, "dependants": [], "warnings": [], "lost": ""} | stored,
+        **{"etag": 0, "warnings": []} | stored,
     )
 
 

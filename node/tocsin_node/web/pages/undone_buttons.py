@@ -16,7 +16,7 @@ REPAIR = "JobService/RepairUndone"
 DISMISS = "JobService/DismissFailures"
 
 _UNFINISHED = (Kind.STUCK, Kind.RETRYING)
-_LEFT_BY_REPAIR = (Kind.GAP, Kind.RETRYING, Kind.DROPPED, Kind.OLDER, Kind.RETRIED)
+_LEFT_BY_REPAIR = (Kind.GAP, Kind.RETRYING, Kind.DROPPED, Kind.OLDER, Kind.RETRIED, Kind.REMOVED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ def _repair(row: UndoneWork) -> Button | None:
         is_advised = row.fix.endswith(_advice.repair(row.job, gap=True))
         body = {"parent": row.job, "gap": True}
         return Button("Repair with the gap", REPAIR, body) if is_advised else None
-    if row.run and row.kind != Kind.RETRYING:
+    if row.run and row.kind not in _LEFT_BY_REPAIR:
         return Button("Repair", REPAIR, {"parent": row.job, "run": row.run})
     return None
 

@@ -66,14 +66,23 @@ def is_removed(state: State, job: str) -> bool:
     return pause.cause in (PauseCause.SYNC, PauseCause.PRUNE)
 
 
+def is_retired(state: State, job: str) -> bool:
+    """Like `is_removed`, if the cluster completes the removal; see definitions/retiring.py."""
+    pause = state.pauses.get(job)
+    return pause is not None and pause.retired_ms > 0 and is_removed(state, job)
+
+
 def is_held(state: State, run: Run) -> bool:
     """Whether a run is kept from starting by a hold: a job's pause that also stops waiting runs.
 
-    A run that was triggered for now during the hold is exempt. A timer is not.
+    A run that was triggered for now during the hold is exempt, unless the job is retired.
+    A timer is not exempt.
     """
     pause = state.pauses.get(run.job)
     if pause is None or not pause.hold_index:
         return False
+    if is_retired(state, run.job):
+        return True
     origin = _origin(state, run)
     if origin.cause is not Cause.TRIGGER or not _is_set_during(origin, pause):
         return True
@@ -137,6 +146,8 @@ def _running_children(state: State, job: str) -> int:
 
 def reason(state: State, job: str) -> str:
     """Explains to users why the held runs of a job wait."""
+    if is_retired(state, job):
+        return f"held: job {job} was removed by a deploy"
     note, until_ms = state.jobs[job].pause_note, state.pauses[job].until_ms
     end = f"until {utc_text(until_ms)}" if until_ms else "until it is resumed"
     return f"held: job {job} is paused {end}" + (f" ({note})" if note else "")

@@ -147,6 +147,8 @@ def following(state: State, ended: Run) -> Iterator[Run]:
         assert job is not None, f"{name} is among the dependants of {ended.job} and is no job"
         if not any(_holds(after, ended) for after in job.template.after):
             continue
+        if state.pauses and holds.is_retired(state, name):
+            continue
         period = ended.origin.period if state.schema >= schemas.INHERITED_PERIODS else None
         end = ended.state if state.schema >= schemas.DECIDES_AGAIN else None
         origin = _origin(state, ended.name, period, end, passed)

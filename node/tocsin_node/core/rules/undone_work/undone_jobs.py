@@ -66,8 +66,8 @@ def deleted(state: State, old: Job) -> None:
         undone.put(state, job, stored)
 
 
-def created(state: State, job: Job, gap: Sequence[Entry]) -> None:
-    """Returns a deleted job's entries to the list, and adds the times that it has missed since."""
+def returned(state: State, job: Job, gap: Sequence[Entry]) -> None:
+    """Returns a deleted job's entries to the list, and adds the times since it was removed."""
     if gap or job.name in state.undone:
         missed = [replace(entry, time_ms=state.time_ms, uid=job.uid) for entry in gap]
         undone.put(state, job.name, [*undone.all_entries(state, job.name), *missed])
@@ -105,7 +105,7 @@ def _long_deleted(state: State) -> str:
 
 
 def _forget_deleted(state: State, job: str) -> None:
-    # A job that was created in a batch has returned without a call of `created`.
+    # A job that was created in a batch has returned without a call of `returned`.
     undone.put(state, job, undone.all_entries(state, job) if state.job(job) else ())
 
 

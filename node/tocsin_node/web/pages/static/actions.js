@@ -27,7 +27,8 @@ function chosen() {
     if (value) fields[input.name] = input.name === "resumeTime" ? new Date(Date.now() + value * 3600e3).toISOString() : value;
   }
   if (!fields.resumeTime) delete fields.silent; // its checkbox is hidden
-  const { scheduleOnly, ...others } = fields;
+  const { scheduleOnly, erase, ...others } = fields;
+  if (erase) others.keepArchivedRuns = false;
   return scheduleOnly ? { ...others, hold: false } : others;
 }
 
@@ -52,8 +53,10 @@ export function confirmed(question, names = [], options = null) {
 
 const counted = (count, noun) => `${Number(count).toLocaleString("en")} ${noun}${Number(count) === 1 ? "" : "s"}`;
 
-// A repair also runs skipped times and other jobs, so only its plan has the total.
+// The end of a question, with the effects that the request would have now.
 async function planned(rpc, body) {
+  if (rpc === "JobService/DeleteJob") return ` ${(await (await post(`/jobs/${body.name}/deletion`, {})).json()).effects}`.trimEnd();
+  // A repair also runs skipped times and other jobs, so only its plan has the total.
   if (rpc !== "JobService/RepairJob") return "";
   const { repair } = await (await post(`/v1/${rpc}`, { ...body, validateOnly: true })).json();
   const others = (repair.jobs ?? []).reduce((sum, job) => sum + (job.skippedCount ?? 0) + (job.cancelledCount ?? 0), 0);

@@ -1,0 +1,89 @@
+"""What a sync or a prune refuses and reports about the jobs that it would remove."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cache, partial
+from typing import TYPE_CHECKING
+
+from tocsin._losses import Losses, suffix
+from tocsin._specs.job_owners import DEPLOYS, is_paused_by_a_person
+from tocsin._specs.job_undo import is_stopped
+from tocsin.types import Applied, Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+
+def newly_removed(obsolete: Iterable[Job]) -> list[Job]:
+    """Leaves out the jobs that an earlier deploy has removed, and those that a person keeps."""
+    return [
+        job for job in obsolete if job.paused_by not in DEPLOYS and not is_paused_by_a_person(job)
+    ]
+
+
+def owes_work(job: Job, lost: Losses) -> bool:
+    """Whether a deploy would retire a job instead of deleting it."""
+    if lost.owed_count is None:
+        return bool(job.active_run_count or job.undone_count)
+    return lost.owed_count > 0
+
+
+def emptied(obsolete: Iterable[Job], defined: Iterable[str]) -> dict[str, int]:
+    """The number of removed jobs in each namespace in which the deploy defines none."""
+    used = set(map(_namespace, defined))
+    counts = Counter(_namespace(job.name) for job in newly_removed(obsolete))
+    return {name: counts[name] for name in sorted(counts) if name not in used}
+
+
+def replaced_with_work(
+    client: Client, obsolete: Iterable[Job], answers: Sequence[Applied], lost: Mapping[str, Losses]
+) -> Iterator[tuple[Job, list[Applied]]]:
+    """Yields each job that would be retired with waiting work, and the new jobs of its namespace.
+
+    That is probably a rename, and the new job would neither run that work nor cancel it by key.
+    A rollback is not: it happens during a pause, or brings back a job under its earlier name.
+    """
+    new: dict[str, list[Applied]] = {}
+    for answer in answers:
+        if answer.created and not answer.returned:
+            new.setdefault(_namespace(answer.job.name), []).append(answer)
+    stopped = cache(partial(is_stopped, client))
+    for job in newly_removed(obsolete):
+        namespace = _namespace(job.name)
+        is_suspect = namespace in new and _has_waiting_work(job, lost[job.name])
+        if is_suspect and not stopped(namespace, job.queue):
+            yield job, new[namespace]
+
+
+def _has_waiting_work(job: Job, lost: Losses) -> bool:
+    if lost.waiting_run_count is None:
+        return job.active_run_count > 0
+    return owes_work(job, lost) and bool(lost.timer_count or lost.waiting_run_count)
+
+
+def rename_problem(old: Job, new: Collection[Applied], lost: Losses) -> str:
+    """The start of the refusal for one result of `replaced_with_work`."""
+    waiting = Losses(timer_count=lost.timer_count, waiting_run_count=lost.waiting_run_count)
+    first = min(new, key=lambda each: each.job.handler != old.handler).job.name
+    more = f" and {len(new) - 1:,} more are" if len(new) > 1 else " is"
+    return (
+        f"{old.name} would be removed{suffix(waiting)}, while {first}{more} created; "
+        "a new job does not take over that work"
+    )
+
+
+def schedule_warnings(obsolete: Iterable[Job]) -> Iterator[str]:
+    """Nothing pages for a job that is gone, so a lost import or file must be noticed here."""
+    for job in newly_removed(obsolete):
+        starts_itself = job.schedules or job.fixed_delay or job.after
+        if starts_itself and not (job.finished or job.paused):
+            yield (
+                f"{job.name} is a scheduled job that is no longer defined, so it stops running, "
+                "and no alert reports that"
+            )
+
+
+def _namespace(name: str) -> str:
+    return name.partition("/")[0]

@@ -1,0 +1,84 @@
+"""Retires a job that a deploy has removed while it still owes work.
+
+A retired job is paused, and neither its schedule nor `after` creates runs. It keeps its runs and
+its undone work. leader/retirements.py deletes it once it owes nothing, and a resume brings it back.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+from msgspec.structs import replace
+
+from tocsin_node.core.model import Cause, Job, JobSpec, Run
+from tocsin_node.core.rules.definitions import chains
+from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.store.baselines import is_shut
+from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry
+
+REASON = "a deploy removed its job"
+DROPPED_MAX = 100  # a job with more waiting times than this keeps them, like any other work
+
+
+def owed_count(state: State, job: Job, now_ms: int) -> int:
+    """Counts the unfinished runs and the undone work that deleting a job would lose."""
+    name = job.name
+    run_count = len(state.pending.get(name, ())) + len(state.active.get(name, ()))
+    run_count -= chains.is_resting(state, name, now_ms)
+    run_count -= sum(not run.awaits_delay(now_ms) for run in needless_runs(state, job))
+    entries = (entry for entry in undone.entries(state, name) if not _is_needless(job, entry))
+    # A quiet time needs no attention, but a quiet triggered run has input that would be lost.
+    listed_count = sum(each.weight for each in entries if not each.quiet or each.period is None)
+    triggered_count = (
+        failed_runs.listed_count(state, name)
+        + failed_runs.earlier_count(state, name)
+        + failed_runs.dropped_count(state, name)
+    )
+    return run_count + listed_count + triggered_count
+
+
+def _is_needless(job: Job, entry: Entry) -> bool:
+    """A finished job would have no later run to make up for a time, so it keeps them all."""
+    return entry.latest_only and not job.finished
+
+
+def needless_runs(state: State, job: Job) -> list[Run]:
+    """The waiting times of a latest-only job, which its removal drops."""
+    waiting, active = state.untriggered.get(job.name, ()), state.active.get(job.name, ())
+    if job.finished or not 0 < len(waiting) + len(active) <= DROPPED_MAX:
+        return []
+    # A retired job has dropped them. It may look latest-only now only because its followers went.
+    if holds.is_retired(state, job.name) or not undone.is_latest_only(state, job):
+        return []
+    runs = (state.runs[name] for name in sorted({*waiting, *active}))
+    return [run for run in runs if run.name in state.waiting and is_routine(run)]
+
+
+def is_routine(run: Run) -> bool:
+    """Whether a run is a time of its job that no person has asked for."""
+    if run.hand_retry_count or run.origin.is_triggered:
+        return False
+    return run.cause in (Cause.SCHEDULE, Cause.FIXED_DELAY, Cause.AFTER)
+
+
+def retire(state: State, job: Job) -> None:
+    """Marks the pause of a job that a deploy has just removed, and drops its latest-only rows.
+
+    A rollback begins with a pause of the namespace or queue. Nothing of the job may run after it.
+    """
+    pause = replace(state.pauses[job.name], retired_ms=state.time_ms)
+    if is_shut(state, job.name, job.template.queue):
+        pause = replace(pause, hold_index=state.index)
+    state.put_pause(pause)
+    kept = [entry for entry in undone.all_entries(state, job.name) if not _is_needless(job, entry)]
+    undone.put_if_changed(state, job.name, kept)
+
+
+def schedule_digest(spec: JobSpec) -> bytes:
+    """Identifies what times a definition names, to recognize a removed job that returns."""
+    written = msgspec.msgpack.encode((spec.written_schedules, spec.fixed_delay_ms))
+    return hashlib.blake2b(written, digest_size=8).digest()

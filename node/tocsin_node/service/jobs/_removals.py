@@ -1,0 +1,27 @@
+"""Reads the request with which a deploy removes a job."""
+
+from __future__ import annotations
+
+from tocsin.v1 import job_pb2
+from tocsin_node.admission import Violations
+from tocsin_node.core.model import PauseCause
+from tocsin_node.service import _convert
+from tocsin_node.service.jobs._pauses import DEPLOYS
+
+NOTES = {
+    PauseCause.SYNC: "removed from the application's code; it is deleted once its work is done",
+    PauseCause.PRUNE: "removed from the job files; it is deleted once its work is done",
+}
+
+
+def requested_cause(request: job_pb2.DeleteJobRequest, faults: Violations) -> PauseCause | None:
+    """The kind of deploy that removes the job; None for a deletion by name."""
+    if not request.removed_by:
+        return None
+    if request.cancel_active_runs:
+        faults.add("removed_by", "cannot be used with cancel_active_runs")
+    for cause in DEPLOYS:
+        if request.removed_by == _convert.PAUSE_CAUSE[cause]:
+            return cause
+    faults.expected("removed_by", request.removed_by, "SYNC or PRUNE")
+    return None
