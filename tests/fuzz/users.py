@@ -98,6 +98,18 @@ def delete(s):
             s.apply(c.EraseHistory(s.key(), name))
 
 
+def remove(s):
+    """Removes a job as a deploy does. The deletion is refused if the job owes work."""
+    if s.state.schema < schemas.RETIRES_JOBS or not (job := s.some_job()):
+        return
+    if job.paused or s.chance(0.3):
+        s.apply(c.DeleteJob(s.key(), job.name, job.version, False, True, is_removal=True))
+    elif settled := s.settled(job):
+        s.apply(
+            c.PauseJob(s.key(), *seen(job), "", *settled, cause=m.PauseCause.SYNC, retires=True)
+        )
+
+
 def pause(s, job=None):
     if (job := job or s.some_job()) and (settled := s.settled(job)):
         how = s.chance(0.7), *_pause_end(s), s.pick(*m.PauseCause)
@@ -424,6 +436,7 @@ ACTIONS = {
     subscribe: 1,
     subscribe_to_all: 0.5,
     delete: 2,
+    remove: 1,
     pause: 2,
     resume: 3,
     skip_times: 0.5,
