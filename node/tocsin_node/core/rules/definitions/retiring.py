@@ -15,12 +15,11 @@ from tocsin_node.core.model import Cause, Job, JobSpec, Run
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.rules.undone_work import undone, undone_jobs
 from tocsin_node.core.store.baselines import is_shut
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry
 
-REASON = "a deploy removed its job"
 DROPPED_MAX = 100  # a job with more waiting times than this keeps them, like any other work
 
 
@@ -76,6 +75,12 @@ def retire(state: State, job: Job) -> None:
     state.put_pause(pause)
     kept = [entry for entry in undone.all_entries(state, job.name) if not _is_needless(job, entry)]
     undone.put_if_changed(state, job.name, kept)
+
+
+def list_gap(state: State, job: Job, gap: tuple[Entry, ...]) -> None:
+    """Lists the times of a retirement that a resume has just ended."""
+    if gap:
+        undone_jobs.returned(state, job, gap)
 
 
 def schedule_digest(spec: JobSpec) -> bytes:

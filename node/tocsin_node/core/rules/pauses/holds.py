@@ -43,6 +43,7 @@ from tocsin_node.core.store.state import State
 # Once a job whose pause holds its runs has this many waiting runs, each further run that its
 # `after` setting creates is merged into the newest one, unless each matters; see `cover`.
 HELD_MAX = 100
+REMOVED = "a deploy removed its job"  # why a run was cancelled
 STARTED_MAX = 1_000  # the most parent runs of one job that may be in progress at once
 
 
