@@ -487,6 +487,7 @@ class Job(_message.Message):
     SKIPPED_TIMER_COUNT_FIELD_NUMBER: _builtins.int
     HELD_FOR_RESTORE_FIELD_NUMBER: _builtins.int
     HELD_FOR_REMOVAL_FIELD_NUMBER: _builtins.int
+    RETIRED_FIELD_NUMBER: _builtins.int
     CATCHUP_COUNT_FIELD_NUMBER: _builtins.int
     CATCHUP_RUN_COUNT_FIELD_NUMBER: _builtins.int
     SILENT_FIELD_NUMBER: _builtins.int
@@ -677,7 +678,11 @@ class Job(_message.Message):
     `ResumeJobRequest.end_restore`.
     """
     held_for_removal: _builtins.bool
-    """Output only. A sync or a prune removed it, and ReconcileRuns has held it."""
+    """Output only. A sync or a prune removed it, and none of its waiting runs may start."""
+    retired: _builtins.bool
+    """Output only. A sync or a prune removed it while it owed work. It is paused, and the cluster deletes
+    it once that work is done or dismissed. ResumeJob brings it back.
+    """
     catchup_count: _builtins.int
     """Output only. The number of occurrences from the pause that a resume would make due now. Only
     GetJob sets it.
@@ -1014,6 +1019,7 @@ class Job(_message.Message):
         skipped_timer_count: _builtins.int = ...,
         held_for_restore: _builtins.bool = ...,
         held_for_removal: _builtins.bool = ...,
+        retired: _builtins.bool = ...,
         catchup_count: _builtins.int = ...,
         catchup_run_count: _builtins.int = ...,
         silent: _builtins.bool = ...,
@@ -1028,7 +1034,7 @@ class Job(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "finish_within", b"finish_within", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "hidden_undone_count", b"hidden_undone_count", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "hidden_undone_count", b"hidden_undone_count", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retired", b"retired", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__effective_latest_only: _TypeAlias = _typing.Literal["effective_latest_only"]  # noqa: Y015
     _WhichOneofArgType__effective_latest_only: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only"]  # noqa: Y015
@@ -1639,7 +1645,8 @@ class UndoneWork(_message.Message):
     """The job, as `{namespace}/{job}`."""
     kind: _builtins.str
     """`failed`, `cancelled`, `skipped` (or missed or replaced by a policy), `tolerated` (listed parts of a
-    successful run), `gap` (the job was deleted), `stuck` or `retrying`. `older` counts the entries
+    successful run), `gap` (the job was deleted), `removed` (a waiting run of a retired job, which
+    nothing will start), `stuck` or `retrying`. `older` counts the entries
     beyond a job's 1,000, `dropped` the failed triggered runs that were evicted, and `retried` those
     that are being retried and have no row of their own.
     """
@@ -3037,6 +3044,7 @@ class DeleteJobRequest(_message.Message):
     CANCEL_ACTIVE_RUNS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     KEEP_ARCHIVED_RUNS_FIELD_NUMBER: _builtins.int
+    REMOVED_BY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     etag: _builtins.int
@@ -3051,6 +3059,11 @@ class DeleteJobRequest(_message.Message):
     """Keep the job's archived runs readable until they expire. A later call without this field erases
     them, although the job no longer exists.
     """
+    removed_by: _queue_pb2.PauseCause.ValueType
+    """SYNC or PRUNE, if a deploy removes the job. A job with unfinished runs or undone work is then
+    retired instead, or stays as it is if it is already paused. Archived runs are kept. If the job
+    returns with the same schedule, it repeats no `at` time, and `max_runs` counts its earlier runs.
+    """
     def __init__(
         self,
         *,
@@ -3059,10 +3072,11 @@ class DeleteJobRequest(_message.Message):
         cancel_active_runs: _builtins.bool = ...,
         request_id: _builtins.str = ...,
         keep_archived_runs: _builtins.bool = ...,
+        removed_by: _queue_pb2.PauseCause.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancel_active_runs", b"cancel_active_runs", "etag", b"etag", "keep_archived_runs", b"keep_archived_runs", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancel_active_runs", b"cancel_active_runs", "etag", b"etag", "keep_archived_runs", b"keep_archived_runs", "name", b"name", "removed_by", b"removed_by", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3072,12 +3086,19 @@ Global___DeleteJobRequest: _TypeAlias = DeleteJobRequest  # noqa: Y015
 class DeleteJobResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    JOB_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def job(self) -> Global___Job:
+        """With `removed_by`, the job if it was not deleted."""
+
     def __init__(
         self,
+        *,
+        job: Global___Job | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3205,6 +3226,7 @@ class Losses(_message.Message):
     KEPT_RUN_COUNT_FIELD_NUMBER: _builtins.int
     IS_LOWER_BOUND_FIELD_NUMBER: _builtins.int
     WAITING_RUN_COUNT_FIELD_NUMBER: _builtins.int
+    OWED_COUNT_FIELD_NUMBER: _builtins.int
     timer_count: _builtins.int
     """The pending runs that were triggered for a time that has not come."""
     failed_run_count: _builtins.int
@@ -3219,6 +3241,10 @@ class Losses(_message.Message):
     """The archive may hold more runs than were counted: it has a gap, or counting stopped at 100,000."""
     waiting_run_count: _builtins.int
     """A deleted job's other waiting runs: due, held, snoozed or before a retry."""
+    owed_count: _builtins.int
+    """A deleted job's unfinished runs and undone work, without the times of a latest-only job. A deploy
+    retires a job that has any.
+    """
     def __init__(
         self,
         *,
@@ -3228,10 +3254,11 @@ class Losses(_message.Message):
         kept_run_count: _builtins.int | None = ...,
         is_lower_bound: _builtins.bool = ...,
         waiting_run_count: _builtins.int | None = ...,
+        owed_count: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_archived_run_count", b"_archived_run_count", "_failed_run_count", b"_failed_run_count", "_kept_run_count", b"_kept_run_count", "_timer_count", b"_timer_count", "_waiting_run_count", b"_waiting_run_count", "archived_run_count", b"archived_run_count", "failed_run_count", b"failed_run_count", "kept_run_count", b"kept_run_count", "timer_count", b"timer_count", "waiting_run_count", b"waiting_run_count"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_archived_run_count", b"_archived_run_count", "_failed_run_count", b"_failed_run_count", "_kept_run_count", b"_kept_run_count", "_owed_count", b"_owed_count", "_timer_count", b"_timer_count", "_waiting_run_count", b"_waiting_run_count", "archived_run_count", b"archived_run_count", "failed_run_count", b"failed_run_count", "kept_run_count", b"kept_run_count", "owed_count", b"owed_count", "timer_count", b"timer_count", "waiting_run_count", b"waiting_run_count"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived_run_count", b"_archived_run_count", "_failed_run_count", b"_failed_run_count", "_kept_run_count", b"_kept_run_count", "_timer_count", b"_timer_count", "_waiting_run_count", b"_waiting_run_count", "archived_run_count", b"archived_run_count", "failed_run_count", b"failed_run_count", "is_lower_bound", b"is_lower_bound", "kept_run_count", b"kept_run_count", "timer_count", b"timer_count", "waiting_run_count", b"waiting_run_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived_run_count", b"_archived_run_count", "_failed_run_count", b"_failed_run_count", "_kept_run_count", b"_kept_run_count", "_owed_count", b"_owed_count", "_timer_count", b"_timer_count", "_waiting_run_count", b"_waiting_run_count", "archived_run_count", b"archived_run_count", "failed_run_count", b"failed_run_count", "is_lower_bound", b"is_lower_bound", "kept_run_count", b"kept_run_count", "owed_count", b"owed_count", "timer_count", b"timer_count", "waiting_run_count", b"waiting_run_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__archived_run_count: _TypeAlias = _typing.Literal["archived_run_count"]  # noqa: Y015
     _WhichOneofArgType__archived_run_count: _TypeAlias = _typing.Literal["_archived_run_count", b"_archived_run_count"]  # noqa: Y015
@@ -3239,6 +3266,8 @@ class Losses(_message.Message):
     _WhichOneofArgType__failed_run_count: _TypeAlias = _typing.Literal["_failed_run_count", b"_failed_run_count"]  # noqa: Y015
     _WhichOneofReturnType__kept_run_count: _TypeAlias = _typing.Literal["kept_run_count"]  # noqa: Y015
     _WhichOneofArgType__kept_run_count: _TypeAlias = _typing.Literal["_kept_run_count", b"_kept_run_count"]  # noqa: Y015
+    _WhichOneofReturnType__owed_count: _TypeAlias = _typing.Literal["owed_count"]  # noqa: Y015
+    _WhichOneofArgType__owed_count: _TypeAlias = _typing.Literal["_owed_count", b"_owed_count"]  # noqa: Y015
     _WhichOneofReturnType__timer_count: _TypeAlias = _typing.Literal["timer_count"]  # noqa: Y015
     _WhichOneofArgType__timer_count: _TypeAlias = _typing.Literal["_timer_count", b"_timer_count"]  # noqa: Y015
     _WhichOneofReturnType__waiting_run_count: _TypeAlias = _typing.Literal["waiting_run_count"]  # noqa: Y015
@@ -3249,6 +3278,8 @@ class Losses(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__failed_run_count) -> _WhichOneofReturnType__failed_run_count | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__kept_run_count) -> _WhichOneofReturnType__kept_run_count | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__owed_count) -> _WhichOneofReturnType__owed_count | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__timer_count) -> _WhichOneofReturnType__timer_count | None: ...
     @_typing.overload
