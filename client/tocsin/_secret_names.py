@@ -1,11 +1,31 @@
-"""Valid names of secrets. Nodes check them in payloads without loading the worker."""
+"""Valid names of secrets, and the names of variables that hold one.
+
+Nodes and commands use these without loading the worker.
+"""
 
 import re
 
 SECRET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 NAME_RULE = "a secret name of 1 to 63 characters from A-Z a-z 0-9 . _ -"
 
+# The JavaScript worker has the same two patterns, in masking.js.
+_SECRET_VARIABLE = re.compile(
+    r"(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|APIKEY|(^|_)KEY)S?[0-9]*(_|$)"
+    r"|(^|_)(PASS|SSHPASS|AUTH|DSN)$|_PWD$"
+)
+# Names that say where a secret is, or that mean another kind of key or token.
+_OTHER_VARIABLE = re.compile(
+    r"_(FILE|PATH|DIR|URL|URI|ENDPOINT|NAME|ID|PREFIX|TYPE|BACKEND)$"
+    r"|(PUBLIC|PRIMARY|SORT|PARTITION|ROUTING|CACHE|OBJECT|IDEMPOTENCY)_KEY$|FENCING_TOKEN$"
+)
+
 
 def is_secret_name(name: object) -> bool:
     """Whether `name` is a valid secret name. Such a name is safe to use as a file name."""
     return isinstance(name, str) and SECRET_NAME.fullmatch(name) is not None
+
+
+def is_secret_variable(name: str) -> bool:
+    """Whether a variable's name marks its value as secret."""
+    name = name.upper()
+    return bool(_SECRET_VARIABLE.search(name)) and not _OTHER_VARIABLE.search(name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import urllib.parse
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 ECHO_LENGTH_MIN = 6  # of a query value or path segment that is masked where it stands alone
 ECHOES_MAX = 64  # such values of one URL
@@ -20,9 +20,62 @@ _PUNCTUATION = ".,:;')"
 _REQUEST = re.compile(r"\b(?:DELETE|GET|HEAD|OPTIONS|PATCH|POST|PUT) (https?://\S+?):?(?!\S)")
 _CUT_REQUEST = re.compile(r"(?<=\[\.\.\.\]\s)\S+(?= returned \d{3})")
 
+# Each pattern's group is a password. No scan passes the next `://`, so the time is linear.
+_PASSWORDS = (
+    r"""
+    :\\?/\\?/ [^\s"<>/:@\[]*+ :              # the user
+    (?! \d++[/\\?,] | \\?/ )                  # not a port, or the drive in file://C:/
+    (
+        (?: (?!:\\?/\\?/) [^\s"<>@] ){1,4096}
+        (?: @ [^\s"<>/?@]*+ (?=@) ){0,64}     # a password can contain @
+    )
+    @ (?!sha256:)                             # not the tag of an image
+    """,
+    r"""[?&;] [Pp]assword= ( [^\s"'<>&;\\]++ )""",
+)
+_TEXT_PASSWORDS = [re.compile(each, re.ASCII | re.VERBOSE) for each in _PASSWORDS]
+_BYTE_PASSWORDS = [re.compile(each.encode(), re.VERBOSE) for each in _PASSWORDS]
+_PASSWORD_MARKS = ("://", ":\\/", "assword=")  # one of these precedes every password
+_BYTE_MARKS = [mark.encode() for mark in _PASSWORD_MARKS]
+_UNBROKEN = re.compile(rb'[^\s"<>]*')
+_UNFINISHED_BYTES_MAX = 4096
+
+
+def without_passwords(text: str, replace: Callable[[re.Match[str]], str] | None = None) -> str:
+    """Masks the password of each URL, whether it follows the user or is in the query.
+
+    Args:
+        replace: returns what to show for the password, which is the match's first group.
+    """
+
+    def masked(found: re.Match[str]) -> str:
+        shown = _MASK if replace is None else replace(found)
+        return text[found.start() : found.start(1)] + shown + text[found.end(1) : found.end()]
+
+    if any(mark in text for mark in _PASSWORD_MARKS):
+        for pattern in _TEXT_PASSWORDS:
+            text = pattern.sub(masked, text)
+    return text
+
+
+def password_spans(data: bytes) -> Iterator[tuple[int, int]]:
+    """The ranges that `without_passwords` would mask."""
+    if any(mark in data for mark in _BYTE_MARKS):
+        for pattern in _BYTE_PASSWORDS:
+            yield from (found.span(1) for found in pattern.finditer(data))
+
+
+def unfinished_url_start(data: bytes) -> int:
+    """The offset from which a stream's last bytes may turn out to be a password, or `len(data)`."""
+    backwards = data[: -_UNFINISHED_BYTES_MAX - 1 : -1]
+    found = _UNBROKEN.match(backwards)
+    last_word = len(data) - (found.end() if found else 0)
+    starts = (data.find(mark, last_word) for mark in _BYTE_MARKS)
+    return min((start for start in starts if start >= 0), default=len(data))
+
 
 def error_without_paths(message: str) -> str:
-    """An attempt's error, in which each URL is only a scheme and a host."""
+    """An attempt's error, in which each HTTP URL is only a scheme and a host."""
     # A node converts the events of a whole summary at once, so most must be cheap.
     if "[...]" in message:
         message = _CUT_REQUEST.sub(_MASK, message)

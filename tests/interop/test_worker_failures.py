@@ -43,7 +43,14 @@ module.exports = {
   callable: () => connect,
   huge: () => 'x'.repeat(5e6),
   unawaited() { Promise.reject(connect()); return new Promise((done) => setTimeout(done, 50)); },
-  late() { setTimeout(() => Promise.reject(connect())); },
+  late() { setImmediate(() => setImmediate(() => Promise.reject(connect()))); return 'sent'; },
+  later() { module.exports.bystander().then(() => { throw connect(); }); return 'sent'; },
+  leaks(_, { log }) {
+    const { DB_PASSWORD: password, REGION: region } = process.env;
+    log(region, password);
+    for (const character of `mysql://u:hunter2@db ${password}`) process.stderr.write(character);
+    throw new Error(`${password} for redis://:hunter2@cache`);
+  },
   listening() { process.on('unhandledRejection', () => {}); return module.exports.unawaited(); },
   bystander: () => new Promise((done) => process.once('SIGUSR2', done)),
   hang: () => new Promise(() => {}),
@@ -86,7 +93,9 @@ module.exports = {
   async opens() { setInterval(() => callbacks.shift()?.(), 10); },
   async shares(_, { signal }) { module.exports.opens(); await sleep(1e6, null, { signal }); },
   borrows() { callbacks.push(() => JSON.parse('<html>')); return forever; },
-  async catches(_, { signal }) { try { for (;;) await sleep(10, signal.throwIfAborted()); } catch {} },
+  async catches(_, { signal }) {
+    try { for (;;) await sleep(10, signal.throwIfAborted()); } catch {}
+  },
   async cleans(_, context) { await module.exports.catches(_, context); context.finished(); },
   ids(input, { log }) { log('%j', input); return [typeof input.id, input]; },
 };
@@ -128,7 +137,7 @@ async def serving(folder, *options, web=False):
     (handlers := folder / "handlers.cjs").write_text(HANDLERS)
     async with asyncio.timeout(PATIENCE_S), web_cluster(folder, web=web) as cluster:
         addresses = dict(endpoints(str(cluster.config.path)).api).values()
-        env = {"PATH": os.environ["PATH"]}
+        env = {"PATH": os.environ["PATH"], "DB_PASSWORD": "Zq7made0up3", "REGION": "eu-central-1"}
         async with example_worker(addresses, env, "--handlers", handlers, *options) as worker:
             yield Site(cluster, *worker)
 
@@ -195,11 +204,28 @@ async def test_a_failed_handler_is_reported_although_another_ignores_the_deadlin
         assert await site.process.wait() == 1
 
 
-async def test_an_error_after_a_success_is_named_with_its_run(tmp_path):
-    async with serving(tmp_path) as site:
-        run = await (await site.start("late")).wait(check=True)
-        warning = f"run {run.name} has succeeded, but work that it did not await then failed"
-        await site.event("warning", f"{warning}: refused")
+@pytest.mark.parametrize("handler", ["late", "later"])
+async def test_an_error_after_a_success_is_shown_and_repeats_nothing(tmp_path, handler):
+    """`late` fails before its success is acknowledged, and `later` afterwards."""
+    async with serving(tmp_path, web=True) as site:
+        run = await (await site.start(handler, attempts=3)).wait(check=True)
+        if handler == "later":
+            site.process.send_signal(signal.SIGUSR2)
+        await site.event("warning", f"run {run.name} has succeeded, but an error followed: refused")
+        assert await site.process.wait() == 1
+
+        run = await site.client.get_run(run.name)
+        (attempt,) = run.attempts
+        assert (run.state, run.result_json, run.refused_report_count) == ("SUCCEEDED", "sent", 0)
+        assert attempt.details.late_error.startswith("Error: refused\n    at connect")
+        web = f"curl -fsS {site.cluster.config.node('n1').web_url}"
+        for command, expected in {
+            f"tocsin run get {run.name}": "at connect",
+            f"tocsin job get {run.job}": f"followed a success; see tocsin run get {run.name}",
+            f"{web}/runs/{run.name}": "at connect",
+            f"{web}/jobs/{run.job}": f'followed a <a href="/runs/{run.name}">',
+        }.items():
+            assert expected in (await site.cluster.shell(command))[1].decode()
 
 
 @pytest.mark.parametrize(
@@ -340,12 +366,23 @@ async def test_a_refused_worker_prints_the_reason_without_a_stack(capfd):
     assert "error: 12 UNIMPLEMENTED" in printed
 
 
-async def test_work_whose_result_cannot_be_stored_is_not_repeated(tmp_path):
-    kinds = dict.fromkeys(("circular", "callable"), "result-invalid")
+async def test_work_whose_result_cannot_be_stored_succeeds_without_it(tmp_path):
+    reasons = {"circular": "is not JSON", "callable": "type function", "huge": "5000002 bytes"}
     async with serving(tmp_path) as site:
-        for handler, kind in (kinds | {"huge": "result-too-large"}).items():
-            run = await (await site.start(handler, attempts=2)).wait()
-            assert [each.error.kind for each in run.attempts] == [kind], handler
+        for handler, reason in reasons.items():
+            attempt = await site.attempt(await site.start(handler, attempts=2))
+            assert (attempt.outcome, attempt.error) == ("SUCCEEDED", None)
+            assert reason in attempt.details.result_error
+
+
+async def test_secrets_are_masked_in_the_log_and_the_error(tmp_path):
+    async with serving(tmp_path, web=True) as site:
+        run = await site.start("leaks")
+        attempt = await site.attempt(run)
+        assert attempt.error.message == "*** for redis://:***@cache"
+        assert attempt.details.traceback.startswith("Error: *** for redis://:***@cache\n")
+        log = (await site.cluster.read(run.name, follow=True)).decode()
+        assert log == f"eu-central-1 ***\nmysql://u:***@db ***{attempt.details.traceback}\n"
 
 
 @pytest.mark.parametrize("end", ["every slot", "SIGTERM"])

@@ -205,6 +205,19 @@ async def test_the_editor_reads_no_file_of_the_server(web, tmp_path):
     assert "files cannot be used here" in await text_of(web, "/editor/review", form)
 
 
+async def test_the_review_masks_a_password_and_saves_it(web):
+    await web.client.apply_job("red/backup", command="psql postgres://u:hunter1@db", queue="red")
+    etag = str((await web.client.get_job("red/backup")).etag)
+    command = "psql postgres://u:hunter2@db"
+    form = FORM | {"job": "red/backup", "etag": etag, "what": "command", "command": command}
+    review = await text_of(web, "/editor/review", form)
+    body = re.search("data-body='(.*?)'", review)[1]
+    assert "u:***changed***@db" in review
+    assert "hunter" not in review.replace(body, "")
+    await text_of(web, "/v1/JobService/UpdateJob", json.loads(body) | {"requestId": "mine"})
+    assert command.encode() in (await web.client.get_job("red/backup")).payload
+
+
 async def test_a_change_after_the_review_is_a_conflict(web):
     form = FORM | {"job": "red/report"}
     assert "already exists" in await text_of(web, "/editor/review", form)

@@ -1,11 +1,14 @@
 """Which pieces of secrets and which environment variables are masked, and which are left alone."""
 
 import random
+import time
 from urllib.parse import quote, quote_plus
 
 import pytest
 
+from tests.support import url_passwords
 from tocsin import Job, RetryPolicy
+from tocsin._urls import without_passwords
 from tocsin.testing import Cluster
 from tocsin.worker._capture._environment import secret_values
 from tocsin.worker._capture._secrets import LogMasker
@@ -77,3 +80,44 @@ def test_a_secret_in_a_url_is_masked(encode):
     secret = "Zq8kT+3vL/p0 Xé9="
     masker = LogMasker([secret, "not UTF-8: \udcff"])
     assert masker.mask(f"401 for /v1?key={encode(secret)}&a=1") == "401 for /v1?key=***&a=1"
+
+
+@pytest.mark.parametrize(("text", "expected"), url_passwords.EXPECTED.items())
+def test_the_password_of_any_url_is_masked_in_chunks_of_any_size(text, expected):
+    assert without_passwords(text) == expected
+    data = text.encode()
+    for size in range(1, len(data) + 1):
+        masker = LogMasker(urls=True)
+        chunks = [masker.feed(data[at : at + size]) for at in range(0, len(data), size)]
+        assert b"".join([*chunks, masker.flush()]).decode() == expected, size
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("unit", url_passwords.HOSTILE_UNITS)
+def test_masking_urls_takes_linear_time_and_holds_back_little(unit):
+    text = "x://u:" + unit * (1_000_000 // len(unit))
+    masker, began = LogMasker(urls=True), time.process_time()
+    without_passwords(text)
+    masker.feed(text.encode())
+    assert time.process_time() - began < 10
+    assert len(masker.flush()) <= 2 * 4096  # A mask can be longer than its password.
+
+
+async def test_a_urls_password_reaches_no_run():
+    url = "postgres://shop:{}@db/shop"
+
+    def raises(ctx, command):
+        raise OSError(url.format("hunter" + "2"))
+
+    worker = create_shell_worker()
+    worker.add_handler("raises", raises)
+    payload = Job.json(command=f"printf {url.format('%s')} hunter2; exit 1")
+    async with Cluster.embedded(patience=60) as cluster:
+        await cluster.serve(worker)
+        for name in "shell", "raises":
+            await cluster.client.apply_job(name, handler=name, payload=payload, max_attempts=1)
+            run = await cluster.client.trigger(name)
+            await cluster.advance(1)
+            (attempt,) = (await cluster.client.get_run(run.name)).attempts
+            assert url.format("***") in attempt.error.message
+            assert "hunter2" not in str(attempt)

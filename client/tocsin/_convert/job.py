@@ -260,6 +260,7 @@ def from_job(message: job_pb2.Job) -> Job:
         due_allowance=optional_duration(message, "due_allowance"),
         run_allowance=optional_duration(message, "run_allowance"),
         idle_allowance=optional_duration(message, "idle_allowance"),
+        late_error_run=message.late_error_run,
         catchup_run_count=message.catchup_run_count,
         warnings=tuple(message.warnings),
         finished=message.finished,

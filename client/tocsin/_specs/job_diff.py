@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
+from tocsin._specs.job_masking import masked, masked_versions
 from tocsin._specs.job_words import payload_words, words_of
 from tocsin._specs.line_diff import changed_lines
 from tocsin._specs.times import shown_instant
@@ -23,7 +24,7 @@ NEVER = datetime.max.replace(tzinfo=UTC)
 
 @dataclass(frozen=True)
 class Change:
-    """One job that would change: its fields before and after, and its next times."""
+    """One job that would change: its masked fields before and after, and its next times."""
 
     name: str
     created: bool
@@ -61,7 +62,7 @@ def change_of(client: Client, written: Job, applied: Applied, *, fires: bool = T
     """
     before = None if applied.created else stored_job(client, applied.job.name)
     old = before or Job(name=applied.job.name, handler="")
-    new = applied.job if before is not None else written
+    old, new = masked_versions(old, applied.job if before is not None else written)
     changed = {
         field.name: (getattr(old, field.name), getattr(new, field.name))
         for field in fields(Job)
@@ -81,7 +82,8 @@ def change_of(client: Client, written: Job, applied: Applied, *, fires: bool = T
 
 def difference_lines(old: Job, new: Job) -> list[str]:
     """The settings that differ, as `job diff` prints them."""
-    return Change(old.name, False, {}, _changed_words(old, new), ((), ())).lines()[1:]
+    words = _changed_words(*masked_versions(old, new))
+    return Change(old.name, False, {}, words, ((), ())).lines()[1:]
 
 
 def history_lines(change: JobChange) -> list[str]:
@@ -90,6 +92,7 @@ def history_lines(change: JobChange) -> list[str]:
     if new is None:
         return []
     if old is None:
+        new = masked(new)
         brief = Job(
             name=new.name, handler=new.handler, payload=new.payload, schedules=new.schedules
         )

@@ -228,11 +228,13 @@ def output_of(run: Run) -> tuple[str | None, dict[str, Any]]:
 
 
 def _input_fields(run: Run) -> list[tuple[str, str | list[str]]]:
+    from tocsin._specs.job_masking import masked_payload  # noqa: PLC0415 - few commands need it
     from tocsin._specs.job_words import input_words  # noqa: PLC0415 - it loads YAML
 
     params = [escape(f"{name}={value}") for name, value in run.params.items()]
     # A delivery's payload is its destination, which may hold a secret.
-    words = {} if run.event else input_words(run.handler, run.payload)
+    payload = b"" if run.event else masked_payload(run.handler, run.payload)
+    words = input_words(run.handler, payload)
     return [
         *([("params", params)] if params else []),
         *((key.replace("_", " "), _output.lines_of(text)) for key, text in words.items()),
@@ -276,6 +278,7 @@ def _detail_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     fields.append(("signalled_by", escape(details.signalled_by)))
     fields.append(("output", _output.lines_of(details.output)))
     fields.append(("traceback", _output.lines_of(details.traceback)))
+    fields.append(("late error", _output.lines_of(details.late_error)))
     return [field for field in fields if field[1]]
 
 

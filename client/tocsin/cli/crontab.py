@@ -23,6 +23,7 @@ import click
 from tocsin._input.files import folder_entries, read_text, source_name
 from tocsin._losses import Losses, losses_json, suffix, total
 from tocsin._specs import losses
+from tocsin._specs.job_masking import masked_command
 from tocsin._specs.job_owners import is_paused_by_a_person, kept_line
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.times import known_zone, zone_name
@@ -472,7 +473,7 @@ def _print_plan(settings: Settings, plans: Sequence[Plan], steps: Sequence[_Step
                     step.job.name,
                     step.entry.schedule,
                     step.entry.time_zone,
-                    step.entry.command,
+                    masked_command(step.entry.command),
                     step.action,
                 ]
                 for step in steps
@@ -525,7 +526,7 @@ def _plan_json(
                 "job": step.job.name,
                 "schedule": step.entry.schedule,
                 "timeZone": step.entry.time_zone,
-                "command": step.entry.command,
+                "command": masked_command(step.entry.command),
                 **({"user": step.entry.run_as} if step.entry.run_as else {}),
                 "action": step.action,
                 "why": step.why,

@@ -259,7 +259,12 @@ def _attempts(run: Run) -> str:
 def _why(run: Run) -> str:
     error = shorten(last_error(run), 120) if run.state is RunState.RETRY_WAIT else ""
     parts = run.state_reason, snoozes(run), error and f"last error: {error}", _stop_mark(run)
-    return "; ".join(filter(None, parts)) or "-"
+    return "; ".join(filter(None, (*parts, _late_error_mark(run)))) or "-"
+
+
+def _late_error_mark(run: Run) -> str:
+    details = run.attempts[-1].details if run.attempts else None
+    return "an uncaught error followed" if details and details.late_error else ""
 
 
 def _stop_mark(run: Run) -> str:

@@ -369,6 +369,8 @@ class Job:
         due_allowance: Output only. The job is blocked once it has had due work for this long
             without a success or a dead letter. Only `get_job` sets it.
         run_allowance: Output only. The same for one unfinished run or part, without its backoffs.
+        late_error_run: Output only. A recent success that has `AttemptDetails.late_error`. Only
+            `get_job` sets it.
         idle_allowance: Output only. The same for due work while none of the job's attempts runs.
         catchup_run_count: Output only. The number of runs for `catchup_count`, which is lower if a
             run would cover several occurrences.
@@ -475,6 +477,7 @@ class Job:
     due_allowance: timedelta | None = field(default=None, compare=False)
     run_allowance: timedelta | None = field(default=None, compare=False)
     idle_allowance: timedelta | None = field(default=None, compare=False)
+    late_error_run: str = field(default="", compare=False)
     silent: bool = False
     needs: Sequence[Need | str] = ()
     needs_timeout: timedelta | None = None

@@ -66,6 +66,7 @@ class AttemptDetails:
             `timeout`, `cancellation` or `lost lease`.
         result_error: For an attempt that succeeded without a result, why the handler's return
             value could not be stored.
+        late_error: The stack of an uncaught error that came after a JavaScript handler's success.
     """
 
     output: str = ""
@@ -74,6 +75,7 @@ class AttemptDetails:
     process: ProcessExit | None = None
     signalled_by: str = ""
     result_error: str = ""
+    late_error: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

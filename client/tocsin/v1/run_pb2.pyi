@@ -1022,6 +1022,7 @@ class AttemptDetails(_message.Message):
     PROCESS_FIELD_NUMBER: _builtins.int
     SIGNALLED_BY_FIELD_NUMBER: _builtins.int
     RESULT_ERROR_FIELD_NUMBER: _builtins.int
+    LATE_ERROR_FIELD_NUMBER: _builtins.int
     output: _builtins.str
     """Standard output and error of an unsuccessful attempt: about 16 KiB, with any cut marked."""
     output_truncated_bytes: _builtins.int
@@ -1036,6 +1037,10 @@ class AttemptDetails(_message.Message):
     """For an attempt that succeeded without a result, why the handler's return value could not be
     stored. A client should raise an error when its caller reads that result.
     """
+    late_error: _builtins.str
+    """The stack of an uncaught error that came after a JavaScript handler's success, as from a promise
+    that it did not await. A worker adds it by repeating the success, once that is acknowledged.
+    """
     @_builtins.property
     def process(self) -> Global___ProcessExit:
         """Unset if the attempt had no process of its own."""
@@ -1049,10 +1054,11 @@ class AttemptDetails(_message.Message):
         process: Global___ProcessExit | None = ...,
         signalled_by: _builtins.str = ...,
         result_error: _builtins.str = ...,
+        late_error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["process", b"process"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["output", b"output", "output_truncated_bytes", b"output_truncated_bytes", "process", b"process", "result_error", b"result_error", "signalled_by", b"signalled_by", "traceback", b"traceback"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["late_error", b"late_error", "output", b"output", "output_truncated_bytes", b"output_truncated_bytes", "process", b"process", "result_error", b"result_error", "signalled_by", b"signalled_by", "traceback", b"traceback"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -20,7 +20,7 @@ from datetime import UTC, datetime, timedelta
 
 import httpcore
 
-from tocsin._urls import without_paths
+from tocsin._urls import without_passwords, without_paths
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent
 from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
@@ -221,12 +221,13 @@ class Sender:
     def excerpt(self, request: Request, text: str) -> str:
         """The start of a server's text, without secrets and without the parts of URLs."""
         urls = map(self.mask, {self._url, quoted(self._url), request.url})
-        text = without_paths(self.mask(text)[:_SCANNED_CHARS], urls)
+        text = without_paths(without_passwords(self.mask(text))[:_SCANNED_CHARS], urls)
         return text.encode()[:ERROR_BODY_BYTES].decode("utf-8", "ignore").strip()
 
     def log(self, text: str) -> None:
         """Adds a line to the run's log. Any thread may call this."""
-        control, line = self.context.control, f"{text}\n".encode(errors="replace")
+        control = self.context.control
+        line = f"{without_passwords(text)}\n".encode(errors="replace")
         if control.echoes:
             control.log(line, echo=without_paths(line.decode(), [self._url]).encode())
         else:

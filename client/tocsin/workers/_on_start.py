@@ -71,7 +71,7 @@ def running(commands: Sequence[Command]) -> Iterator[None]:
 
 
 def _run(name: str, command: Command, control: Control) -> None:
-    masker = LogMasker(secret_values(command.env))
+    masker = LogMasker(secret_values(command.env), urls=True)
 
     def write(data: bytes) -> None:
         for line in data.decode(errors="replace").splitlines():

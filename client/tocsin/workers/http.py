@@ -19,7 +19,7 @@ from typing import Any
 
 from tocsin._parts import PartList
 from tocsin._transport.tls import client_context
-from tocsin._urls import without_paths
+from tocsin._urls import without_passwords, without_paths
 from tocsin.client import Endpoints
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed, Permanent, TimedOut
@@ -252,9 +252,9 @@ def _result(
     sender: Sender, request: Request, response: Response, elapsed_s: float
 ) -> dict[str, Any]:
     """Builds the result, with the body truncated until the JSON fits the result size limit."""
-    data = sender.mask(response.shown()).encode()
+    data = without_passwords(sender.mask(response.shown())).encode()
     text, truncated = data[:BODY_BYTES_MAX].decode("utf-8", "ignore"), len(data) > BODY_BYTES_MAX
-    url = sender.mask(request.url)
+    url = without_passwords(sender.mask(request.url))
     url = url.partition("?")[0] if request.is_poll else url
     while True:
         result = {

@@ -227,7 +227,8 @@ def _prepare(
         background=payload.background,
         identity=None if account is None else identity(account),
     )
-    return command, LogMasker([*secrets.values(), *secret_values({**inherited, **payload.env})])
+    values = [*secrets.values(), *secret_values({**inherited, **payload.env})]
+    return command, LogMasker(values, urls=True)
 
 
 def _name(process: ProcessExit) -> tuple[str, str]:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._specs.job_diff import history_lines
+from tocsin._specs.job_masking import masked, masked_versions
 from tocsin._specs.relative_times import parse_past_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output
@@ -76,7 +77,12 @@ def _print(change: JobChange, *, with_name: bool) -> None:
 
 def _json(change: JobChange) -> dict[str, Any]:
     """Converts the definitions separately, so that their payloads are text as in `job get`."""
-    jobs = {"before": change.before, "after": change.after}
+    before, after = change.before, change.after
+    if before and after:
+        before, after = masked_versions(before, after)
+    else:
+        before, after = before and masked(before), after and masked(after)
+    jobs = {"before": before, "after": after}
     return as_json(change) | {key: as_json(job) for key, job in jobs.items() if job}
 
 

@@ -119,6 +119,7 @@ def _print_job(
             *_notify_fields(job),
             ("last run", f"{job.last_run} {job.last_run_state}" if job.last_run else "-"),
             *errors,
+            *_late_error_fields(job),
             ("next", shown_next(job)),
             ("processed to", shown_instant(job.mark_time)),
             *_exclusion_fields(job),
@@ -167,6 +168,12 @@ def _print_job(
             ("updated", shown_instant(job.update_time)),
         ]
     )
+
+
+def _late_error_fields(job: Job) -> list[tuple[str, str]]:
+    if not (run := job.late_error_run):
+        return []
+    return [("warning", f"an uncaught error followed a success; see tocsin run get {run}")]
 
 
 def _hold_key_field(job: Job) -> list[tuple[str, str]]:

@@ -10,17 +10,10 @@ import re
 import urllib.parse
 from collections.abc import Iterator, Mapping
 
+from tocsin._secret_names import is_secret_variable
+from tocsin._urls import without_passwords
 from tocsin.worker._capture._secrets import PART_LENGTH_MIN, LogMasker
 
-_SECRET_NAME = re.compile(
-    r"(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|APIKEY|(^|_)KEY)S?[0-9]*(_|$)"
-    r"|(^|_)(PASS|SSHPASS|AUTH|DSN)$|_PWD$"
-)
-# Names that say where a secret is, or that mean another kind of key or token.
-_OTHER_NAME = re.compile(
-    r"_(FILE|PATH|DIR|URL|URI|ENDPOINT|NAME|ID|PREFIX|TYPE|BACKEND)$"
-    r"|(PUBLIC|PRIMARY|SORT|PARTITION|ROUTING|CACHE|OBJECT|IDEMPOTENCY)_KEY$|FENCING_TOKEN$"
-)
 _URL_PASSWORD = re.compile(r"://[^/:@\s]*:([^/\s]+)@")
 
 
@@ -29,8 +22,7 @@ def secret_values(variables: Mapping[str, str]) -> Iterator[str]:
     for name, value in variables.items():
         found = _URL_PASSWORD.findall(value)
         found += [urllib.parse.unquote(each) for each in found]
-        is_marked = _SECRET_NAME.search(name.upper()) and not _OTHER_NAME.search(name.upper())
-        if is_marked and not (value.startswith("/") and os.access(value, os.F_OK)):
+        if is_secret_variable(name) and not (value.startswith("/") and os.access(value, os.F_OK)):
             found.append(value)
         yield from (each for each in found if len(each.strip()) >= PART_LENGTH_MIN)
 
@@ -48,12 +40,12 @@ class _Environment:
         if variables != self._known[0]:
             copy = dict(variables)
             values = list(secret_values({os.fsdecode(k): os.fsdecode(v) for k, v in copy.items()}))
-            self._known = copy, LogMasker(values) if values else None
+            self._known = copy, LogMasker(values, urls=True) if values else None
         return self._known[1]
 
     def mask(self, text: str) -> str:
-        """Masks a complete text, which must be encodable as UTF-8."""
-        return text if (masker := self.masker) is None else masker.mask(text)
+        """Masks these secrets and the passwords of URLs. The text must be encodable as UTF-8."""
+        return without_passwords(text) if (masker := self.masker) is None else masker.mask(text)
 
 
 environment = _Environment()

@@ -32,7 +32,7 @@ class Tee:
         self._write: Write = (lambda _: None) if echoed and log is not None else write
         self._log = log
         self._revealed = LiveMasker(revealed)
-        self._environment = LiveMasker(environment)
+        self._environment = LiveMasker(environment, urls=True)
 
     def feed(self, data: bytes) -> None:
         data = self._revealed.feed(data)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from tocsin._secret_names import NAME_RULE, is_secret_name
+from tocsin._urls import password_spans, unfinished_url_start
 from tocsin.errors import AttemptFailed
 from tocsin.worker._capture._pieces import Pieces, Span
 
@@ -132,10 +133,16 @@ class Masker:
 
     def feed(self, chunk: bytes) -> bytes:
         """Returns masked output, holding back only a tail that could start a secret."""
-        if not self._values:
+        if self._is_idle():
             return chunk
         data = self._pending + chunk
-        return self._advance(data, min(_partial_start(data, value) for value in self._values))
+        return self._advance(data, self._held_from(data))
+
+    def _is_idle(self) -> bool:
+        return not self._values
+
+    def _held_from(self, data: bytes) -> int:
+        return min((_partial_start(data, value) for value in self._values), default=len(data))
 
     def flush(self) -> bytes:
         """Ends the stream and returns the tail that was held back."""
@@ -181,9 +188,13 @@ class LogMasker(Masker):
 
     It holds back no more than `Masker`, so that a finished line appears at once. If a chunk ends
     early in a wrapped secret, the part before that end can therefore be too short to recognize.
+
+    Args:
+        urls: also mask the password of any URL. A URL at the end of a chunk is then held back.
     """
 
-    def __init__(self, values: Iterable[str] = ()) -> None:
+    def __init__(self, values: Iterable[str] = (), *, urls: bool = False) -> None:
+        self._masks_urls = urls
         values = list(values)
         super().__init__(form for value in values for form in _quoted(value))
         self._pieces = Pieces(self._values)
@@ -191,9 +202,25 @@ class LogMasker(Masker):
         encoded = (form.encode() for value in values for form in _in_url(value) if form)
         self._values = list(dict.fromkeys([*self._values, *encoded]))
 
+    def _is_idle(self) -> bool:
+        return not self._values and not self._masks_urls
+
+    def _held_from(self, data: bytes) -> int:
+        start = super()._held_from(data)
+        if not self._masks_urls or data.endswith(b"\n"):
+            return start
+        url_start = unfinished_url_start(self._before + data) - len(self._before)
+        return min(start, max(0, url_start))
+
     def _matches(self, data: bytes, cut: int, before: bytes) -> Iterator[Span]:
         yield from super()._matches(data, cut, before)
-        for start, end in self._pieces.find(before + data) if cut else ():
+        if not cut:
+            return
+        text = before + data
+        spans = self._pieces.find(text)
+        if self._masks_urls:
+            spans += password_spans(text)
+        for start, end in spans:
             if end > len(before) and start - len(before) < cut:
                 yield max(0, start - len(before)), end - len(before)
 
@@ -238,8 +265,8 @@ class SecretSource(Protocol):
 class LiveMasker(LogMasker):
     """Masks, in one stream, the secrets of a source that can gain more after the stream began."""
 
-    def __init__(self, source: SecretSource) -> None:
-        super().__init__()
+    def __init__(self, source: SecretSource, *, urls: bool = False) -> None:
+        super().__init__(urls=urls)
         self._source = source
 
     def feed(self, chunk: bytes) -> bytes:

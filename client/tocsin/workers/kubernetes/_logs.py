@@ -7,6 +7,7 @@ import threading
 import time
 
 from tocsin.worker._capture._output import Output
+from tocsin.worker._capture._secrets import LogMasker
 from tocsin.workers.kubernetes._api import LINE_BYTES_MAX, Api, Stream
 from tocsin.workers.kubernetes._connection import KubernetesError
 from tocsin.workers.kubernetes._status import containers, may_restart
@@ -26,6 +27,7 @@ class PodLog:
     def __init__(self, api: Api, output: Output) -> None:
         self._api = api
         self._output = output
+        self._masker = LogMasker(urls=True)
         self._lock = threading.Lock()
         self._closed = False
         self._followers: dict[tuple[str, str], _Follower] = {}
@@ -37,7 +39,7 @@ class PodLog:
     def write(self, data: bytes) -> None:
         with self._lock:
             if not self._closed:
-                self._output.add(data)
+                self._output.add(self._masker.feed(data))
 
     def follow(self, pod: Object) -> None:
         """Starts to follow the containers that have started since the last call."""
@@ -67,6 +69,7 @@ class PodLog:
                 self.note(f"the log of {follower.container} may be incomplete")
                 follower.abandon()
         with self._lock:
+            self._output.add(self._masker.flush())
             self._closed = True
 
 

@@ -36,6 +36,8 @@ class Attempt {
   stopped = null;
   /** @type {Outcome | null} */
   report = null;
+  /** @type {Outcome | null} The report of the first uncaught error after its success. */
+  lateReport = null;
   /** @type {RunLog | null} */
   log = null;
   /** @type {ReturnType<typeof describe> | null} The first error that would have ended the process. */

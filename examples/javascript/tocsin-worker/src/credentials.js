@@ -4,6 +4,7 @@
 const { X509Certificate } = require('node:crypto');
 const fs = require('node:fs');
 const path = require('node:path');
+const { addToken } = require('./masking.js');
 
 /** @typedef {ReturnType<typeof parse>} Credentials */
 
@@ -17,8 +18,6 @@ class CredentialFile {
   #current;
   #isPipe;
   #problem = '';
-  /** @type {Set<string>} */
-  #tokens = new Set();
 
   /**
    * @param {string} file
@@ -48,23 +47,13 @@ class CredentialFile {
     return this.#current;
   }
 
-  /**
-   * Replaces each token that was read from the file. Other bytes stay as they are.
-   * @param {Buffer} data
-   */
-  mask(data) {
-    let text = data.toString('latin1');
-    for (const token of this.#tokens) text = text.replaceAll(token, '***');
-    return Buffer.from(text, 'latin1');
-  }
-
   /** @param {string} [clusterId] */
   #load(clusterId) {
     try {
       if (fs.statSync(this.#path).size > FILE_BYTES_MAX) throw new Error(`is larger than ${FILE_BYTES_MAX} bytes`);
       const found = parse(fs.readFileSync(this.#path, 'utf8'));
       if (clusterId && found.clusterId !== clusterId) throw new Error('it now belongs to another cluster');
-      this.#tokens.add(found.token);
+      addToken(found.token);
       return found;
     } catch (error) {
       const problem = error instanceof SyntaxError ? 'invalid JSON' : /** @type {Error} */ (error).message;

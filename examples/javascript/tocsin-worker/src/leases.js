@@ -26,6 +26,8 @@ class Leases {
   #held = new Map();
   /** @type {Set<Attempt>} Those whose handlers have not returned. */
   #running = new Set();
+  /** @type {WeakSet<Attempt>} Those whose reports this incarnation of the cluster has applied. */
+  #applied = new WeakSet();
   /** @type {Attempt | null} The attempt that started last, if no other was running then. */
   #alone = null;
   #isDraining = false;
@@ -131,14 +133,32 @@ class Leases {
     this.stop(attempt, failure(this.#isDraining ? 'draining' : 'lease-lost', 'the lease has ended'));
   }
 
-  /** @param {Lease | null} lease */
-  forget(lease) {
+  /**
+   * @param {Lease | null} lease
+   * @param {{ isApplied: boolean }} acknowledgement
+   */
+  forget(lease, { isApplied }) {
+    const attempt = this.find(lease);
     this.#held.delete(keyOf(lease));
+    if (!attempt || !isApplied) return;
+    this.#applied.add(attempt);
+    this.#reportLate(attempt);
+  }
+
+  /**
+   * Adds to an attempt's success, once.
+   * @param {Attempt} attempt
+   * @param {Outcome} report
+   */
+  amend(attempt, report) {
+    attempt.lateReport ??= report;
+    this.#reportLate(attempt);
   }
 
   /** Stops every handler, and discards all leases and reports. */
   abandon() {
     this.#held.clear();
+    this.#applied = new WeakSet();
     for (const attempt of this.#running) this.lose(attempt);
   }
 
@@ -178,6 +198,17 @@ class Leases {
   #finish(attempt, outcome) {
     attempt.report = outcome;
     this.#owner.onFinished(attempt);
+  }
+
+  /**
+   * The second report has no result, so it must wait until the first is applied.
+   * @param {Attempt} attempt
+   */
+  #reportLate(attempt) {
+    const { lateReport } = attempt;
+    if (!lateReport || attempt.report === lateReport || !this.#applied.has(attempt)) return;
+    this.#held.set(keyOf(attempt.lease), attempt);
+    this.#finish(attempt, lateReport);
   }
 
   /**

@@ -3,6 +3,7 @@
 
 const { inspect } = require('node:util');
 const { stringify } = require('./json.js');
+const { mask } = require('./masking.js');
 
 /** @typedef {import('#proto/Completions')._tocsin_v1_Completions_Item} Outcome */
 
@@ -10,7 +11,7 @@ const RESULT_BYTES_MAX = 4_000_000; // a frame over 4 MiB would end every stream
 const CAUSES_MAX = 8;
 
 /**
- * The handler has done its work, so a result that cannot be stored must not cause a retry.
+ * The handler has done its work, so a result that cannot be stored must not fail the attempt.
  * @type {(value: unknown) => Outcome}
  */
 function success(value) {
@@ -19,12 +20,21 @@ function success(value) {
     if (json === undefined) throw new TypeError(`got a value of type ${typeof value}`);
     const result = Buffer.from(json);
     if (result.length <= RESULT_BYTES_MAX) return { result };
-    const message = `the handler succeeded, but its result has ${result.length} bytes`;
-    return { error: { kind: 'result-too-large', message } };
+    return withoutResult(`the result has ${result.length} bytes, which is too large`);
   } catch (error) {
-    const message = `the handler succeeded, but its result is not JSON: ${describe(error).message}`;
-    return { error: { kind: 'result-invalid', message } };
+    return withoutResult(`the result is not JSON: ${describe(error).message}`);
   }
+}
+
+/** @type {(reason: string) => Outcome} */
+const withoutResult = (reason) => ({ result: Buffer.alloc(0), details: { result_error: reason } });
+
+/**
+ * Repeats an accepted success, to add an error that came after it. This can start no retry.
+ * @type {(error: ReturnType<typeof describe>) => Outcome}
+ */
+function lateError({ message, traceback }) {
+  return { result: Buffer.alloc(0), details: { late_error: clip(traceback || message, 8192) } };
 }
 
 /** @type {(kind: string, message: string) => Outcome} */
@@ -83,8 +93,11 @@ function shortStack(stack, message) {
   return clip(shortened, 6144);
 }
 
-/** @param {unknown} value */
-const text = (value) => (typeof value === 'string' ? value : inspect(value, { depth: 0 }));
+/**
+ * Masks secrets before the text is shortened, which could leave a part that no longer matches.
+ * @param {unknown} value
+ */
+const text = (value) => mask(typeof value === 'string' ? value : inspect(value, { depth: 0 }));
 
 /**
  * Also makes the string valid UTF-8.
@@ -92,4 +105,4 @@ const text = (value) => (typeof value === 'string' ? value : inspect(value, { de
  */
 const clip = (string, bytes) => Buffer.from(string).toString('utf8', 0, bytes);
 
-module.exports = { describe, failure, success, uncertain };
+module.exports = { describe, failure, lateError, success, uncertain };

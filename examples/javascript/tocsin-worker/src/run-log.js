@@ -3,6 +3,7 @@
 'use strict';
 
 const { now } = require('./clock.js');
+const { StreamMasker } = require('./masking.js');
 
 /** @import { Lease__Output as Lease } from '#proto/Lease' */
 /** @typedef {ReturnType<RunLog['nextChunk']>} Chunk */
@@ -21,17 +22,15 @@ class RunLog {
   #failed = false;
   #lease;
   #usage;
-  #mask;
+  #masker = new StreamMasker();
 
   /**
    * @param {Lease} lease
    * @param {{ blockCount: number }} usage Shared by all logs of the worker.
-   * @param {(data: Buffer) => Buffer} mask
    */
-  constructor(lease, usage, mask) {
+  constructor(lease, usage) {
     this.#lease = lease;
     this.#usage = usage;
-    this.#mask = mask;
   }
 
   get hasEnded() {
@@ -50,20 +49,13 @@ class RunLog {
 
   /** @param {Buffer} output */
   write(output) {
-    if (this.hasEnded) return;
-    let rest = this.#mask(output);
-    while (rest.length) {
-      const block = this.#blockWithRoom();
-      const copied = rest.copy(block.bytes, block.end - block.start);
-      block.end += copied;
-      this.#size += copied;
-      rest = rest.subarray(copied);
-    }
+    if (!this.hasEnded) this.#append(this.#masker.feed(output));
   }
 
   /** @param {{ failed: boolean }} outcome */
   end({ failed }) {
     if (this.hasEnded) return;
+    this.#append(this.#masker.flush());
     this.endedAt = now();
     this.#failed = failed;
   }
@@ -98,6 +90,18 @@ class RunLog {
   discard() {
     this.end({ failed: true });
     this.markStored(this.#size);
+  }
+
+  /** @param {Buffer} masked */
+  #append(masked) {
+    let rest = masked;
+    while (rest.length) {
+      const block = this.#blockWithRoom();
+      const copied = rest.copy(block.bytes, block.end - block.start);
+      block.end += copied;
+      this.#size += copied;
+      rest = rest.subarray(copied);
+    }
   }
 
   #blockWithRoom() {

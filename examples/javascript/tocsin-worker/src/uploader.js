@@ -44,7 +44,7 @@ class Uploader {
 
   /** @param {Lease} lease */
   open(lease) {
-    const log = new RunLog(lease, this.#usage, (data) => this.#config.credentials?.mask(data) ?? data);
+    const log = new RunLog(lease, this.#usage);
     this.#logs.set(log, 0);
     return log;
   }

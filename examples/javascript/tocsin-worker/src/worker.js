@@ -12,7 +12,7 @@ const { now, toMillis } = require('./clock.js');
 const { Connection } = require('./connection.js');
 const { Dialer } = require('./dialer.js');
 const { Leases } = require('./leases.js');
-const { describe, failure, uncertain } = require('./outcomes.js');
+const { describe, failure, lateError, uncertain } = require('./outcomes.js');
 const { Session } = require('./session.js');
 const { Uploader } = require('./uploader.js');
 
@@ -115,8 +115,8 @@ class Worker {
       attempt.setFault(error);
       this.#leases.stop(attempt, failure(error.kind, error.message));
     } else if (attempt?.report?.result) {
-      const warning = `run ${run} has succeeded, but work that it did not await then failed: ${error.message}`;
-      this.#config.emit({ warning });
+      this.#config.emit({ warning: `run ${run} has succeeded, but an error followed: ${error.message}` });
+      this.#leases.amend(attempt, lateError(error));
     }
     const { drainTimeoutMs } = this.#config;
     this.fail(kind, drainTimeoutMs < Infinity ? drainTimeoutMs : FAULT_DRAIN_MS);
@@ -216,9 +216,10 @@ class Worker {
   #onCompletionAcks(frame) {
     const wasLimited = this.#leases.heldCount() + this.#config.slots > HELD_MAX;
     for (const { lease, outcome } of frame.items) {
-      this.#leases.forget(lease);
       // An outcome that this release does not know is a number.
-      if (!String(outcome).endsWith('APPLIED')) this.#config.emit({ discarded: lease?.run, outcome });
+      const isApplied = String(outcome).endsWith('APPLIED');
+      this.#leases.forget(lease, { isApplied });
+      if (!isApplied) this.#config.emit({ discarded: lease?.run, outcome });
     }
     if (wasLimited) this.#sendCredit();
   }
@@ -242,9 +243,9 @@ class Worker {
       const { kind, message } = outcome.error;
       emit({ failed: run, attempt: number, kind, message, traceback: outcome.details?.traceback });
     } else {
-      const stop = outcome.details?.signalled_by;
-      const mark = stop ? { signalled_by: stop } : {};
-      emit({ [outcome.cancelled ? 'cancelled' : 'succeeded']: run, attempt: number, ...mark });
+      const { signalled_by, result_error } = outcome.details ?? {};
+      const marks = { ...(signalled_by && { signalled_by }), ...(result_error && { result_error }) };
+      emit({ [outcome.cancelled ? 'cancelled' : 'succeeded']: run, attempt: number, ...marks });
     }
     return outcome;
   }

@@ -51,6 +51,8 @@ class Complete(Command, frozen=True, tag=11):
     snooze_message: Annotated[str, Since(9)] = ""
     # For the success of a listing: valid, distinct names, separated by spaces.
     parts: Annotated[str | None, Since(11)] = None
+    # If the success is already recorded, `details` are added to those of its attempt.
+    amends: Annotated[bool, Since(13)] = False
 
 
 class Release(Command, frozen=True, tag=12):

@@ -24,7 +24,7 @@ from tocsin_node.service.access import hidden_work
 from tocsin_node.service.access.caller import ALL, Caller, Role
 from tocsin_node.service.context import CallContext
 
-_NAMES = frozenset({"run", "runs", "blocked_by", "upstream", "shortened_run"})
+_NAMES = frozenset({"run", "runs", "blocked_by", "upstream", "shortened_run", "late_error_run"})
 _TEXTS = frozenset({"reason", "state_reason", "message", "text", "fix", "waits_for"})
 _RUN_NAME = re.compile(r"[\w.-]+/[\w.-]+/[\w.~@-]*[\w-]")
 # These repeat a name that the caller sent, or hold what a handler wrote.

@@ -12,6 +12,7 @@ from starlette.responses import JSONResponse, Response
 
 from tocsin._convert.job import from_job, to_job
 from tocsin._specs.job_documents import Document, full_name
+from tocsin._specs.job_masking import masked_versions
 from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_past import long_past_warning, past_times
 from tocsin._specs.job_words import document_of, dumped, name_for_defaults
@@ -150,8 +151,11 @@ async def review(request: Request) -> Response:
     try:
         queue = (await _queues(view, form)).default
         job, proposed, stored, warnings = await checked(form, partial(_proposal, view), queue=queue)
-        before = await _text(view, stored) if stored else None
-        after = await _text(view, proposed)
+        old, new = await view.compute(
+            masked_versions, from_job(stored or proposed), from_job(proposed)
+        )
+        before = await _text(view, stored, old) if stored else None
+        after = await _text(view, proposed, new)
     except Invalid as invalid:
         return _refusal(form, invalid.problems)
     except ApiError as error:
@@ -231,12 +235,16 @@ async def _validated(view: View, job: job_pb2.Job) -> Any:
     return (await view.call(request)).job
 
 
-async def _text(view: View, job: job_pb2.Job) -> str:
-    return await view.compute(dumped, await _document(view, job))
+async def _text(view: View, job: job_pb2.Job, shown: Job) -> str:
+    return await view.compute(dumped, await _document(view, job, shown))
 
 
-async def _document(view: View, job: job_pb2.Job) -> dict[str, Any]:
-    """The job as in a job file, without the values that are the cluster's defaults."""
+async def _document(view: View, job: job_pb2.Job, shown: Job | None = None) -> dict[str, Any]:
+    """The job as in a job file, without the values that are the cluster's defaults.
+
+    Args:
+        shown: the same job with its secrets masked, to write in its place.
+    """
     bare = job_pb2.Job(name=name_for_defaults(job.name), handler=job.handler, queue=job.queue)
     if job.HasField("notify"):
         bare.notify.CopyFrom(job.notify)  # A subscription has other defaults.
@@ -245,6 +253,7 @@ async def _document(view: View, job: job_pb2.Job) -> dict[str, Any]:
     except ApiError:  # for example, its queue is no longer granted
         defaults = None
     try:
-        return await view.compute(document_of, from_job(job), defaults) | {"queue": job.queue}
+        document = await view.compute(document_of, shown or from_job(job), defaults)
+        return document | {"queue": job.queue}
     except ValueError as error:
         raise InvalidArgument(str(error)) from None

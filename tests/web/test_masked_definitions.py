@@ -1,0 +1,77 @@
+"""Diffs show that a secret has changed, and never its value. Events show no URL's password."""
+
+import json
+
+import pytest
+
+from tests.web.test_failures import site  # noqa: F401
+from tocsin import Job, Param
+from tocsin._specs.job_diff import difference_lines, history_lines
+from tocsin._specs.job_masking import masked, masked_command
+from tocsin.types import JobChange
+from tocsin.v1 import run_pb2
+from tocsin_node.core.model import Event, EventKind
+from tocsin_node.service import _convert
+
+# ruff: noqa: F811
+
+SHAPES = {
+    "env": lambda x: ("shell", {"command": "true", "env": {"PGPASSWORD": x}}),
+    "URL": lambda x: ("shell", {"command": f"true\npsql postgres://u:{x}@db"}),
+    "assignment": lambda x: ("shell", {"command": f"PGPASSWORD='a {x}' psql"}),
+    "option": lambda x: ("shell", {"command": f"mysql --password={x} shop"}),
+    "header": lambda x: ("http", {"url": "http://h", "headers": {"Authorization": f"Bearer {x}"}}),
+    "argument": lambda x: ("own", {"accounts": [{"apiKey": "hunter0"}, {"apiKey": x}]}),
+    "pod": lambda x: ("own", {"env": [{"name": "DB_PASS", "value": x}]}),
+}
+
+
+def job_with(shape, secret):
+    if shape == "parameter":
+        return Job(name="j", handler="own", params=(Param("token", default=secret),))
+    handler, payload = SHAPES[shape](secret)
+    return Job(name="j", handler=handler, payload=json.dumps(payload).encode())
+
+
+@pytest.mark.parametrize("shape", [*SHAPES, "parameter"])
+def test_a_diff_shows_only_that_a_secret_changed(shape):
+    old, new = job_with(shape, "hunter1"), job_with(shape, "hunter2")
+    text = "\n".join(difference_lines(old, new))
+    assert (text.count("***changed***"), "hunter" in text) == (1, False)
+    assert difference_lines(old, old) == []
+    created = JobChange(principal="", time=None, kind="created", before=None, after=new)
+    assert "hunter" not in "\n".join(history_lines(created))
+
+
+def test_names_of_secrets_and_other_values_stay_visible():
+    payload = {
+        "command": 'PGPASSWORD="$DB" psql postgres://u:${PW}@db --key-file=a',
+        "env": {"REGION": "é", "TOKEN": "{{params.token}}"},
+        "secret_env": {"PGPASSWORD": "db"},
+    }
+    job = Job(name="j", handler="shell", payload=json.dumps(payload, indent=1).encode())
+    assert masked(job) == job
+    assert masked_command("A=1 API_KEY=x run; B=2") == "A=1 API_KEY=*** run; B=2"
+
+
+def test_an_event_has_no_password_whichever_worker_wrote_it():
+    url = "postgres://u:hunter2@db"
+    texts = {"error_message": url, "output": url, "description": url, "labels": (("db", url),)}
+    fields = dict.fromkeys(("index", "time_ms", "uid"), 1) | {"job": "a/j", "run": "a/j/r"}
+    _convert.event(proto := run_pb2.Event(), Event(kind=EventKind.DEAD_LETTER, **fields, **texts))
+    assert str(proto).count("postgres://u:***@db") == len(texts)
+
+
+@pytest.mark.slow
+async def test_no_command_that_deploys_prints_a_secret(site, tmp_path):
+    await site.client.apply_job("backup", command="true", env={"PGPASSWORD": "hunter1"})
+    file = tmp_path / "job.yaml"
+    file.write_text("job: backup\ncommand: 'true'\nenv: {PGPASSWORD: hunter2}\n")
+    for command in (
+        f"job diff -f {file}",
+        f"job diff -f {file} -o json",
+        "job update backup --env PGPASSWORD=hunter2 --dry-run",
+        "job create backup --update --command true --env PGPASSWORD=hunter2",
+    ):
+        printed = site.tocsin(command, exit_code=9 if "diff" in command.split() else 0).output
+        assert ("***changed***" in printed, "hunter" in printed) == (True, False), printed
