@@ -25,6 +25,7 @@ from tocsin.errors import (
     NotFound,
     Unavailable,
 )
+from tocsin.types import Job
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.web import guards
