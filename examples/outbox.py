@@ -3,7 +3,7 @@
 Set DATABASE_URL, and start `tocsin dev` in this folder. Then:
 
     python3 outbox.py ann@example.com
-    tocsin job sync outbox:worker --fail-on-warning
+    tocsin job sync outbox:worker
     tocsin worker run outbox:worker
 
 The first command creates the tables and places an order. Its transaction also stores a trigger in

@@ -1,4 +1,4 @@
-"""The commands and warnings that Tocsin prints about undone work.
+"""The commands and warnings that Tocsin prints about undone work and about settings.
 
 Every message takes them from here. `tocsin_node.planning.advice` chooses among them by the state.
 Names of jobs, runs and parts have no character that a shell interprets.
@@ -72,6 +72,11 @@ def dismiss(job: str, run: str = "", part: str = "") -> str:
     if part:
         words += "--part", part
     return " ".join(words)
+
+
+def in_code(option: str) -> str:
+    """How to change a declared job. The next sync would undo `tocsin job update`."""
+    return f"set {option} in the job's @worker.job, and sync its application"
 
 
 def plan_summary(plan: Plan) -> str:

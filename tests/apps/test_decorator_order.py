@@ -6,6 +6,7 @@ import types
 
 import pytest
 
+from tocsin.errors import SyncError
 from tocsin.testing import Cluster, run_handler
 
 START = """
@@ -91,17 +92,23 @@ def load(monkeypatch):
 async def warnings_of(worker, caplog):
     """What the sync and the start of the worker report."""
     async with Cluster.embedded() as cluster:
-        report = await worker.sync_async(cluster.client)
+        try:
+            synced = (await worker.sync_async(cluster.client)).warnings
+        except SyncError as error:
+            synced = set(error.refusals)  # Stacked decorators declare several jobs.
         await cluster.serve(worker)
-    return list(report.warnings), [text for text in caplog.messages if "decorator" in text]
+    return list(synced), [text for text in caplog.messages if "decorator" in text]
 
 
 @pytest.mark.parametrize("source", IGNORED.values(), ids=IGNORED)
 async def test_the_sync_and_the_worker_name_the_function(load, source, caplog):
     (synced,), (started,) = await warnings_of(load(source).worker, caplog)
-    assert synced == started
-    assert synced.startswith("shop_jobs.")
-    assert "pay: runs do not pass through the decorator above @worker." in synced
+    is_refused = source != IGNORED["handler"]  # A sync stores no handler.
+    assert synced.endswith("tocsin.intended=decorator") == is_refused
+    assert started.startswith("shop_jobs.")
+    assert "pay: runs do not pass through the decorator above @worker." in started
+    assert started.partition(": ")[2] in synced
+    assert started.partition(": ")[0] in synced
 
 
 @pytest.mark.parametrize("source", HARMLESS.values(), ids=HARMLESS)

@@ -41,7 +41,7 @@ async def test_a_sync_whose_factory_fails_warns_and_removes_nothing(team):
     worker.job("tidy", handler="tidy")(lambda: None)
     worker.use_flask(lambda: {}["DATABASE_URL"])
     with pytest.raises(SyncError, match="DATABASE_URL"):
-        worker.sync(client, strict=True)
+        worker.sync(client, fail_on_warning=True)
     report = worker.sync(client)
     assert (report.created, report.deleted) == (("default/tidy",), ())
     assert "the Flask factory failed" in str(report)

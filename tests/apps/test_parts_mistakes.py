@@ -19,7 +19,7 @@ async def sync(worker):
         return await worker.sync_async()
 
 
-async def test_a_sync_warns_of_a_parts_function_that_was_called_or_quoted():
+async def test_a_sync_refuses_a_parts_function_that_was_called_or_quoted():
     worker = Worker(app="shop")
 
     @worker.job(parts=customers())
@@ -31,7 +31,9 @@ async def test_a_sync_warns_of_a_parts_function_that_was_called_or_quoted():
     @worker.job(parts="customers")
     def quoted(ctx): ...
 
-    first, second, third = sorted((await sync(worker)).warnings)
+    with pytest.raises(SyncError) as refused:
+        await sync(worker)
+    first, second, third = sorted(refused.value.refusals)
     assert "called: parts: customers() is called only once" in first
     assert "quoted: parts: this is one fixed part named 'customers'" in second
     assert "wrapped: parts: customers() is called only once" in third

@@ -96,9 +96,9 @@ def test_a_switch_that_has_no_effect(team):
     team.deploy(fixed_delay="1h", paused=True)
     team.follow(team.deploy(fixed_delay="1h", paused=False))
     team.runs()
-    team.follow(team.deploy(fixed_delay="1h", paused=True))
+    team.follow(team.deploy(fixed_delay="1h", paused=True, code=1))
     assert team.site.json(f"job get {team.name}/a")["paused"]
-    team.deploy(fixed_delay="1h", paused=True, options="--strict")
+    team.deploy(fixed_delay="1h", paused=True, options="--fail-on-warning")
 
 
 def test_a_first_time_that_has_just_passed(team):

@@ -387,6 +387,7 @@ command: |
 env: {A: "x: y # z"}
 shell: /bin/bash
 after: [a/report, "a/other:any"]
+labels: {tocsin.intended: after-each}
 ---
 job: a/other
 url: https://example.com/{{run}}

@@ -69,8 +69,8 @@ async def test_a_job_that_will_not_run(team, before, command, after, why):
         team.tocsin(command)
     after = {**after, "description": "edited"}
     stored = team.tocsin("job export").stdout
-    for strict in ("apply", "apply --dry-run", "diff"):
-        assert why in deploy(team, f"{strict} --strict", 1, **after).stderr
+    for verb in ("apply", "apply --dry-run", "diff"):
+        assert why in deploy(team, f"{verb} --fail-on-warning", 1, **after).stderr
     assert team.tocsin("job export").stdout == stored
     assert why in deploy(team, "diff", 9, **after).stderr
 
@@ -104,7 +104,7 @@ async def test_a_job_runs_at_the_reported_time(team, before, command, after):
         team.tocsin(command)
     answers = (
         deploy(team, "diff -o json", 9, **after),
-        deploy(team, "apply --strict -o json", **after),
+        deploy(team, "apply --fail-on-warning -o json", **after),
     )
     planned, stored = (
         datetime.fromisoformat(json.loads(each.stdout)[0]["nextRunTime"]) for each in answers
@@ -122,7 +122,6 @@ async def test_a_job_runs_at_the_reported_time(team, before, command, after):
 @pytest.mark.parametrize(
     ("before", "change"),
     [
-        (HOURLY, {"paused": True}),
         (HOURLY, {"max_concurrent": 4}),
         (HOURLY, {"catchup_limit": 4}),
         ({}, {"misfire": "skip"}),
@@ -132,22 +131,27 @@ async def test_a_job_runs_at_the_reported_time(team, before, command, after):
 async def test_a_change_without_effect(team, before, change):
     deploy(team, **before)
     (key,) = change
-    assert f"{key} has no effect" in deploy(team, "apply --strict", 1, **before, **change).stderr
+    assert (
+        f"{key} has no effect"
+        in deploy(team, "apply --fail-on-warning", 1, **before, **change).stderr
+    )
     assert f"{key} has no effect" in deploy(team, **before, **change).stderr
 
 
 @pytest.mark.parametrize("keys", [{**HOURLY, "paused": True}, {"at": "2027-01-01T05:00Z"}])
 async def test_a_job_that_is_meant_to_be_idle_passes(team, keys):
-    deploy(team, "apply --strict", **keys)
+    deploy(team, "apply --fail-on-warning", **keys)
     await team.cluster.advance(60)
-    assert "note: default/a: it will not run" in deploy(team, "apply --strict", **keys).stderr
+    assert (
+        "note: default/a: it will not run" in deploy(team, "apply --fail-on-warning", **keys).stderr
+    )
 
 
 async def test_a_pause_that_the_deploy_ends_passes(team):
     deploy(team, **HOURLY)
     await team.client.trigger("a", delay="24h")
     deploy(team, "apply --prune --namespace default --yes", 1, job="b")
-    deploy(team, "apply --strict", **HOURLY)
+    deploy(team, "apply --fail-on-warning", **HOURLY)
     await team.cluster.advance(HOUR_S)
     assert team.started == ["a"]
 
@@ -159,19 +163,19 @@ async def test_a_diff_lists_only_times_that_will_run(team, keys, count):
 
 @pytest.mark.parametrize("value", ["", " "])
 @pytest.mark.parametrize(
-    ("keys", "warns"),
+    ("keys", "is_refused"),
     [
         ({"command": "rm -r {{var.X}}/cache {{var.X}}/old"}, True),
         ({"handler": "work", "args": {"env": "{{var.X|text}}"}}, True),
         ({"command": "true", "env": {"X": "{{var.X}}"}}, False),
     ],
 )
-async def test_an_empty_variable(team, keys, warns, value):
+async def test_an_empty_variable(team, keys, is_refused, value):
     command = f"job apply -f - --var 'X={value}'"
     document = json.dumps({"job": "a", **keys})
-    team.tocsin(f"{command} --strict", document, int(warns))
-    assert bool(team.tocsin("job list -o name").stdout) != warns
-    assert team.tocsin(command, document).stderr.count("the variable X is empty") == warns
+    printed = team.tocsin(command, document, int(is_refused)).stderr
+    assert bool(team.tocsin("job list -o name").stdout) != is_refused
+    assert printed.count("the variable X is empty") == is_refused
 
 
 async def test_an_empty_cron_is_not_called_ignored(team):
@@ -184,7 +188,7 @@ async def test_a_sync_gives_the_same_answers(team):
     def sync(strict=False, **keys):
         worker = Worker(app="shop")
         worker.job("a", handler="work", **keys)(lambda: None)
-        return worker.sync(team.cluster.sync_client(), strict=strict)
+        return worker.sync(team.cluster.sync_client(), fail_on_warning=strict)
 
     assert "note: default/a: it will not run" in str(sync(strict=True, paused=True, **HOURLY))
     with pytest.raises(SyncError, match="applies only to a new job"):
@@ -198,19 +202,18 @@ async def test_a_sync_gives_the_same_answers(team):
     assert f"{sync(strict=True, **HOURLY).next_runs['default/a']:%R}" == "06:30"
 
 
-def test_a_cluster_without_outlooks_fails_a_strict_deploy(tocsin, client):
-    done = tocsin("job", "apply", "-f", "-", "--strict", stdin="{job: a, handler: work}")
+def test_a_cluster_without_outlooks_fails_on_warnings(tocsin, client):
+    done = tocsin("job", "apply", "-f", "-", "--fail-on-warning", stdin="{job: a, handler: work}")
     assert (done.exit_code, client.jobs) == (1, {})
     assert "cannot say whether it will run" in done.stderr
 
 
-async def test_the_guide_shows_what_a_strict_deploy_prints(team, tmp_path, monkeypatch):
-    command, output = (each.text for each in blocks("docs/guide/deploy-checks.md"))
+async def test_the_guide_shows_what_a_refused_deploy_prints(team, tmp_path, monkeypatch):
+    command, output, _ = (each.text for each in blocks("docs/guide/deploy-checks.md"))
     monkeypatch.chdir(tmp_path)
     (tmp_path / "jobs").mkdir()
     (tmp_path / "jobs/tidy.yaml").write_text(
         'job: shop/tidy\ncron: "0 4 * * *"\ncwd: "{{var.EXPORT_DIR}}"\ncommand: rm -f old.csv\n'
     )
     team.tocsin("job apply -f jobs/ --var EXPORT_DIR=/exports")
-    team.tocsin("job pause --schedule-only shop/tidy --note 'disk full'")
     assert team.tocsin(command.removeprefix("tocsin "), exit_code=1).stderr == output

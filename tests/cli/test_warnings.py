@@ -115,10 +115,11 @@ async def test_after_with_several_jobs_is_explained_when_it_is_set(team):
         "[{job: a, handler: work}, {job: b, handler: work}, {job: c, handler: work, after: [a, b]}]"
     )
     for flag in ("--dry-run", ""):
-        (line,) = warnings(team.tocsin(f"job apply -f - {flag}", text))
+        line = team.tocsin(f"job apply -f - {flag}", text, 1).stderr.splitlines()[0]
         assert "default/c" in line
         assert "does not wait for all" in line
         assert "needs" in line
+    text = text.replace("[a, b]", "[a, b], labels: {tocsin.intended: after-each}")
     assert not warnings(team.tocsin("job apply -f -", text))
     for key, code in ("depends_on", 2), ("needs", 1):
         result = team.tocsin("job apply -f -", f"{{job: d, handler: work, {key}: [a, b]}}", code)
@@ -147,9 +148,7 @@ async def test_overlap_has_no_effect_on_runs_that_after_starts(team, overlap):
         ("params: {commit: {default: 4071e23}}", "'4071e23'"),
         ("params: {python: {choices: [3.9, 3.10, 3.11]}}", "'3.10'"),
         ("args: {python: [3.10]}", "'3.10'"),
-        ("params: {really_delete: False}", "false"),
         ("params: {really_delete: no}", "false"),
-        ("args: {a: TRUE}", "true"),
         ("args: {a: None}", "null"),
         ("params: {python: '3.10', a: 'False', b: false, c: 1.5, d: 10, e: 1.0, f: 007}", None),
         ("params: {a: {type: number, default: 1.50}, b: {type: boolean, default: False}}", None),
@@ -161,6 +160,16 @@ async def test_a_value_that_does_not_arrive_as_it_is_written(team, keys, fix):
     found = applied(team, f"job: a, handler: work, {keys}")
     assert [f"write {fix}" in line for line in found] == [True] * bool(fix)
     assert not warnings(team.tocsin("job apply -f -", team.tocsin("job export a").stdout))
+
+
+@pytest.mark.parametrize(
+    ("keys", "fix"), [("params: {really_delete: False}", "false"), ("args: {a: TRUE}", "true")]
+)
+async def test_a_boolean_that_would_arrive_as_text_is_refused(team, keys, fix):
+    assert (
+        f"write {fix}"
+        in team.tocsin("job apply -f -", f"{{job: a, handler: work, {keys}}}", 1).stderr
+    )
 
 
 async def test_a_parameter_option_that_looks_like_a_boolean(team):

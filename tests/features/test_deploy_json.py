@@ -33,7 +33,7 @@ async def test_a_deploy_with_a_warning(shop, monkeypatch, command):
     monkeypatch.setitem(sys.modules, "json_shop", SimpleNamespace(worker=worker))
     document = json.dumps({"job": "shop/a", "handler": "work", "cron": HOURLY})
     shop.stop()
-    code, _, errors = read(shop, f"job {command} --strict", document)
+    code, _, errors = read(shop, f"job {command} --fail-on-warning", document)
     assert code == 1
     assert "is paused" in errors
     assert read(shop, "job list")[1] == []

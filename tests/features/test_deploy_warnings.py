@@ -51,7 +51,7 @@ def deploy(team, verb="apply", code=0, **keys):
 async def test_a_success_window_is_compared_with_the_longest_wait(team, keys, window, wait):
     await team.client.create_calendar(Calendar(name="weekend", crons=["* * * * * SAT,SUN"]))
     await team.create("up")
-    printed = deploy(team, "apply --strict", must_succeed_within=window, **keys).stderr
+    printed = deploy(team, "apply", must_succeed_within=window, **keys).stderr
     assert (WINDOW in printed) == bool(wait)
     assert not wait or f"waits up to {wait} " in printed
 
@@ -100,10 +100,10 @@ async def test_only_the_stricter_level_fails_on_these(team, options, keys, warni
         assert failed.count(warning) == 1
         assert "nothing was stored, because of --fail-on-warning" in failed
     assert team.tocsin("job list -o name").stdout.split() == ["default/other"]
-    assert warning in deploy(team, f"apply --yes {options} --strict", **keys).stderr
+    assert warning in deploy(team, f"apply --yes {options}", **keys).stderr
 
 
-async def test_the_stricter_level_includes_strict_and_passes_a_clean_deploy(team):
+async def test_the_stricter_level_passes_a_clean_deploy_and_fails_on_a_pause(team):
     deploy(team, "diff --fail-on-warning", 9, every="1h", queue="unserved")
     assert "no worker" in deploy(team, "apply --fail-on-warning", every="1h", queue="q").stderr
     deploy(team, "diff --fail-on-warning", every="1h", queue="q")
@@ -138,7 +138,7 @@ async def test_a_renamed_timer_function_fails_the_stricter_level_of_a_sync(team)
         renamed.sync(client, fail_on_warning=True)
     assert not refused.value.partial
     assert [(job.name, job.paused) for job in client.list_jobs()] == [("default/remind", False)]
-    assert renamed.sync(client, strict=True).paused == {"default/remind": 1}
+    assert renamed.sync(client).paused == {"default/remind": 1}
 
 
 @pytest.mark.parametrize(
@@ -153,10 +153,8 @@ async def test_the_stricter_level_of_a_sync_reports_each_warning_once(team, keys
     assert team.tocsin("job list -o name").stdout == ""
 
 
-async def test_a_strict_sync_only_warns_about_a_window(team):
-    assert WINDOW in str(
-        application("poll", **BY_DAY).sync(team.cluster.sync_client(), strict=True)
-    )
+async def test_a_sync_only_warns_about_a_window(team):
+    assert WINDOW in str(application("poll", **BY_DAY).sync(team.cluster.sync_client()))
 
 
 async def test_a_sync_that_moves_its_runs_passes_the_stricter_level(team):

@@ -56,10 +56,10 @@ async def test_a_prune_does_not_advise_waiting_for_held_timers(shop):
     assert shop.seen() == []
 
 
-async def test_a_strict_rollback_says_how_to_deploy_during_the_pause(shop):
+async def test_a_rollback_that_fails_on_warnings_says_how_to_deploy_during_the_pause(shop):
     shop.stop()
-    output = shop.tocsin("job apply -f - --strict", "{job: shop/a, handler: work}", code=1)
-    assert "leave out --strict" in output
+    output = shop.tocsin("job apply -f - --fail-on-warning", "{job: shop/a, handler: work}", code=1)
+    assert "deploy once without that option" in output
 
 
 async def test_a_namespace_can_be_stopped_by_its_name_with_a_slash(shop):

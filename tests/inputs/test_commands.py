@@ -37,7 +37,7 @@ def test_a_folder_names_what_it_skips(run, noun, keys):
     [
         ("job", "handler: h\ncron:", 0, "cron: has no value"),
         ("job", "handler: h\nschedules: [{every: }]", 0, "schedules[0].every: has no value"),
-        ("job", "command: ! true", 0, "drops the leading !"),
+        ("job", "command: ! true", 1, "drops the leading !"),
         ("job", "handler: h\nat: +2h", 2, "applied again"),
         ("job", "job: b", 2, "means the same as name"),
         ("job", "handler: h\ncron: 0 2 * * *\ntimezone: Mars/Base", 1, "line 4, timezone: "),

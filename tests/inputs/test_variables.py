@@ -88,7 +88,8 @@ def test_any_text_is_stored_unchanged(run, client, value):
     ],
 )
 def test_variable_files_as_people_save_them(run, client, name, content, expected):
-    run(f"job apply -f f --var-file {name}", {"f": WHOLE, name: content})
+    job = WHOLE + "\nlabels: {tocsin.intended: empty-variable}"
+    run(f"job apply -f f --var-file {name}", {"f": job, name: content})
     assert repr(payload(client)["v"]) == repr(expected)
 
 
@@ -197,8 +198,9 @@ def test_text_that_nothing_expands_gets_a_warning(run, keys, options, message):
     assert message in said if message else said == ""
 
 
-def test_without_variables_a_placeholder_is_stored(run, client):
-    run("job apply -f f", {"f": WHOLE})
+def test_without_variables_a_placeholder_is_stored_only_if_intended(run, client):
+    run("job apply -f f", {"f": WHOLE}, 1)
+    run("job apply -f f", {"f": WHOLE + "\nlabels: {tocsin.intended: placeholder}"})
     assert payload(client) == {"v": "{{var.V}}"}
 
 

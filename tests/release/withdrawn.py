@@ -3,6 +3,7 @@
 # Options, Python parameters and proto fields.
 WITHDRAWN = {"--keep-paused-times", "keep_paused_times"}
 WITHDRAWN |= {"listing_warning", "listing_warning_run"}
+WITHDRAWN |= {"--strict", "strict"}
 # The new defaults of Python parameters, by method and parameter.
 NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
 NEW_DEFAULTS |= {(job, "min_parts"): "None" for job in ("tocsin:Job", "types:Job")}

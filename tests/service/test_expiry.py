@@ -175,6 +175,20 @@ async def test_a_worker_warns_about_its_token(at_once, teams, tmp_path, caplog):
         await serving
 
 
+async def test_the_advice_about_a_declared_jobs_lease_names_the_option(teams, monkeypatch):
+    monkeypatch.setattr(short_leases, "LONG_ATTEMPT_MS", 0)
+    session = await (await teams.user("worker:red")).work("red")
+    for name, labels in ("red/declared", {"tocsin.app": "shop"}), ("red/other", {}):
+        await teams.root.create(name, lease_duration={"seconds": 30}, labels=labels)
+        await teams.root.trigger(name)
+        await session.report(items=[{"lease": await session.lease(), "result": b""}])
+    found = await (await teams.user("viewer:red")).call("ListStalls", short_leases=True)
+    fixes = {job: group.stall.fix for group in found.groups for job in group.jobs}
+    assert 'lease="10m"' in fixes["red/declared"]
+    assert "job update" not in fixes["red/declared"]
+    assert "tocsin job update JOB --lease 10m" in fixes["red/other"]
+
+
 async def test_doctor_names_long_jobs_with_short_leases(teams, monkeypatch):
     session = await (await teams.user("worker:red")).work("red")
     for name, lease_s, long_ms in ("quick", 30, 300_000), ("safe", 600, 0), ("long", 30, 0):

@@ -272,7 +272,8 @@ async def test_apply_names_every_missing_grant_and_role(tmp_path):
         credentials.write(path, replace(root, token=token.secret))
         (file := tmp_path / "jobs.yaml").write_text(
             "{job: a/fine, handler: h, queue: work}\n---\n"
-            "{job: a/one, handler: h, queue: q1, after: [x/job, y/job]}\n---\n"
+            "{job: a/one, handler: h, queue: q1, after: [x/job, y/job],"
+            " labels: {tocsin.intended: after-each}}\n---\n"
             "{job: b/two, handler: h, queue: q2}\n---\n"
             "{job: b/three, handler: h, queue: work, exclude: [missing]}\n"
         )

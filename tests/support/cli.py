@@ -210,7 +210,7 @@ class FakeClient:
         """Arguments of each call of that name."""
         return [(arguments, options) for name, arguments, options in self.calls if name == call]
 
-    def create_job(self, job: Job, *, validate_only: bool = False) -> Job:
+    def create_job(self, job: Job, *, validate_only: bool = False, **options: Any) -> Job:
         self._note("create_job", job, validate_only=validate_only)
         return self._store(job, validate_only)
 

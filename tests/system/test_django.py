@@ -234,7 +234,7 @@ def test_the_example_runs_and_is_redeployed(deployed):
     project.manage("makemigrations", "--check", "--dry-run")
     project.manage("tocsin_sync", "--dry-run")
     assert names(client) == {"foreign"}
-    project.manage("tocsin_sync", "--fail-on-warning")
+    project.manage("tocsin_sync")
     first = {"foreign", "count_orders", "count_unconfirmed", "confirm_order"}
     assert names(client) == first
     with project.worker():

@@ -18,6 +18,7 @@ import yaml
 
 from tocsin._input.json_events import json_events
 from tocsin._input.tree import FAULTS_MAX, Fault, Node, Tree, join, shown
+from tocsin._mistakes import Mistake
 
 TEXT_CHARS_MAX = 1024 * 1024  # of a file with one document
 DEPTH_MAX = 100
@@ -241,7 +242,8 @@ class _Composer:
             else:
                 node = Node([self._child(*item) for item in enumerate(self._children())], line)
         if event.tag == "!":
-            self._warnings.append(Fault(self._where(), f"YAML drops the leading !; {_QUOTE}", line))
+            message = f"YAML drops the leading !; {_QUOTE}"
+            self._warnings.append(Fault(self._where(), message, line, mistake=Mistake.UNQUOTED))
         elif event.tag not in _TAGS:
             self._fault(f"got the tag {event.tag}, expected no tag; {_QUOTE}", line)
             node = Node("", line, plain=True)

@@ -6,7 +6,7 @@ import difflib
 import functools
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 Tree = str | None | list["Tree"] | dict[str, "Tree"]
@@ -33,6 +33,7 @@ class Fault:
     line: int = field(default=0, compare=False)  # from 1; 0 if unknown
     # Set for the faults that a caller handles in its own way.
     kind: Literal["", "cycle", "repeated key"] = field(default="", compare=False)
+    mistake: str = field(default="", compare=False)  # of a warning that can refuse a deploy
 
     def __str__(self) -> str:
         text = f"{self.path}: {self.message}" if self.path else self.message
@@ -76,7 +77,7 @@ class Node:
     def locate(self, fault: Fault) -> Fault:
         """Adds the line and the user's spelling of the key to a fault."""
         written, node = self.find(fault.path)
-        return fault if fault.line else Fault(written, fault.message, node.line)
+        return fault if fault.line else replace(fault, path=written, line=node.line)
 
 
 def matching_key(key: str, keys: Collection[str]) -> str | None:

@@ -80,7 +80,7 @@ def _validated(client: Client, job: Job, names: Set[str], related: Sequence[Job]
         names: full names of all jobs in the files, which have no dependency cycle.
     """
     job = from_file(job)
-    validate = partial(client.apply_job, validate_only=True, related=related)
+    validate = partial(client.apply_job, validate_only=True, related=related, refuse_mistakes=True)
     try:
         return validate(job)
     except (FailedPrecondition, NotFound) as error:

@@ -12,11 +12,12 @@ from typing import Any
 from tocsin import _values
 from tocsin._input.documents import Parsed
 from tocsin._input.tree import Fault, Node, matching_key
+from tocsin._mistakes import Mistake
 from tocsin._owner_labels import APP_LABEL
 from tocsin._signature import Parameters
 from tocsin._specs import fixed_parts, job_params
 from tocsin._specs.job_data import in_namespace, take_schedules, text_of
-from tocsin._specs.job_documents import Document, job_from
+from tocsin._specs.job_documents import Document, job_from, split_warnings
 from tocsin._specs.job_fields import WORK_FIELDS
 from tocsin._specs.payload import check_params
 from tocsin._specs.times import parse_duration
@@ -91,11 +92,11 @@ def read(
     params = _params(keys.pop("params", ()), parameters, faults, doubts)
     parsed = Parsed(_node(keys, line), faults, doubts)
     job = job_from(parsed, default_zone=tz)
-    if mistake := fixed_parts.warning(function, options.get("parts")):
+    if problem := fixed_parts.warning(function, options.get("parts")):
         if any(each.path == "parts" for each in faults):
-            faults.append(Fault("parts", mistake))
+            faults.append(Fault("parts", problem))
         else:
-            doubts.append(Fault("parts", mistake))
+            doubts.append(Fault("parts", problem, mistake=Mistake.FIXED_PARTS))
     if job is not None and APP_LABEL in job.labels:
         faults.append(Fault("labels", f"{APP_LABEL} is set by sync; use Worker(app=...)"))
     if job is None or faults:
@@ -107,13 +108,15 @@ def read(
         check_params(job)
     except ValueError as error:
         raise ValueError(f"{where}: {error}") from None
-    warnings = tuple(f"{where}: {warning}" for warning in parsed.warnings)
+    mistakes, doubts = split_warnings(job, parsed.warnings)
+    warnings = tuple(f"{where}: {warning}" for warning in doubts)
     in_utc = any(isinstance(each, Cron) and each.time_zone == "UTC" for each in job.schedules)
     written = [keys, *(each for each in keys.get("schedules", ()) if isinstance(each, Mapping))]
     assumes_utc = in_utc and not any(matching_key("tz", each) for each in written)
     if code and _needs_every_time(job, code):
         job = replace(job, latest_only=False)
-    return Declaration(Document(where, job, parsed.node), parameters, warnings, assumes_utc)
+    document = Document(where, job, parsed.node, mistakes)
+    return Declaration(document, parameters, warnings, assumes_utc)
 
 
 def _needs_every_time(job: Job, code: CodeType) -> bool:
@@ -190,7 +193,7 @@ def _params(
             faults.append(Fault(f"params.{name}", f"a parameter cannot default to None{hint}"))
         elif isinstance(default, date) and default in (now.date(), now.astimezone().date()):
             message = f"the default is stored as {default}, and does not change tomorrow; {fix}"
-            warnings.append(Fault(f"params.{name}", message))
+            warnings.append(Fault(f"params.{name}", message, mistake=Mistake.FIXED_DATE))
     return job_params.read(declared, faults)
 
 

@@ -16,7 +16,7 @@ from typing import Any
 from tocsin._input.documents import DocumentError, Parsed, definitions
 from tocsin._input.tree import Fault, known_keys
 from tocsin._signature import is_declared
-from tocsin._specs.job_documents import KEYS, BadDocuments, job_from, options_from
+from tocsin._specs.job_documents import KEYS, BadDocuments, job_from, options_from, split_warnings
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES, FIELDS
 from tocsin._specs.job_guesses import GUESSES
 from tocsin._specs.job_patch import Patch
@@ -39,7 +39,8 @@ def read(keys: Mapping[str, Any]) -> Job:
     job = None if parsed.faults else job_from(parsed, fields=_LITERAL_FIELDS)
     if job is None:
         raise BadDocuments(parsed.faults)
-    return replace(job, warnings=tuple(map(str, parsed.warnings)))
+    mistakes, doubts = split_warnings(job, parsed.warnings)
+    return replace(job, warnings=tuple(map(str, (*mistakes, *doubts))))
 
 
 def attributes(keywords: Mapping[str, Any]) -> dict[str, Any]:

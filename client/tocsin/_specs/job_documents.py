@@ -29,6 +29,7 @@ from typing import Any
 from tocsin._input.documents import DocumentError, Parsed, definitions
 from tocsin._input.files import MIB
 from tocsin._input.tree import FAULTS_MAX, NO_VALUE, Fault, Node, join, known_keys, shown
+from tocsin._mistakes import Mistake
 from tocsin._specs import job_params
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import build_job, interval_warnings, schedules_of
@@ -87,11 +88,16 @@ _LOOKALIKES = {
 
 @dataclass(frozen=True)
 class Document:
-    """One job of a file; `where` names it in messages."""
+    """One job of a file; `where` names it in messages.
+
+    Attributes:
+        mistakes: The warnings about its source that can refuse a deploy; see job_mistakes.py.
+    """
 
     where: str
     job: Job
     node: Node
+    mistakes: tuple[Fault, ...] = ()
 
     @property
     def name(self) -> str:
@@ -200,7 +206,8 @@ def read_what_is_good(
         folder = (folders or {}).get(source, "")
         job = None if parsed.faults else job_from(parsed, folder, default_cwd)
         faults += _located(parsed.faults, parsed.node, where)
-        warnings += _located(parsed.warnings, parsed.node, where)
+        mistakes, doubts = split_warnings(job, parsed.warnings) if job else ((), parsed.warnings)
+        warnings += _located(doubts, parsed.node, where)
         if len(faults) > FAULTS_MAX:
             faults[FAULTS_MAX:] = [Fault(where, f"stopped at the limit of {FAULTS_MAX} errors")]
             return Documents([], frozenset(), faults, [])
@@ -212,13 +219,21 @@ def read_what_is_good(
             continue
         seen.setdefault(full, where)
         if job is not None:
-            documents.append(Document(f"{where} ({full})", job, parsed.node))
+            located = tuple(map(parsed.node.locate, mistakes[:FAULTS_MAX]))
+            documents.append(Document(f"{where} ({full})", job, parsed.node, located))
     if not documents and not faults:
         faults.append(Fault(", ".join(texts), "no job definitions found"))
     _, circular = _layered(documents)
     faults.extend(_cycles(circular))
     good = [document for document in documents if document.name not in circular]
     return Documents(good, frozenset(seen), faults, warnings)
+
+
+def split_warnings(job: Job, warnings: Sequence[Fault]) -> tuple[tuple[Fault, ...], list[Fault]]:
+    """A job's mistakes, except those that it calls intended, and its other warnings."""
+    mistakes = (each for each in warnings if each.mistake)
+    unintended = (each for each in mistakes if not Mistake(each.mistake).is_intended(job.labels))
+    return tuple(unintended), [each for each in warnings if not each.mistake]
 
 
 def _name_in(node: Node) -> str:
@@ -454,8 +469,8 @@ class _Reader:
     def fault(self, path: str, message: str) -> None:
         self.faults.append(Fault(path, message))
 
-    def warn(self, path: str, message: str) -> None:
-        self._warnings.append(Fault(path, message))
+    def warn(self, path: str, message: str, mistake: str = "") -> None:
+        self._warnings.append(Fault(path, message, mistake=mistake))
 
     def options(
         self, tree: Mapping[str, Any], fields: Sequence[Field], path: str
@@ -475,7 +490,8 @@ class _Reader:
                 self.warn(join(path, key), NO_VALUE)
         if tree.get("parts") in ("listed", "list", "true"):
             fix = "for a list that each run makes, write {listed: true}"
-            self.warn(join(path, "parts"), f"this is one part named {tree['parts']}; {fix}")
+            message = f"this is one part named {tree['parts']}; {fix}"
+            self.warn(join(path, "parts"), message, Mistake.FIXED_PARTS)
         for warning in interval_warnings(options):
             self.warn(join(path, "every"), with_keys(warning))
         return options
@@ -571,7 +587,9 @@ def _check_text(node: Node, path: str, reader: _Reader) -> None:
     if text == "None" and path.startswith("kubernetes"):
         return  # a value of `dnsPolicy`
     if meant := _LOOKALIKES.get(text):
-        reader.warn(path, f"{text} is sent as text; write {meant}, or '{text}' to keep the text")
+        message = f"{text} is sent as text; write {meant}, or '{text}' to keep the text"
+        # The other words are often meant as text, as NO is for Norway.
+        reader.warn(path, message, Mistake.UNQUOTED if text.lower() in ("true", "false") else "")
     elif _NUMBER.fullmatch(text) and not text.isdecimal() and math.isfinite(float(text)):
         number = str(json.loads(text))
         if number != text.replace(".0e", "e"):  # YAML writers spell 1e+16 as 1.0e+16

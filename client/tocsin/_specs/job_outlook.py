@@ -62,7 +62,7 @@ class Outlooks:
         return self._lines(expected=False)
 
     def objections(self) -> list[str]:
-        """What fails a strict deploy: the warnings, and the jobs that could not be checked."""
+        """What `--fail-on-warning` counts: the warnings, and the jobs that could not be checked."""
         return self.warnings() + self.unchecked()
 
     def unchecked(self) -> list[str]:

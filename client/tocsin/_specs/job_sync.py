@@ -18,6 +18,7 @@ from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import Declaration, check_arguments
 from tocsin._specs.job_diff import Change, change_of, stored_job
 from tocsin._specs.job_documents import Document, comes_after, cycles, layers
+from tocsin._specs.job_mistakes import Judge
 from tocsin._specs.job_others import OtherJobs
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_owners import (
@@ -71,7 +72,7 @@ class _Plan:
     changed: Mapping[str, Applied]  # includes the new jobs
     changes: Sequence[Change]
     lost: Mapping[str, Losses]
-    ambiguous: Sequence[str]  # warnings about the names in `after`
+    doubts: Sequence[str]  # warnings about the names in `after`, and mistakes that pass
     outlooks: Outlooks
 
     def busy(self) -> list[str]:
@@ -113,7 +114,6 @@ def sync(
     allow_empty: bool,
     force: bool = False,
     move_runs: bool = False,
-    strict: bool = False,
     fail_on_warning: bool = False,
     code_warnings: Sequence[str] = (),
 ) -> SyncReport:
@@ -130,8 +130,6 @@ def sync(
         foreseen = _foreseen(client, plan, move=move_runs, handlers=handlers, queues=queues)
         if foreseen or code_warnings:
             raise _WarningsError([*foreseen, *code_warnings, *_renames(plan)])
-    if strict and (objections := plan.outlooks.objections()):
-        raise SyncError(objections)
     outcome = _predict(plan) if dry_run else _apply(client, plan)
     review = _review_runs(client, plan, move=move_runs, dry_run=dry_run)
     handled = plan.declared if move_runs and dry_run else review.stranded
@@ -154,14 +152,14 @@ def _plan(
     force: bool,
 ) -> _Plan:
     """Changes nothing. Raises SyncError with every reason for which the sync must not begin."""
-    ambiguous: list[str] = []
+    doubts: list[str] = []
     placed = in_own_namespace(client, [each.document for each in declarations])
     declarations = [
         replace(each, document=document)
         for each, document in zip(declarations, placed, strict=True)
     ]
     documents = [_owned(document, app) for document in placed]
-    documents = resolved(client, documents, ambiguous.append)
+    documents = resolved(client, documents, doubts.append)
     errors = list(_argument_errors(declarations))
     if faults := [*duplicates(documents), *cycles(documents)]:
         raise SyncError([*errors, *map(str, faults)])
@@ -170,7 +168,7 @@ def _plan(
     obsolete = [job for name, job in owned.items() if prune and name not in declared]
     if not allow_empty:
         errors += _emptied_errors(app, obsolete, declared)
-    answers, refused = _validate(client, app, documents, owned)
+    answers, refused = _validate(client, app, documents, owned, doubts)
     errors += refused
     errors += _needed(client, documents, obsolete)
     created = {answer.job.name for answer in answers if answer.created}
@@ -200,7 +198,7 @@ def _plan(
             for document, answer in differing
         ],
         lost=lost,
-        ambiguous=ambiguous,
+        doubts=doubts,
         outlooks=outlooks,
     )
 
@@ -217,18 +215,28 @@ def _stored_jobs(client: Client, app: str) -> dict[str, Job]:
 
 
 def _validate(
-    client: Client, app: str, documents: Sequence[Document], owned: Collection[str]
+    client: Client,
+    app: str,
+    documents: Sequence[Document],
+    owned: Collection[str],
+    doubts: list[str],
 ) -> tuple[list[Applied], list[str]]:
-    """The answers for the valid jobs, and an error for each job that is invalid or another's."""
+    """The answers for the valid jobs, and an error for each that is invalid, mistaken or another's.
+
+    It adds the mistakes that do not refuse the sync to `doubts`.
+    """
     answers = list(validate_all(client, documents, lambda count: None, refused=_REFUSED))
     errors = [str(fault) for fault in refusals(documents, answers)]
-    valid = []
+    valid, judge = [], Judge(client)
     for document, answer in zip(documents, answers, strict=True):
         if not isinstance(answer, Applied):
             continue
         valid.append(answer)
         if not answer.created and document.name not in owned:
             errors += _taken(client, document, app)
+        verdict = judge.verdict(document, answer)
+        errors += (f"{document.where}: {each}" for each in verdict.errors)
+        doubts += verdict.warnings
     return valid, errors
 
 
@@ -362,7 +370,7 @@ def _report(
         notes=tuple(plan.outlooks.notes()),
         warnings=(
             *(text for each in plan.declarations for text in each.warnings),
-            *plan.ambiguous,
+            *plan.doubts,
             *plan.outlooks.warnings(),
             *map(kept_line, kept.values()),
             *review.warnings,

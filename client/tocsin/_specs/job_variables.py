@@ -13,6 +13,7 @@ from dataclasses import replace
 from tocsin._input.documents import Parsed
 from tocsin._input.tree import FAULTS_MAX, Fault, Node, join, matching_key, shown
 from tocsin._input.variables import NAME
+from tocsin._mistakes import Mistake
 from tocsin.workers.http_payload import PLACES
 
 INSERTED_CHARS_MAX = 32_000_000  # in all files together
@@ -59,7 +60,8 @@ class Variables:
             members = {}
             for key, each in node.value.items():
                 if "{{" in key and re.search(_PLACE, key):
-                    fault = Fault(path, "variables are replaced in values, not in keys", each.line)
+                    message = "variables are replaced in values, not in keys"
+                    fault = Fault(path, message, each.line, mistake=Mistake.PLACEHOLDER)
                     (job.warnings if self.values is None else job.faults).append(fault)
                 members[key] = self._filled(job, each, join(path, key))
             return Node(members, node.line)
@@ -72,7 +74,10 @@ class Variables:
                 job.faults.append(Fault(path, "a variable that starts with @ would name a file"))
             node = Node(filled, node.line, self._is_typed(job, text, path))
         if warning := self._unexpanded(job.node, text, str(node.value), path):
-            job.warnings.append(Fault(path, warning, node.line))
+            # Other tools have placeholders such as {{env.NAME}}.
+            is_variable = re.match(r"(?i)\{\{\s*var", warning)
+            mistake = Mistake.PLACEHOLDER if is_variable else ""
+            job.warnings.append(Fault(path, warning, node.line, mistake=mistake))
         return node
 
     def _value(self, job: Parsed, place: re.Match[str], path: str, line: int) -> str:
@@ -91,7 +96,8 @@ class Variables:
                 message = f"the variable {name} contains {found[0]}, which a worker may replace"
                 job.warnings.append(Fault(path, message, line))
             if not value.strip() and not re.match(_MAY_BE_EMPTY, path):
-                empty = Fault(path, f"the variable {name} is empty; give it a value", line)
+                message = f"the variable {name} is empty; give it a value"
+                empty = Fault(path, message, line, mistake=Mistake.EMPTY_VARIABLE)
                 if empty not in job.warnings[-FAULTS_MAX:]:
                     job.warnings.append(empty)
             self.used.add(name)
@@ -117,7 +123,8 @@ class Variables:
             return True
         if re.fullmatch(f"(?i)true|false|yes|no|on|off|{_NUMBER}", text):
             fix = "write true, false or a number like 1.5, or confirm it with {{var.NAME|text}}"
-            job.warnings.append(Fault(path, f"{text} is sent as text; {fix}"))
+            mistake = Mistake.UNQUOTED if text.lower() in ("true", "false") else ""
+            job.warnings.append(Fault(path, f"{text} is sent as text; {fix}", mistake=mistake))
         return False
 
     def _fix_in_variable(self, written: str, leftover: str) -> str:

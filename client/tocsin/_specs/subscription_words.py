@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
 
+from tocsin import _advice
 from tocsin._display import params_text
 from tocsin._specs.times import shown_duration
 from tocsin.types import EventKind, Notify
@@ -24,12 +26,14 @@ def event_names(notify: Notify) -> list[str]:
     return [kind.lower() for kind in (*notify.events, *implied)]
 
 
-def add_blocked_command(name: str, events: Iterable[str]) -> str:
-    """The command that adds `blocked` and `unblocked` to the events that a subscription sends."""
+def add_blocked_command(name: str, events: Iterable[str], *, is_declared: bool = False) -> str:
+    """How to add `blocked` and `unblocked` to the events that a subscription sends."""
     wanted = list(dict.fromkeys([*map(str.lower, events), "blocked", "unblocked"]))
     problems = {kind.lower() for kind in EVENT_GROUPS["problems"]}
     if problems.issubset(wanted):
         wanted = ["problems", *(name for name in wanted if name not in problems)]
+    if is_declared:
+        return _advice.in_code(f"notify_on={json.dumps(wanted)}")
     return f"tocsin job update {name} --notify-on {' --notify-on '.join(wanted)}"
 
 

@@ -55,9 +55,18 @@ class JobCalls(RunCalls):
     _triggers: Triggers
 
     async def create_job(
-        self, job: Job, *, request_id: str | None = None, validate_only: bool = False
+        self,
+        job: Job,
+        *,
+        request_id: str | None = None,
+        validate_only: bool = False,
+        refuse_mistakes: bool = False,
     ) -> Job:
         """Creates a job, and returns it with its defaults filled in.
+
+        Args:
+            refuse_mistakes: Raise `InvalidArgument` for a new setting that is wrong nearly every
+                time, as a deploy does. Default: it is only in `Job.warnings`.
 
         Raises:
             AlreadyExists: A job has this name. Use `apply_job` to create or replace it.
@@ -72,6 +81,7 @@ class JobCalls(RunCalls):
             job=_convert.to_job(owned(job, is_new=True)),
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
+            refuse_mistakes=refuse_mistakes,
         )
         await self._prepare(request)
         response = await self._pool.call(lambda s: s.jobs.CreateJob, request, within=self.timeout)
@@ -87,6 +97,7 @@ class JobCalls(RunCalls):
         request_id: str | None = None,
         validate_only: bool = False,
         related: Sequence[Job] = (),
+        refuse_mistakes: bool = False,
         **fields: Unpack[JobKeys],
     ) -> Applied:
         """Creates a job or replaces its whole definition. An identical definition changes nothing.
@@ -101,6 +112,8 @@ class JobCalls(RunCalls):
                 A job without a schedule runs only on demand.
             args: The handler's keyword arguments, which are stored as the JSON payload.
             related: Up to 32 jobs that you are about to store. They affect only `Job.warnings`.
+            refuse_mistakes: Raise `InvalidArgument` for a new setting that is wrong nearly every
+                time, as a deploy does. Default: it is only in `Job.warnings`.
             fields: The keys of a job file, such as `cron`, `tz`, `command` or `max_attempts`.
                 Values are literal, so `@FILE` opens nothing. The attributes of `Job` work too.
 
@@ -125,6 +138,7 @@ class JobCalls(RunCalls):
             request_id=request_id_or_new(request_id),
             validate_only=validate_only,
             related=map(_convert.to_job, related),
+            refuse_mistakes=refuse_mistakes,
         )
         await self._prepare(request)
         response = await self._pool.call(lambda s: s.jobs.UpdateJob, request, within=self.timeout)

@@ -2324,12 +2324,17 @@ class CreateJobRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
+    REFUSE_MISTAKES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect.
     """
     validate_only: _builtins.bool
     """Validate the request without changing anything. Default: false."""
+    refuse_mistakes: _builtins.bool
+    """Refuse a setting that is wrong nearly every time, as the command line does, unless the stored job
+    has it, the label `tocsin.intended` names it, or the namespace is paused. Default: it is a warning.
+    """
     @_builtins.property
     def job(self) -> Global___Job:
         """Required. The job to create."""
@@ -2347,10 +2352,11 @@ class CreateJobRequest(_message.Message):
         request_id: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
         restored: Global___RestoredJob | None = ...,
+        refuse_mistakes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "restored", b"restored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "request_id", b"request_id", "restored", b"restored", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "refuse_mistakes", b"refuse_mistakes", "request_id", b"request_id", "restored", b"restored", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2443,6 +2449,7 @@ class UpdateJobRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     RELATED_FIELD_NUMBER: _builtins.int
+    REFUSE_MISTAKES_FIELD_NUMBER: _builtins.int
     allow_missing: _builtins.bool
     """Create the job if it does not exist."""
     request_id: _builtins.str
@@ -2451,6 +2458,10 @@ class UpdateJobRequest(_message.Message):
     """
     validate_only: _builtins.bool
     """Validate the request without changing anything. Default: false."""
+    refuse_mistakes: _builtins.bool
+    """Refuse a setting that is wrong nearly every time, as the command line does, unless the stored job
+    has it, the label `tocsin.intended` names it, or the namespace is paused. Default: it is a warning.
+    """
     @_builtins.property
     def job(self) -> Global___Job:
         """Required. Replaces the whole definition of `job.name`. A non-zero etag must match the stored
@@ -2472,10 +2483,11 @@ class UpdateJobRequest(_message.Message):
         request_id: _builtins.str = ...,
         validate_only: _builtins.bool = ...,
         related: _abc.Iterable[Global___Job] | None = ...,
+        refuse_mistakes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing", b"allow_missing", "job", b"job", "related", b"related", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing", b"allow_missing", "job", b"job", "refuse_mistakes", b"refuse_mistakes", "related", b"related", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -565,7 +565,7 @@ class Worker(Application):
         flask = _flask.hooks(self._flask, has_processes=has_processes)
         if has_processes:
             self._check_hooks_importable()
-        for warning in self._code_warnings():
+        for warning in self._start_warnings():
             log.warning("%s", warning)
         before, after = flask.before + self._hooks.before, self._hooks.after + flask.after
         hooks = Hooks(before, after) if before or after else None

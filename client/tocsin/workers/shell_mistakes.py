@@ -86,6 +86,18 @@ class Mistake(NamedTuple):
     fix: str
 
 
+ONLY_COMMENTS = Mistake(
+    "only_comments",
+    "its command has only comments, and so succeeds without doing anything",
+    "in YAML, keep its lines apart with | instead of >",
+)
+
+
+def has_only_comments(members: dict[str, Any]) -> bool:
+    text = members["command"]
+    return len(text) <= _scripts.EXAMINED_CHARS_MAX and not re.search(r"^[ \t]*[^#\s]", text, re.M)
+
+
 def mistakes(members: dict[str, Any], *, use_bash: str = "") -> Iterator[Mistake]:
     """Checks a payload from `_scripts.read`.
 
@@ -95,9 +107,8 @@ def mistakes(members: dict[str, Any], *, use_bash: str = "") -> Iterator[Mistake
     text, runner = members["command"][: _scripts.EXAMINED_CHARS_MAX], _scripts.runner(members)
     has_line, is_file = text.lstrip(_scripts.BLANKS).startswith("#!"), members.get("shebang")
     is_shell = _scripts.SHELLS.fullmatch(runner)
-    if text == members["command"] and not re.search(r"^[ \t]*[^#\s]", text, re.M):
-        message = "its command has only comments, and so succeeds without doing anything"
-        yield Mistake("only_comments", message, "in YAML, keep its lines apart with | instead of >")
+    if has_only_comments(members):
+        yield ONLY_COMMENTS
     if is_shell and has_line and not _scripts.names_program(text):
         message = "its #! line is ignored, because it does not start with a path"
         yield Mistake("unusable_shebang", message, "write the path without ~, variables or quotes")

@@ -208,10 +208,10 @@ class Returning:
             if (job := self.live.get(old.name)) and not job.after:
                 links = (each for each in old.after if isinstance(each, After))
                 options = " ".join(f"--after {one.job}:{one.condition.lower()}" for one in links)
-                yield (
-                    f"{job.name} has lost its `after`; deploy it again, or run: "
-                    f"tocsin job update {job.name} {options}"
-                )
+                fix = f"deploy it again, or run: tocsin job update {job.name} {options}"
+                if APP_LABEL in job.labels:
+                    fix = "declare it with its `after`, and sync its application"
+                yield f"{job.name} has lost its `after`; {fix}"
 
     def timers(self, *, include_unknown: bool) -> Plan:
         plan = Plan()

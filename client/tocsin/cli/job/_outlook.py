@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
@@ -14,45 +14,22 @@ from tocsin.cli import _output
 from tocsin.cli._files import warn, warning_count
 from tocsin.cli._json import instant_json
 
-strict_option = click.option(
-    "--strict",
-    is_flag=True,
-    help="Store nothing and exit with 1 if a job will not run, a change has no effect, or reading "
-    "the definitions gives a warning, as an empty variable outside env does.",
-)
 fail_on_warning_option = click.option(
     "--fail-on-warning",
     is_flag=True,
-    help="Like --strict, but for every warning, including those about schedules, scripts and "
-    "waiting runs. Later releases can add warnings.",
+    help="Store nothing and exit with 1 if there is any warning, such as that a job is paused. "
+    "Later releases can add warnings.",
 )
-
-
-def enforce(outlooks: Outlooks, printed: Sequence[object]) -> None:
-    """Ends a strict command if it has objections, or has `printed` warnings about its files."""
-    objections = outlooks.objections()
-    warn(objections)
-    if count := len(objections) + len(printed):
-        _note_failure("--strict", count)
-        if outlooks.stopped() and objections:
-            _output.note(
-                "hint: if that is expected, as in a rollback during a pause, leave out --strict"
-            )
-        click.get_current_context().exit(1)
 
 
 def enforce_none(outlooks: Outlooks) -> None:
     """Prints the objections, and ends the command if it has printed any warning at all."""
     warn(outlooks.objections())
     if count := warning_count():
-        _note_failure("--fail-on-warning", count)
+        found = "1 warning" if count == 1 else f"{count:,} warnings"
+        _output.note(f"error: nothing was stored, because of --fail-on-warning and {found}")
         _output.note("hint: if the warnings are expected, deploy once without that option")
         click.get_current_context().exit(1)
-
-
-def _note_failure(option: str, count: int) -> None:
-    found = "1 warning" if count == 1 else f"{count:,} warnings"
-    _output.note(f"error: nothing was stored, because of {option} and {found}")
 
 
 def note_next_runs(times: Mapping[str, datetime]) -> None:

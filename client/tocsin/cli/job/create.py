@@ -87,16 +87,17 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
         old = stored_job(client, name) if options["update"] else None
         past = [] if old or dry_run or options["yes"] else _past.to_confirm([definition])
         if past:
-            client.create_job(definition, validate_only=True)  # An error comes before the question.
+            # An error comes before the question.
+            client.create_job(definition, validate_only=True, refuse_mistakes=True)
             _past.confirm(past)
         if options["update"]:
-            applied = client.apply_job(definition, validate_only=dry_run)
+            applied = client.apply_job(definition, validate_only=dry_run, refuse_mistakes=True)
             stored = applied.job
             for warning in edit_warnings(old, stored) if old and applied.changed else ():
                 _warn(warning)
             verb = "create" if applied.created else "update" if applied.changed else ""
         else:
-            stored = client.create_job(definition, validate_only=dry_run)
+            stored = client.create_job(definition, validate_only=dry_run, refuse_mistakes=True)
             applied, verb = Applied(job=stored, created=True, changed=True), "create"
         _stranded.note_stranded(client, [applied], move=move_runs, dry_run=dry_run)
         note_schedules(client, [stored])

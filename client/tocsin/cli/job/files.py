@@ -6,6 +6,7 @@ import functools
 import json
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -37,6 +38,7 @@ from tocsin._specs.job_documents import (
     cycles,
     read_what_is_good,
 )
+from tocsin._specs.job_mistakes import Judge, warnings_of
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_stranded import foresee, is_edit
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, is_bare
@@ -136,7 +138,6 @@ def files_option(function: Function) -> Function:
 )
 @_prune.scope_options
 @_stranded.move_option
-@_outlook.strict_option
 @_outlook.fail_on_warning_option
 @click.option(
     "-y", "--yes", is_flag=True, help="Prune, or run a job whose time is long past, without asking."
@@ -161,7 +162,6 @@ def apply(
     allow_empty: bool,
     force: bool,
     yes: bool,
-    strict: bool,
     fail_on_warning: bool,
     move_runs: bool,
 ) -> None:
@@ -169,8 +169,8 @@ def apply(
 
     Each document defines one job. Its keys are the options of `tocsin job create`, with _ for -,
     and it can list several schedules. Omitted keys return to their defaults. All documents are
-    validated first: if one is invalid, nothing is stored. Jobs are stored in dependency order,
-    regardless of their order in the files.
+    validated first: if one is invalid or adds a known mistake, nothing is stored. Jobs are stored
+    in dependency order, regardless of their order in the files.
 
     --prune leaves alone the jobs of applications, and subscriptions that no file stored. It retires
     a job that has unfinished or undone work, until that is done. Applying that job again resumes
@@ -194,17 +194,15 @@ def apply(
         all_owners=all_owners,
         has_variables=bool(var or var_file),
     )
-    read = read_jobs(settings, files, var, var_file)
+    read = read_jobs(settings, files, var, var_file, is_deploy=True)
     has_variables = bool(var or var_file)
     began = datetime.now(UTC)
     with settings.client() as client:
-        documents = placed(client, read).good
-        _prune.check_namespace(documents, namespace, prune=prune, has_variables=has_variables)
-        _note_folders(documents)
-        answers = _validated(client, documents)
-        plan = _plan_of(client, documents, answers)
-        if strict and not fail_on_warning and _all_ok(plan.results):
-            _outlook.enforce(plan.outlooks, read.warnings)
+        with _mistakes_shown_on_error(read):
+            documents = placed(client, read).good
+            _prune.check_namespace(documents, namespace, prune=prune, has_variables=has_variables)
+            _note_folders(documents)
+            plan = _plan_of(client, documents, _validated(client, documents))
         if prune and _all_ok(plan.results):
             plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
             _refuse_removals(client, plan, allow_empty=allow_empty, force=force)
@@ -230,9 +228,9 @@ def _all_ok(results: Iterable[JobResult]) -> bool:
 def _plan_of(
     client: Client, documents: Sequence[Document], answers: Iterable[Applied | ApiError]
 ) -> _Plan:
-    plan = _Plan(documents)
+    plan, judge = _Plan(documents), Judge(client)
     for document, answer in zip(documents, answers, strict=True):
-        plan.results.append(result_of(document, answer))
+        plan.results.append(_judged(judge, document, answer))
         if not isinstance(answer, Applied):
             continue
         plan.outlooks.add(answer)
@@ -244,6 +242,40 @@ def _plan_of(
     plan.returning = _prune.returning(client, plan.edits)
     plan.outlooks.resume(plan.returning)
     return plan
+
+
+def _judged(judge: Judge, document: Document, answer: Applied | ApiError) -> JobResult:
+    """A job's result, which a new mistake makes a refusal. Prints its other mistakes."""
+    result = result_of(document, answer)
+    if not isinstance(answer, Applied):
+        warn(warnings_of(document))
+        return result
+    verdict = judge.verdict(document, answer)
+    warn(verdict.warnings)
+    if not verdict.errors:
+        return result
+    message = "; also, ".join(verdict.errors)
+    return replace(result, reason="FIELD_INVALID", message=message, created=False, changed=False)
+
+
+@contextmanager
+def _mistakes_shown_on_error(read: Documents) -> Iterator[None]:
+    """A mistake such as a missing --var can explain an error that comes before its verdict."""
+    try:
+        yield
+    except click.ClickException:
+        _warn_of_mistakes(read)
+        raise
+
+
+def _warn_of_mistakes(read: Documents) -> None:
+    warn(text for document in read.good for text in warnings_of(document))
+
+
+def _refusals_of(plan: _Plan) -> list[Fault]:
+    pairs = zip(plan.documents, plan.results, strict=True)
+    refused = ((document, result) for document, result in pairs if not result.ok)
+    return [Fault(document.where, document.explain(result.message)) for document, result in refused]
 
 
 def _refuse_removals(client: Client, plan: _Plan, *, allow_empty: bool, force: bool) -> None:
@@ -385,7 +417,6 @@ def _note_outcome(
     help="Also show the jobs that a prune would remove. Needs --namespace or --label.",
 )
 @_prune.scope_options
-@_outlook.strict_option
 @_outlook.fail_on_warning_option
 @global_options
 @pass_settings
@@ -405,7 +436,6 @@ def diff(
     all_owners: bool,
     allow_empty: bool,
     force: bool,
-    strict: bool,
     fail_on_warning: bool,
 ) -> None:
     """Show what `tocsin job apply` would change, including upcoming occurrences.
@@ -429,16 +459,17 @@ def diff(
         all_owners=all_owners,
         has_variables=bool(var or var_file),
     )
-    read = read_jobs(settings, files, var, var_file)
+    read = read_jobs(settings, files, var, var_file, is_deploy=True)
     has_variables = bool(var or var_file)
     with settings.client() as client:
-        read = placed(client, read)
-        _prune.check_namespace(read.good, namespace, prune=prune, has_variables=has_variables)
-        answers = list(_validated(client, read.good))
-        if faults := refusals(read.good, answers):
+        with _mistakes_shown_on_error(read):
+            read = placed(client, read)
+            _prune.check_namespace(read.good, namespace, prune=prune, has_variables=has_variables)
+            answers = list(_validated(client, read.good))
+        plan = _plan_of(client, read.good, answers)
+        if faults := _refusals_of(plan):
             raise BadInput(BadDocuments(faults).format_message())
         edits = [each for each in answers if isinstance(each, Applied)]
-        plan = _plan_of(client, read.good, edits)
         verbs, outlooks = dict.fromkeys(plan.returning, "resume"), plan.outlooks
         changes = [
             change_of(client, document.job, answer, fires=outlooks.fires(document.name))
@@ -485,8 +516,6 @@ def diff(
         _outlook.enforce_none(outlooks)
     created = {change.name for change in changes if change.created and outlooks.fires(change.name)}
     note_past((document for document in read.good if document.name in created), datetime.now(UTC))
-    if strict:
-        _outlook.enforce(outlooks, read.warnings)
     _outlook.note_caveats(outlooks)
     if changes:
         ctx.exit(CHANGES_FOUND)
@@ -712,12 +741,14 @@ def read_files(
     *,
     has_folder: bool = True,
     default_cwd: str = "",
+    is_deploy: bool = False,
 ) -> Documents:
     """Reads job files and prints their warnings.
 
     Args:
         has_folder: Whether a relative `cwd` is allowed. It starts from the file's folder.
         default_cwd: The `cwd` of commands that have none.
+        is_deploy: Leave the mistakes of valid files to the caller, which may refuse them.
     """
     if "-" in files and "-" in var_file:
         raise click.UsageError("--file and --var-file cannot both read stdin")
@@ -736,6 +767,8 @@ def read_files(
         texts, progress, folders=folders, default_cwd=default_cwd, fill=variables.fill
     )
     warn(read.warnings)
+    if read.faults or not is_deploy:
+        _warn_of_mistakes(read)
     for name in files if read.faults else ():
         note_crontab(name, texts[source_name(name)])
     unused = {each.partition("=")[0] for each in var} - variables.used
@@ -756,9 +789,10 @@ def read_jobs(
     var_file: Sequence[str] = (),
     *,
     has_folder: bool = True,
+    is_deploy: bool = False,
 ) -> Documents:
     """Like `read_files`, but raises BadInput with all their errors. Call `placed` next."""
-    read = read_files(files, var, var_file, has_folder=has_folder)
+    read = read_files(files, var, var_file, has_folder=has_folder, is_deploy=is_deploy)
     if read.faults:
         # Validating many jobs would delay errors that are already known.
         more = _cluster_faults(settings, read) if 0 < len(read.good) <= CHUNK else []

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 @_prune.allow_empty_option
 @_prune.force_option
 @_stranded.move_option
-@_outlook.strict_option
 @_outlook.fail_on_warning_option
 @click.option("-y", "--yes", is_flag=True, help="Do not ask about a job whose time is long past.")
 @global_options
@@ -47,7 +46,6 @@ def sync(
     allow_empty: bool,
     force: bool,
     move_runs: bool,
-    strict: bool,
     fail_on_warning: bool,
     yes: bool,
 ) -> None:
@@ -78,7 +76,6 @@ def sync(
                 allow_empty=allow_empty,
                 force=force,
                 move_runs=move_runs,
-                strict=strict,
                 fail_on_warning=fail_on_warning,
             )
         except SyncError as error:

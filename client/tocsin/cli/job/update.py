@@ -141,7 +141,7 @@ def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
 def _store(
     settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool, move: bool
 ) -> None:
-    applied = client.apply_job(new, validate_only=dry_run)
+    applied = client.apply_job(new, validate_only=dry_run, refuse_mistakes=True)
 
     def show() -> None:
         verb = "would update" if dry_run else "updated"

@@ -12,10 +12,11 @@ import re
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
+from tocsin._mistakes import Mistake
 from tocsin._parts import LISTED
 from tocsin._signature import Parameters
 from tocsin.client import AsyncClient, Client, Endpoints
@@ -82,7 +83,8 @@ class Application:
         self._registered: dict[str, _Registered] = {}  # by handler name
         self._modules: set[str] = set()  # names of the modules that declared jobs
         self._declaration_errors: list[str] = []
-        self._definitions: list[_decorators.Definition] = []
+        self._definitions: list[_decorators.Definition] = []  # of handlers
+        self._job_definitions: dict[str, _decorators.Definition] = {}  # by job name
         self._flask = _flask.Source()
         self._own_client: Client | None = None
         self._client_lock = threading.Lock()
@@ -101,8 +103,7 @@ class Application:
         Nothing is sent to the cluster until `sync`. The function receives the context only if it
         has a parameter that is named `ctx` or annotated `Context`. Its other arguments are
         converted to their annotated types. The decorator returns a `JobFunction`. Put `@worker.job`
-        above all other decorators. Runs bypass any decorator above it, and `sync` and the worker
-        warn about that.
+        above all other decorators. Runs would bypass a decorator above it, so `sync` refuses one.
 
         Args:
             options: The keys of a job file, such as `cron`, `every`, `tz`, `args` and
@@ -144,7 +145,6 @@ class Application:
         allow_empty: bool = False,
         force: bool = False,
         move_runs: bool = False,
-        strict: bool = False,
         fail_on_warning: bool = False,
     ) -> SyncReport:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
@@ -165,14 +165,12 @@ class Application:
             move_runs: Move waiting runs to their job's current queue and handler, as
                 `Client.move_runs` does. Otherwise a warning names the runs whose old queue or
                 handler no worker serves.
-            strict: Change nothing and raise `SyncError` if a job will not run, a change has no
-                effect, or a declaration has a warning.
-            fail_on_warning: Like `strict`, but for every warning, including those about waiting
-                runs that the new code cannot take. Later releases can add warnings.
+            fail_on_warning: Change nothing and raise `SyncError` if there is any warning, such as
+                that a job is paused. Later releases can add warnings.
 
         Raises:
-            SyncError: The worker has no `app`, an import failed, a job was refused, or the sync
-                needs `allow_empty` or `force`.
+            SyncError: The worker has no `app`, an import failed, a job was refused or has a new
+                mistake, or the sync needs `allow_empty` or `force`.
             ApiError: A call failed. Repeat the sync.
 
         Example:
@@ -191,24 +189,19 @@ class Application:
         # it even if the program caught the error.
         failed = sorted(self._modules - sys.modules.keys())
         errors = self._declaration_errors + [f"importing {name} failed" for name in failed]
-        declarations = list(self._declarations.values())
-        mistakes = [*unloaded, *self._code_warnings()]
-        if strict:
-            errors += mistakes
-            errors += (text for each in declarations for text in each.warnings)
         if errors:
             raise SyncError(errors)
+        doubts = [*unloaded, *self._code_warnings()]
         with contextlib.ExitStack() as stack:
             client = client or self._own_client or stack.enter_context(self._new_client())
             return job_sync.sync(
                 client,
                 self.app,
-                declarations,
+                list(map(self._with_decorators_checked, self._declarations.values())),
                 handlers=self._handlers,
                 queues=self.queues,
                 prune=prune and not unloaded,
-                code_warnings=(*self._queue_warnings(), *self._zone_warnings(), *mistakes),
-                strict=strict,
+                code_warnings=(*self._queue_warnings(), *self._zone_warnings(), *doubts),
                 fail_on_warning=fail_on_warning,
                 dry_run=dry_run,
                 allow_empty=allow_empty,
@@ -225,7 +218,6 @@ class Application:
         allow_empty: bool = False,
         force: bool = False,
         move_runs: bool = False,
-        strict: bool = False,
         fail_on_warning: bool = False,
     ) -> SyncReport:
         """Like `sync`, without blocking the event loop."""
@@ -241,7 +233,6 @@ class Application:
             allow_empty=allow_empty,
             force=force,
             move_runs=move_runs,
-            strict=strict,
             fail_on_warning=fail_on_warning,
         )
 
@@ -257,8 +248,21 @@ class Application:
         return []
 
     def _code_warnings(self) -> list[str]:
-        """Mistakes that both a sync and a starting worker report."""
-        return list(_decorators.ignored(self._definitions))
+        """Warnings that both a sync and a starting worker report."""
+        return _decorators.ignored(self._definitions)
+
+    def _start_warnings(self) -> list[str]:
+        """A worker starts despite a mistake, because the sync may have had to accept it."""
+        return [*_decorators.ignored(self._job_definitions.values()), *self._code_warnings()]
+
+    def _with_decorators_checked(self, declaration: Declaration) -> Declaration:
+        from tocsin._specs.job_mistakes import with_bypassed_decorator  # noqa: PLC0415
+
+        definition = self._job_definitions.get(declaration.document.name)
+        if definition is None or definition.wrapper() is None:
+            return declaration
+        problem = definition.warning().removeprefix(f"{declaration.document.where}: ")
+        return replace(declaration, document=with_bypassed_decorator(declaration.document, problem))
 
     def _queue_warnings(self) -> Iterator[str]:
         for name, declaration in self._declarations.items():
@@ -351,7 +355,8 @@ class Application:
         ).function()
         queue = options.get("queue", DEFAULT_QUEUE)
         declare(made, name, raw=False, queues=(queue,), parts=own.get("parts"))
-        self._definitions.append(_decorators.Definition("@worker.job", made))
+        if not Mistake.DECORATOR.is_intended(document.job.labels):
+            self._job_definitions[document.name] = _decorators.Definition("@worker.job", made)
         return made
 
     def _client(self) -> Client:

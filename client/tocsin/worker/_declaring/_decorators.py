@@ -2,8 +2,8 @@
 
 The worker registers the function before such a decorator wraps it, so runs call the function
 without the wrapper. The wrapper can only be found later, by looking at what the function's name is
-bound to. The worker warns about the decorator instead of applying it, because it may be meant only
-for direct calls, like a web framework's or another task queue's.
+bound to. The decorator is reported instead of applied, because it may be meant only for direct
+calls, like a web framework's or another task queue's.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import inspect
 import sys
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import CodeType, FrameType, FunctionType
 from typing import Any
 
@@ -95,7 +95,7 @@ class Definition:
             self._where = f"{module.__name__}.{self._name}"
 
 
-def ignored(definitions: list[Definition]) -> list[str]:
+def ignored(definitions: Iterable[Definition]) -> list[str]:
     """Returns a warning for each function with a decorator above Tocsin's, which runs bypass."""
     return list(dict.fromkeys(each.warning() for each in definitions if each.wrapper() is not None))
 

@@ -20,12 +20,6 @@ def warnings(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> 
             f"with overlap {spec.overlap} it runs one run at a time, whatever their concurrency "
             "keys; to run keys side by side, set overlap to in_order or allow"
         )
-    if any(param.name == spec.concurrency_key for param in spec.params):
-        param = spec.concurrency_key
-        yield (
-            f"all of its runs share the one concurrency key '{param}'; for a key for each value of "
-            f"that parameter, write {param}-{PARAM_PLACEHOLDER}{param}}}}}"
-        )
     if before is None or _rule(before) == _rule(spec):
         return
     if PLACEHOLDER not in before.concurrency_key and PLACEHOLDER not in spec.concurrency_key:

@@ -44,12 +44,17 @@ from tocsin_node.planning.pairing import Pairing, Timeline
 from tocsin_node.planning.returning import Returns
 from tocsin_node.planning.windows import decided_before, shifted_ms
 from tocsin_node.schedule import BadSchedule
-from tocsin_node.service.jobs import date_review, key_review, rollback_review, script_review
+from tocsin_node.service.jobs import (
+    date_review,
+    key_review,
+    mistakes,
+    rollback_review,
+    script_review,
+)
 
 RELATED_MAX = 32
 _RUNS_MAX = 1_000  # most waiting runs of the reviewed job that are examined
 _JUST_PASSED_MS = 60_000
-_PAYLOAD_BYTES_MAX = 16 * 1024  # largest payload that is parsed, on the event loop
 
 
 def read_related(
@@ -89,16 +94,16 @@ class Review:
         Call this before storing the job, because some warnings are given only for a setting that
         the stored job lacks.
         """
-        if (own := self.related.get(name)) is not None:
-            spec = replace(spec, needs=own.needs, after=own.after)
+        spec = self._with_links(name, spec)
         stored = self.state.job(name)
         before = None if stored is None else stored.template
-        found = list(self._of_after(written, spec, before))
+        found = list(self._of_after(written, spec))
         found += self._of_start(name, spec, before)
         found += date_review.warnings(spec, before, self._spec)
         found += self._of_success_window(name, spec)
         found += (*_of_payload(written, spec), *self._of_bare_names(name, written))
         earlier = stored.spec if stored else None
+        found += mistakes.warnings(spec, earlier)
         found += script_review.warnings(spec, earlier)
         if stored is None or deletions.of_retired(self.state, stored):
             created = self.returns.created(self.state, name) if self.returns else ()
@@ -129,6 +134,13 @@ class Review:
             except BadSchedule:
                 continue  # A stored schedule that cannot be planned raises its own alert.
         return found
+
+    def refuse_mistakes(self, name: str, spec: JobSpec) -> None:
+        mistakes.refuse_new(self.state, name, self._with_links(name, spec))
+
+    def _with_links(self, name: str, spec: JobSpec) -> JobSpec:
+        own = self.related.get(name)
+        return spec if own is None else replace(spec, needs=own.needs, after=own.after)
 
     def _spec(self, name: str) -> JobSpec | None:
         if name in self.related:
@@ -347,16 +359,8 @@ class Review:
         job = self.state.job(name)
         return Timeline(spec, self.now_ms if job is None else job.anchor_time_ms)
 
-    def _of_after(
-        self, written: job_pb2.Job, spec: JobSpec, before: JobSpec | None
-    ) -> Iterator[str]:
-        names = list(dict.fromkeys(each.job for each in spec.after))
-        if len(names) > 1 and (before is None or before.after != spec.after):
-            yield (
-                f"after starts it once for each run of {' or '.join(names)}, and does not wait for "
-                "all of them; to wait for all, give it a schedule and use needs"
-            )
-        if not names or spec.schedules:
+    def _of_after(self, written: job_pb2.Job, spec: JobSpec) -> Iterator[str]:
+        if not spec.after or spec.schedules:
             return
         if written.overlap_policy and spec.overlap in (Overlap.SKIP, Overlap.CANCEL_RUNNING):
             yield (
@@ -375,19 +379,13 @@ def _repeats(spec: JobSpec) -> bool:
 
 def _of_payload(job: job_pb2.Job, spec: JobSpec) -> Iterator[str]:
     """Only a warning, because a user's own worker may offer a handler of the same name."""
-    if job.handler in ("http", "shell") and len(job.payload) <= _PAYLOAD_BYTES_MAX:
+    if job.handler in ("http", "shell") and len(job.payload) <= mistakes.PAYLOAD_BYTES_MAX:
         try:
             check_built_in(job.handler, job.payload)
         except ValueError as error:
             problem = error.__cause__ or error
             yield f"`tocsin worker {job.handler}` cannot run this payload: {problem}"
             return
-        is_suspect = job.handler == "http" and b"{{" in job.payload
-        if is_suspect and HttpPayload.from_json_bytes(job.payload).has_unexpanded_secret():
-            yield (
-                "a secret's placeholder is sent as text: only a URL takes {{secret.NAME}}, and "
-                "a header takes a secret from --secret-header HEADER=NAME (secret_headers)"
-            )
         if (
             job.handler == "http"
             and "request-timed-out" in spec.retry.non_retryable_errors

@@ -8,6 +8,7 @@ from typing import Any
 
 from tocsin import _scripts
 from tocsin.workers.shell_mistakes import (
+    ONLY_COMMENTS,
     compresses_failures,
     hides_sql_errors,
     mistakes,
@@ -54,7 +55,8 @@ def warnings(spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
             "succeed; put set -e before the first command, or set +e if that is intended"
         )
     if not (_scripts.ignores_line(members) or _scripts.has_late_line(members)):
-        yield from (f"{each.message}; {each.fix}" for each in mistakes(members))
+        found = (each for each in mistakes(members) if each is not ONLY_COMMENTS)  # see mistakes.py
+        yield from (f"{each.message}; {each.fix}" for each in found)
     if compresses_failures(members):
         yield (
             "its command pipes into a compressor, and so succeeds even if the program before it "

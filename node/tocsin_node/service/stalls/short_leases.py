@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable
 
+from tocsin import _advice
+from tocsin._owner_labels import APP_LABEL
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Run
 from tocsin_node.core.store.state import State
@@ -13,6 +15,7 @@ from tocsin_node.service.job_scope import JobScope
 
 SAFE_LEASE_MS = 300_000
 LONG_ATTEMPT_MS = 300_000  # a shorter attempt is cheap to repeat, and unlikely to meet an outage
+_DECLARED, _STORED = "declared", "stored"  # where a job is defined, which decides the advice
 
 
 class ShortLeases:
@@ -27,8 +30,10 @@ class ShortLeases:
     async def exposed(self, scope: JobScope, pace: TimeSlice) -> AsyncIterator[tuple[str, str]]:
         async for part in pace.parts(scope.among(self._runs)):
             for name in part:
-                if self._is_exposed(self._replica.state, name):
-                    yield name, "short_lease"
+                state = self._replica.state
+                if self._is_exposed(state, name):
+                    is_declared = APP_LABEL in dict(state.jobs[name].template.labels)
+                    yield name, _DECLARED if is_declared else _STORED
 
     def _is_exposed(self, state: State, name: str) -> bool:
         job = state.job(name)
@@ -63,8 +68,11 @@ def _long_runs(runs: Iterable[Run]) -> dict[str, str]:
     return found
 
 
-def stall(namespace: str, kind: str) -> job_pb2.Stall:
+def stall(namespace: str, origin: str) -> job_pb2.Stall:
+    jobs = "long declared jobs" if origin == _DECLARED else "long jobs"
     where = f" in {namespace}" if namespace else ""
-    message = f"a brief outage of the cluster would stop long jobs{where} that have a short lease"
-    fix = "tocsin job update JOB --lease 10m"
-    return job_pb2.Stall(kind=kind, subject=namespace, message=message, fix=fix)
+    message = f"a brief outage of the cluster would stop {jobs}{where} that have a short lease"
+    fix = "set lease: 10m in the job's file, or without one, run: tocsin job update JOB --lease 10m"
+    if origin == _DECLARED:
+        fix = _advice.in_code('lease="10m"')
+    return job_pb2.Stall(kind="short_lease", subject=namespace, message=message, fix=fix)

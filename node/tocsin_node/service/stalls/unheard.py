@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain, islice
 
+from tocsin._owner_labels import APP_LABEL
 from tocsin._specs.subscription_words import add_blocked_command
 from tocsin.v1 import job_pb2
 from tocsin.workers.notify_payload import NotifyPayload, NotifyPayloadError
@@ -95,7 +96,8 @@ class UnheardScan:
         events = [kind for kind in EventKind if notifications.receives(notify, kind)]
         name, fix = "a subscription", "add the events blocked and unblocked to it"
         if sees := self._caller.sees(job.name):
-            name, fix = job.name, add_blocked_command(job.name, events)
+            is_declared = APP_LABEL in dict(job.template.labels)
+            name, fix = job.name, add_blocked_command(job.name, events, is_declared=is_declared)
         message = (
             "nobody would hear of a hung run or a missing worker, "
             f"because {name} does not send blocked"

@@ -231,7 +231,11 @@ async def _stored(view: View, name: str) -> Any:
 
 async def _validated(view: View, job: job_pb2.Job) -> Any:
     request = job_pb2.UpdateJobRequest(
-        job=job, allow_missing=True, validate_only=True, request_id=new_request_id()
+        job=job,
+        allow_missing=True,
+        validate_only=True,
+        refuse_mistakes=True,
+        request_id=new_request_id(),
     )
     return (await view.call(request)).job
 

@@ -1,0 +1,121 @@
+"""Decides which mistakes in files and code refuse a deploy.
+
+A mistake refuses only the deploy that introduces it, and none in a paused namespace, which is how a
+rollback starts. Otherwise it is a warning. The cluster applies the same rule to the mistakes that
+it can see without the source.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from dataclasses import dataclass, replace
+from datetime import date
+from typing import TYPE_CHECKING, Any
+
+from tocsin._input.tree import Fault, matching_key
+from tocsin._mistakes import Mistake
+from tocsin._owner_labels import LABELS_MAX
+from tocsin._specs.job_diff import stored_job
+from tocsin._specs.job_documents import Document
+from tocsin._specs.job_fields import ATTRIBUTE_FIELDS, SCHEDULE_FIELDS
+from tocsin._specs.job_words import document_of
+from tocsin.types import Applied, Job, QueueKind
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
+
+# Marks a job that was stored with a decorator above `@worker.job`, which no setting would show.
+BYPASSED_LABEL = "tocsin.bypassed-decorator"
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The mistakes in the source of one job."""
+
+    errors: list[str]
+    warnings: list[str]
+
+
+class Judge:
+    """Judges the jobs of one deploy. It calls the cluster only about those that have mistakes."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._is_paused = functools.cache(self._read_pause)
+
+    def verdict(self, document: Document, answer: Applied) -> Verdict:
+        """`answer` is from validating the document."""
+        new = self._introduced(document, answer)
+        if new and self._is_paused(document.name.partition("/")[0]):
+            return Verdict([], warnings_of(document))
+        errors = [Mistake(each.mistake).refusal(str(each)) for each in new]
+        known = tuple(each for each in document.mistakes if each not in new)
+        return Verdict(errors, warnings_of(replace(document, mistakes=known)))
+
+    def _introduced(self, document: Document, answer: Applied) -> list[Fault]:
+        if not document.mistakes or not (answer.created or answer.changed):
+            return []
+        stored = None if answer.created else stored_job(self._client, document.name)
+        if stored is None:
+            return list(document.mistakes)
+        return [each for each in document.mistakes if not _has(stored, each, answer.job)]
+
+    def _read_pause(self, namespace: str) -> bool:
+        return self._client.get_queue(namespace, QueueKind.NAMESPACE).paused
+
+
+def warnings_of(document: Document) -> list[str]:
+    return [f"{document.where}: {each}" for each in document.mistakes]
+
+
+def with_bypassed_decorator(document: Document, problem: str) -> Document:
+    """Adds that mistake, and the label by which a later deploy knows that it is not new."""
+    job = document.job
+    if len(job.labels) < LABELS_MAX - 1:  # A sync adds the application's label.
+        job = replace(job, labels={**job.labels, BYPASSED_LABEL: "true"})
+    fault = Fault("", problem, mistake=Mistake.DECORATOR)
+    return replace(document, job=job, mistakes=(*document.mistakes, fault))
+
+
+def _has(stored: Job, fault: Fault, proposed: Job) -> bool:
+    """Whether the stored job has a mistake of the proposed one too, or may have it."""
+    match fault.mistake:
+        case Mistake.DECORATOR:
+            return BYPASSED_LABEL in stored.labels or stored.has_earlier_defaults
+        case Mistake.FIXED_PARTS:  # The names can differ from one deploy to the next.
+            return bool(stored.parts) and not isinstance(stored.parts, int) and not stored.is_listed
+        case Mistake.FIXED_DATE:  # So can the date.
+            default = _setting(stored, f"{fault.path}.default")
+            return _is_date(default) or _is_date(_setting(stored, fault.path))
+        case _:
+            return bool(_setting(stored, fault.path) == _setting(proposed, fault.path))
+
+
+def _is_date(value: object) -> bool:
+    try:
+        date.fromisoformat(str(value))
+    except ValueError:
+        return False
+    return True
+
+
+def _setting(job: Job, path: str) -> Any:
+    """The value at a path of a job file, or else the nearest value that contains it."""
+    key, *steps = re.findall(r"[^.\[\]]+", path) or [""]
+    if matching_key(key, [each.key for each in SCHEDULE_FIELDS]):
+        return job.schedules
+    try:
+        written = document_of(job)
+    except ValueError:
+        return job.payload
+    if (found := matching_key(key, written)) is None:
+        is_attribute = matching_key(key, [each.key for each in ATTRIBUTE_FIELDS])
+        return None if is_attribute else job.payload
+    value = written[found]
+    for step in steps:
+        if isinstance(value, dict):
+            value = value.get(step, value)
+        elif isinstance(value, list) and step.isdecimal() and int(step) < len(value):
+            value = value[int(step)]
+    return value
