@@ -470,6 +470,7 @@ class Cluster:
                 clock=lambda: self._embedded.loop.now,
                 now=lambda: self.now,
                 on_error=self._note_error,
+                can_time_handlers=False,
             ),
         )
         running = asyncio.run_coroutine_threadsafe(session.run(), self._embedded.loop)

@@ -591,3 +591,23 @@ async def test_closing_starts_no_attempt_on_another_worker(is_async):
         # The closing thread is preempted between the two workers.
         first._session.abort = lambda: abort() or repeated.wait(0.3)
     assert attempts == [1]
+
+
+async def test_a_handler_that_sleeps_in_cluster_time_is_not_taken_for_blocking(caplog):
+    async with Cluster.embedded() as cluster:
+        worker = Worker()
+
+        async def slow(ctx):
+            await cluster.sleep(120)
+
+        worker.add_handler("slow", slow)
+        await cluster.serve(worker)
+        await cluster.client.apply_job("slow", handler="slow")
+        await cluster.client.trigger("slow")
+        advancing = asyncio.create_task(cluster.advance("3m"))
+        while not advancing.done():
+            time.sleep(0.02)  # noqa: ASYNC251  # other work of the test, on the handlers' loop
+            await asyncio.sleep(0)
+        await advancing
+        assert [run.state for run in await cluster.runs("slow")] == ["SUCCEEDED"]
+    assert "is blocking" not in caplog.text

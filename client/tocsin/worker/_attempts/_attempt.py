@@ -92,11 +92,14 @@ class Environment:
         clock: returns the current time in seconds, for leases and timeouts.
         now: returns the wall-clock time.
         on_error: called with the run, attempt number and exception when a handler raises.
+        can_time_handlers: whether the clock moves at the pace of the handlers' event loop. The
+            test kit's clock can jump ahead of it, so a late answer from that loop shows nothing.
     """
 
     clock: Callable[[], float] = boottime
     now: Callable[[], datetime] = _utc_now
     on_error: Callable[[str, int, BaseException], None] | None = None
+    can_time_handlers: bool = True
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -45,6 +45,7 @@ class HandlerLoop:
         self._loop = asyncio.get_running_loop()  # It is created on the handlers' loop.
         self._thread_id = services.loop_thread_id
         self._clock = services.environment.clock
+        self._can_probe = services.environment.can_time_handlers
         self._has_plain_handlers = has_plain_handlers
         self._is_waking = False  # It needs no lock, as waking the runner twice is harmless.
         self._timer: asyncio.TimerHandle | None = None
@@ -121,7 +122,7 @@ class HandlerLoop:
         )
 
     def _probe(self) -> None:
-        if self._probe_time is None:
+        if self._probe_time is None and self._can_probe:
             self._probe_time = self._clock()
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._answer)
