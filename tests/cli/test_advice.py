@@ -148,24 +148,21 @@ def test_stranded_alerts_are_named_until_they_are_moved(onboard):
     assert "stranded" not in site.tocsin("notification test moved/ops").output
 
 
-@pytest.mark.parametrize("source", ["create", "doctor"])
-def test_a_subscription_without_blocked_gets_a_warning(onboard, source):
-    site = onboard(f"deaf-{source}")
+def test_doctor_names_a_subscription_without_blocked(onboard):
+    site = onboard("deaf")
 
     def create(name, options=""):
-        return site.tocsin(f"notification create {site.team}/{name} {options} -- true").stderr
+        site.tocsin(f"notification create {site.team}/{name} {options} -- true")
 
     def warned():
         return [each for each in site.findings("notifications") if "blocked" in each["message"]]
 
-    assert "missing worker" not in create("slow", "--on overdue")
+    create("slow", "--on overdue")
     assert warned() == []
-    assert "--notify-on" not in (planned := create("ops", "--dry-run"))
-    assert "missing worker" in planned
-    said = create("ops")
+    create("ops", "--on alert_cleared,alert_raised,dead_letter,recovered")
     before = site.json(f"job get {site.team}/ops")
     (finding,) = warned()
-    site.tocsin(advised(said if source == "create" else finding["fix"], "job update"))
+    site.tocsin(advised(finding["fix"], "job update"))
     assert warned() == []
     after = site.json(f"job get {site.team}/ops")
     added = set(after["notify"]["events"]) - set(before["notify"]["events"])
@@ -173,7 +170,7 @@ def test_a_subscription_without_blocked_gets_a_warning(onboard, source):
     assert added == {f"EVENT_KIND_{name}" for name in names}
     assert set(before["notify"]["events"]) < set(after["notify"]["events"])
     assert (after["payload"], after["labels"]) == (before["payload"], before["labels"])
-    assert "missing worker" not in create("second")
+    create("second", "--on dead_letter")
     assert warned() == []
     site.tocsin(f"job pause --schedule-only {site.team}/ops")
     assert len(warned()) == 1

@@ -134,10 +134,9 @@ def test_only_the_next_success_ends_a_problem(tocsin, reminders):
 
 
 def test_adding_blocked_shows_all_of_the_earlier_events(tocsin):
-    notes = tocsin("notification create ops --destination chat").stderr
-    assert "does not send blocked" in notes
-    warning = next(line for line in notes.splitlines() if "blocked" in line)
-    _, old, new = tocsin(warning.partition("run: tocsin ")[2]).stdout.splitlines()
+    tocsin("notification create ops --destination chat --on dead_letter,recovered,overdue")
+    groups = tocsin.cluster.sync_client().list_stalls(notifications=True)
+    (fix,) = (each.stall.fix for each in groups if each.stall.kind == "blocked_unwatched")
+    _, old, new = tocsin(fix.removeprefix("tocsin ")).stdout.splitlines()
     before, after = (set(line.partition(": ")[2].strip("[]").split(", ")) for line in (old, new))
     assert after - before == {"blocked", "unblocked"}
-    assert "hangs or keeps snoozing" in warning

@@ -17,7 +17,7 @@ from tocsin.testing import Cluster
 from tocsin.workers.notify_payload import NotifyPayload, Webhook
 
 URL = "https://example.com/hook"
-MOST = ["ALERT_CLEARED", "ALERT_RAISED", "DEAD_LETTER", "RECOVERED"]
+MOST = sorted(Notify(["problems"]).events)
 
 
 @pytest.fixture(scope="module")
@@ -212,8 +212,8 @@ def test_options_that_cannot_work_are_refused(client: Client, notify: Notify, fi
 
 def test_the_default_events_are_listed_in_full(tocsin: Tocsin) -> None:
     made = tocsin("notification", "create", "ops", "--webhook", URL)
-    assert "dead_letter,recovered,overdue,auto_paused for" in made.stdout
-    assert "recovered, overdue, auto_paused" in tocsin("job", "get", "ops").stdout
+    assert "auto_paused,blocked,dead_letter,overdue,recovered,unblocked for" in made.stdout
+    assert "overdue, recovered, unblocked" in tocsin("job", "get", "ops").stdout
 
 
 def test_an_update_names_stranded_notifications_and_moves_them(
@@ -228,7 +228,7 @@ def test_an_update_names_stranded_notifications_and_moves_them(
     assert client.get_run(run.name).queue == "notifications"
 
 
-def test_default_stands_for_the_default_events(tocsin: Tocsin, client: Client) -> None:
-    events = ("--on", "default", "--on", "blocked", "--on", "recovered")
+def test_a_group_of_events_can_be_extended(tocsin: Tocsin, client: Client) -> None:
+    events = ("--on", "problems", "--on", "succeeded", "--job", "a", "--on", "recovered")
     assert tocsin("notification", "create", "ops", "--webhook", URL, *events).exit_code == 0
-    assert set(client.get_job("ops").notify.events) == {*MOST, "OVERDUE", "AUTO_PAUSED", "BLOCKED"}
+    assert set(client.get_job("ops").notify.events) == {*MOST, "SUCCEEDED"}

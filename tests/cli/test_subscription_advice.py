@@ -32,7 +32,7 @@ def create(tocsin, words):
 
 
 def test_a_subscription_to_all_namespaces_is_in_admin_and_cannot_be_narrowed(tocsin):
-    created = create(tocsin, "all --all-namespaces --on default,blocked")
+    created = create(tocsin, "all --all-namespaces")
     assert created.stdout.startswith("created admin/all:")
     assert "for all namespaces" in created.stdout
     assert "warning" not in created.stderr
@@ -107,7 +107,7 @@ async def test_doctor_warns_until_failures_are_heard():
         await client.trigger("data/ingest")
         assert await found() == [("unwatched", "data/ingest")]
         (group,) = await client.list_stalls(notifications=True)
-        assert "--on problems" in group.stall.fix
+        assert group.stall.fix.endswith("admin/all --all-namespaces --destination NAME")
         notify = Notify(["DEAD_LETTER", "BLOCKED"], all_namespaces=True)
         await client.create_job(
             Job(
@@ -128,7 +128,7 @@ async def test_doctor_warns_until_failures_are_heard():
 
 
 def test_events_can_be_given_as_they_are_printed(tocsin):
-    created = create(tocsin, "g/one --on default,BLOCKED --on unblocked,blocked")
+    created = create(tocsin, "g/one --on problems,BLOCKED --on unblocked,blocked")
     assert created.exit_code == 0, created.stderr
     printed = created.stdout.split()[3]
     assert len(printed.split(",")) == 8
@@ -175,7 +175,10 @@ def test_one_word_subscribes_to_all_problems(tocsin):
     def events(name):
         return json.loads(tocsin(f"job get {name} -o json").stdout)["notify"]["events"]
 
-    create(tocsin, "p/spelled --on default,blocked,unblocked")
+    spelled = (
+        "dead_letter,recovered,alert_raised,alert_cleared,overdue,auto_paused,blocked,unblocked"
+    )
+    create(tocsin, f"p/spelled --on {spelled}")
     create(tocsin, "p/option --on problems,blocked")
     tocsin("job create p/job --handler send --notify-on problems")
     file = "{job: p/file, handler: send, notify_on: [problems]}"
@@ -187,5 +190,5 @@ def test_one_word_subscribes_to_all_problems(tocsin):
     body = {"notify": {"events": ["problems", "blocked", "EVENT_KIND_RECOVERED"]}}
     http = request_json.parse(body, job_pb2.Job.DESCRIPTOR).notify.events
     assert list(map(run_pb2.EventKind.Name, http)) == python
-    create(tocsin, "p/released")
-    assert "EVENT_KIND_BLOCKED" not in events("p/released")
+    create(tocsin, "p/unnamed")
+    assert events("p/unnamed") == events("p/spelled")

@@ -35,7 +35,7 @@ async def test_a_timeout_fails_the_run_with_its_cause_and_one_retry_repairs_the_
     await p.job("a", "0 1 * * *")
     await p.job("b", "0 1 * * *", "a", needs_timeout=timedelta(hours=1))
     await p.job("c", "0 1 * * *", Need("b", on_failure="fail"))
-    await p.client.apply_job(Job(name="ops", handler="none", notify=Notify(jobs=["b"])))
+    await p.client.apply_job(Job(name="ops", handler="none", notify=Notify(["dead_letter"], ["b"])))
     p.broken.add("a 01 01:00")
     await p.to("01 01:59")
     assert (await p.client.get_run("default/b/20270301T010000Z")).awaits_needs

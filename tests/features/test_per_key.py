@@ -66,7 +66,7 @@ async def test_a_new_input_supersedes_a_failing_one(target, keep_existing, minut
     await target.start(max_attempts=attempts)
     client = target.c.client
     await client.apply_job(Job(name="next", handler="x", after=[After(JOB, "ANY")]))
-    await client.apply_job(Job(name="page", handler="x", notify=Notify()))
+    await client.apply_job(Job(name="page", handler="x", notify=Notify(jobs=[JOB])))
     old = await target.fail_once(minutes=minutes)
     new = await target.send("new", keep_existing=keep_existing)
     await target.c.kill_leader()

@@ -91,13 +91,13 @@ async def test_advice_follows_the_labels(team):
 
     create = "notification create ops --update --destination chat --include-labels --label"
     await team.run("close")
-    assert "watches nothing" in team.tocsin(f"{create} owner=pya --on default,blocked").stderr
+    assert "watches nothing" in team.tocsin(f"{create} owner=pya").stderr
     assert await unheard() == {"unwatched"}
-    created = team.tocsin(f"{create} owner=pay --on default,blocked")
+    created = team.tocsin(f"{create} owner=pay")
     assert "warning" not in created.stderr
     assert "(includes labels) for default/ with owner=pay" in created.stdout
     assert await unheard() == set()
-    assert "does not send blocked" in team.tocsin("notification create all --destination x").stderr
+    team.tocsin("notification create all --destination x --on dead_letter")
     assert await unheard() == {"blocked_unwatched"}
 
 

@@ -247,7 +247,7 @@ async def test_a_viewer_of_all_namespaces_gets_no_figures_of_the_closed_one(tmp_
 
         async with await client_with("both", "viewer:*", "monitor") as monitor:
             both = ["a", "admin"]
-            senders = ["blocked_unwatched", "no_sender"]
+            senders = ["no_sender"]
             everything = {"limits": both, "usage": both, "pauses": both, "senders": senders}
             assert await shown(admin) == await shown(monitor) == everything
             assert (await monitor.get_queue("admin", "NAMESPACE")).paused

@@ -313,6 +313,7 @@ async def test_a_subscription_is_created_and_edited(editor):
 
 async def test_an_edit_keeps_a_subscriptions_events_and_other_settings(web, editor):
     fields = sender(NotifyPayload(webhook=HOOK))
+    fields["notify"] = Notify(["alert_cleared", "alert_raised", "dead_letter", "recovered"])
     job = await web.client.create_job(Job(name="red/hook", queue="red", priority=8, **fields))
     form = await editor.form("/jobs/red/hook/edit")
     assert "on_overdue" in form

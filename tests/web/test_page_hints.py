@@ -107,7 +107,7 @@ async def test_central_paging_watches_a_job_while_it_is_scraped(tmp_path, monkey
         async with web_cluster.working(worker):
             await web.client.apply_job(Job(name="red/bill", handler="broken", queue="red"))
             await web.client.apply_job(
-                Job(name="blue/ops", handler="broken", queue="blue", notify=Notify())
+                Job(name="blue/ops", handler="broken", queue="blue", notify=Notify(["dead_letter"]))
             )
             await ended(web, await web.client.trigger("red/bill"))
             assert await warned() == [not has_series] * 4

@@ -24,7 +24,7 @@ from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin.params import today_zone
 from tocsin.schedule import At, Cron, Every, Schedule
-from tocsin.types import Job
+from tocsin.types import Job, OverlapPolicy
 from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.kubernetes_payload import HANDLER as KUBERNETES_HANDLER
@@ -106,7 +106,12 @@ def _with_own_days(job: Job) -> Job:
 
 def _chosen_policies(job: Job) -> Sequence[str]:
     """The policies to write even if they equal the defaults, since others might be inferred."""
-    return job.outdated_defaults if job.has_earlier_defaults else ("misfire", "overlap")
+    keys = [*job.outdated_defaults] if job.has_earlier_defaults else ["misfire", "overlap"]
+    if job.notify is not None:
+        keys += ["max_attempts", "retry_initial", "retry_max"]
+    elif job.overlap_policy is OverlapPolicy.IN_ORDER and not job.has_earlier_defaults:
+        keys.append("max_attempts")
+    return keys
 
 
 def dumped(document: Mapping[str, Any]) -> str:

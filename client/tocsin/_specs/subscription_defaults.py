@@ -1,4 +1,4 @@
-"""The settings that the CLI and the dashboard give a new subscription."""
+"""The settings of a new subscription. Admission infers the retries for one that sets none."""
 
 from datetime import timedelta
 

@@ -11,7 +11,7 @@ from tocsin._specs.times import shown_duration
 from tocsin.types import EventKind, Notify
 from tocsin.types._event_groups import EVENT_GROUPS
 
-# A subscription that names no events stores the first set, and also receives the second.
+# A subscription that has exactly the first set of events also receives the second.
 _STORED_BY_DEFAULT = {
     EventKind.ALERT_CLEARED,
     EventKind.ALERT_RAISED,

@@ -420,8 +420,8 @@ def _mail_notes(steps: Sequence[_Step], namespace: str) -> dict[str, str]:
             groups.setdefault(key, []).append(step.job.name)
     notes = {}
     for (label, address, mails_successes), jobs in groups.items():
-        destination, events = slugify(address, 63), "problems"
-        events += ",succeeded --only-with-output --include-output" * mails_successes
+        destination = slugify(address, 63)
+        events = " --on problems,succeeded --only-with-output --include-output" * mails_successes
         for first in range(0, len(jobs), WATCHED_MAX):
             digest = zlib.crc32(ascii((label, address, mails_successes, first)).encode())
             name = f"{_mail_prefix(namespace, label)}{digest:08x}"
@@ -430,7 +430,7 @@ def _mail_notes(steps: Sequence[_Step], namespace: str) -> dict[str, str]:
             notes[name] = (
                 f"note: to mail {address}, put a URL like mailtos://HOST?from=...&to=... in the "
                 f"file {namespace}/{destination} of the notify worker's --destinations-dir, "
-                f"and run: tocsin notification create {words} --on {events} {watched}"
+                f"and run: tocsin notification create {words}{events} {watched}"
             )
     return notes
 

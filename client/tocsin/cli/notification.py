@@ -22,7 +22,6 @@ from tocsin._specs.subscription_defaults import (
     MAX_BACKOFF,
 )
 from tocsin._specs.subscription_words import (
-    add_blocked_command,
     event_names,
     label_words,
     option_words,
@@ -82,9 +81,8 @@ def notification() -> None:
 
     \b
     Examples:
-      tocsin notification create ops --webhook https://example.com/hook --secret ops \\
-          --on problems
-      tocsin notification create chat --on problems --destination team
+      tocsin notification create ops --webhook https://example.com/hook --secret ops
+      tocsin notification create chat --destination team
       tocsin notification create pager --on dead_letter --job report -- /usr/local/bin/page
       tocsin worker notify --secret ops=/etc/tocsin/ops.secret
       tocsin notification test ops
@@ -99,9 +97,8 @@ def notification() -> None:
     "events",
     multiple=True,
     type=_Events([*EVENT_GROUPS, *_EVENTS], case_sensitive=False),
-    help="Events to send, separated by commas. Most subscriptions want problems: all but "
-    "succeeded, attempt_failed and alarms. Without --on, or with default, blocked and unblocked "
-    "are left out too.  [repeatable]",
+    help="Events to send, separated by commas. problems stands for all but succeeded, "
+    "attempt_failed and alarms.  [repeatable; default: problems]",
 )
 @click.option(
     "--job",
@@ -209,8 +206,7 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
 
     \b
     Examples:
-      tocsin notification create ops --webhook https://example.com/hook --secret ops \\
-          --on problems
+      tocsin notification create ops --webhook https://example.com/hook --secret ops
       tocsin notification create chat --destination team-chat --after-failures 1 --summary 5m
       tocsin notification create pay --destination pager --label severity=page --include-labels
       tocsin notification create admin/all --all-namespaces --destination on-call \\
@@ -234,14 +230,6 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
             _output.note(
                 f"warning: {stored.name} watches nothing, because no job has its labels; "
                 "correct --label, or label the jobs"
-            )
-        if _misses_blocked(client, stored):
-            events = event_names(stored.notify or Notify())
-            fix = f"to add it, run: {add_blocked_command(stored.name, events)}"
-            _output.note(
-                f"warning: {stored.name} does not send blocked, so it will not report a missing "
-                "worker, or a run that hangs or keeps snoozing; "
-                f"{'add blocked,unblocked to --on' if dry_run else fix}"
             )
     done = f"would {verb}" if dry_run else f"{verb}d"
     sentence = f"{done} {stored.name}" if verb else f"no change to {stored.name}"
@@ -290,27 +278,6 @@ def _selects_nothing(client: Client, job: Job) -> bool:
         found = client.list_jobs(parent, " ".join(["subscription=false", *terms]))
         return not any(each.name in own.jobs or not own.jobs for each in found)
     return False
-
-
-def _misses_blocked(client: Client, job: Job) -> bool:
-    """Whether it sends failures, but no visible subscription sends `blocked` for all its jobs."""
-    own, namespace = job.notify or Notify(), job.name.partition("/")[0]
-    if EventKind.DEAD_LETTER not in own.events or EventKind.BLOCKED in own.events:
-        return False
-    watched: set[str] = set()
-    for parent in dict.fromkeys((namespace, "admin")):
-        with contextlib.suppress(ApiError), client._optional():
-            for each in client.list_jobs(parent, "subscription=true"):
-                other = None if each.paused or each.name == job.name else each.notify
-                if other is None or EventKind.BLOCKED not in other.events:
-                    continue
-                if not other.labels.items() <= own.labels.items():
-                    continue
-                is_whole = parent == namespace and not (other.jobs or own.all_namespaces)
-                if other.all_namespaces or is_whole:
-                    return False
-                watched.update(other.jobs)
-    return not (own.jobs and watched.issuperset(own.jobs))
 
 
 def _sender_needs(job: Job) -> str:

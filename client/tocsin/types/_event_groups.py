@@ -6,17 +6,17 @@ from collections.abc import Sequence
 
 from tocsin.types._enums import EventKind
 
-_DEFAULT = (
-    EventKind.ALERT_CLEARED,
-    EventKind.ALERT_RAISED,
-    EventKind.DEAD_LETTER,
-    EventKind.RECOVERED,
-    EventKind.OVERDUE,
-    EventKind.AUTO_PAUSED,
-)
 EVENT_GROUPS = {
-    "problems": (*_DEFAULT, EventKind.BLOCKED, EventKind.UNBLOCKED),
-    "default": _DEFAULT,
+    "problems": (
+        EventKind.ALERT_CLEARED,
+        EventKind.ALERT_RAISED,
+        EventKind.DEAD_LETTER,
+        EventKind.RECOVERED,
+        EventKind.OVERDUE,
+        EventKind.AUTO_PAUSED,
+        EventKind.BLOCKED,
+        EventKind.UNBLOCKED,
+    ),
 }
 
 

@@ -65,9 +65,8 @@ class Notify:
     """Makes a job a subscription. Each matching event creates a run of it.
 
     Attributes:
-        events: The kinds of event. Most subscriptions want "problems", which stands for all except
-            SUCCEEDED, ATTEMPT_FAILED and alarms. If empty, or with "default", BLOCKED and UNBLOCKED
-            are left out too.
+        events: The kinds of event. The default is "problems", which stands for all except
+            SUCCEEDED, ATTEMPT_FAILED and alarms.
         jobs: Jobs in the subscription's namespace. If empty, all of them.
         after_failures: Send one DEAD_LETTER per streak, once this many runs of a job have failed in
             a row, and RECOVERED only after that. At most 10,000. 0 sends every DEAD_LETTER.

@@ -1274,7 +1274,9 @@ class Notify(_message.Message):
     """Put the job's labels and description in each event. Default: false."""
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
-        """The kinds of event. Default: all except SUCCEEDED, ATTEMPT_FAILED, BLOCKED, UNBLOCKED and alarms."""
+        """The kinds of event. Default: all except SUCCEEDED, ATTEMPT_FAILED and alarms. Below schema 13,
+        the default also leaves out BLOCKED and UNBLOCKED.
+        """
 
     @_builtins.property
     def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from tocsin_node.admission.every_time import with_reasons
 from tocsin_node.core.model import JobSpec, Overlap, RetryPolicy
 
-SETTINGS = "hold_key", "max_attempts"  # no other job lists them as inferred
+SETTINGS = "hold_key", "max_attempts"
 REASONS = {"in_order": "it sets overlap: in_order"}
 RETRIES_LAST_MS = 70 * 60_000  # over an hour, even if jitter shortens each backoff
 ATTEMPTS_MAX = 1_000
@@ -15,7 +15,7 @@ ATTEMPTS_MAX = 1_000
 
 def applied(spec: JobSpec) -> JobSpec:
     inferred = list(filter(spec.infers, SETTINGS))
-    if not inferred:
+    if not inferred or spec.overlap is not Overlap.IN_ORDER:
         return spec
     if "hold_key" in inferred:
         spec = replace(spec, hold_key=True)

@@ -12,18 +12,19 @@ A job from before schema 13 has no such list. It keeps its settings until it is 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
 from tocsin._parts import LISTING
 from tocsin.v1 import job_pb2
-from tocsin_node.admission import every_time, in_order, min_parts, run_days
+from tocsin_node.admission import every_time, in_order, min_parts, run_days, subscriptions
+from tocsin_node.admission.fields import duration_text
 from tocsin_node.config import Config
 from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
 
-REASONS = {"": "", **every_time.REASONS, **in_order.REASONS}
+REASONS = {"": "", **every_time.REASONS, **in_order.REASONS, **subscriptions.REASONS}
 
 
 class _Setting(NamedTuple):
@@ -37,6 +38,16 @@ def _policy(field: str, values: Iterable[tuple[str, int]]) -> _Setting:
     return _Setting(
         lambda job: words.get(getattr(job, field), "unknown"), lambda job: setattr(job, field, 0)
     )
+
+
+def _backoff(field: Literal["initial_backoff", "max_backoff"]) -> _Setting:
+    def text(job: job_pb2.Job) -> str:
+        if not job.retry_policy.HasField(field):
+            return ""
+        length = getattr(job.retry_policy, field)
+        return duration_text(length.seconds * 1_000 + length.nanos // 1_000_000)
+
+    return _Setting(text, lambda job: job.retry_policy.ClearField(field))
 
 
 # The settings whose inferred values are stored in their own fields, by their keys in a job file.
@@ -55,6 +66,8 @@ _SETTINGS = {
         lambda job: str(job.min_parts) if job.HasField("min_parts") else "",
         lambda job: job.ClearField("min_parts"),
     ),
+    "retry_initial": _backoff("initial_backoff"),
+    "retry_max": _backoff("max_backoff"),
 }
 
 
@@ -75,12 +88,13 @@ def unset(written: job_pb2.Job) -> tuple[Inferred, ...] | None:
     """The settings that a job leaves to the cluster. None if it keeps its earlier defaults."""
     if written.has_earlier_defaults:
         return None
-    is_in_order = written.overlap_policy == job_pb2.OVERLAP_POLICY_IN_ORDER
-    keys = (key for key in sorted(_SETTINGS) if is_in_order or key not in in_order.SETTINGS)
-    if LISTING not in written.parts.names:
-        keys = (key for key in keys if key != min_parts.SETTING)
-    settings = (Inferred(key) for key in keys if not _SETTINGS[key].text(written))
-    return (*settings, *run_days.unset_types(written))
+    keys = {"misfire", "overlap", *subscriptions.inferable(written)}
+    if written.overlap_policy == job_pb2.OVERLAP_POLICY_IN_ORDER:
+        keys.update(in_order.SETTINGS)
+    if LISTING in written.parts.names:
+        keys.add(min_parts.SETTING)
+    settings = (Inferred(key) for key in sorted(keys) if not _SETTINGS[key].text(written))
+    return (*settings, *run_days.unset_types(written), *subscriptions.unset_events(written))
 
 
 def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
@@ -93,6 +107,7 @@ def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
         return replace(spec, inferred=None)
     spec = in_order.applied(run_days.with_types(spec))
     spec = min_parts.applied(spec)
+    spec = subscriptions.applied(spec)
     return every_time.applied(spec, uses_time=uses_time)
 
 
@@ -141,6 +156,7 @@ def outdated(spec: JobSpec) -> list[str]:
     uses_time = every_time.has_placeholder(spec.payload)
     keys = every_time.outdated(spec, uses_time=uses_time) + in_order.outdated(spec)
     keys += min_parts.outdated(spec)
+    keys += subscriptions.outdated(spec)
     return [*keys, "params"] if dates.may_follow(spec) else keys
 
 
@@ -167,6 +183,8 @@ def describe(proto: job_pb2.Job, spec: JobSpec) -> None:
         proto.has_earlier_defaults = True
         proto.outdated_defaults.extend(outdated(spec))
     for each in spec.inferred or ():
+        if each == subscriptions.NO_EVENTS:
+            continue  # Only a definition that has not been completed has it.
         # `latest_only` stays the job's own setting, and is only ever inferred to be false.
         value = "false" if each.setting == "latest_only" else _SETTINGS[each.setting].text(proto)
         proto.inferred.add(setting=each.setting, value=value, reason=REASONS[each.reason])

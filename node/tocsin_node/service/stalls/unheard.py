@@ -113,7 +113,7 @@ class UnheardScan:
             name = f"{ADMIN_NAMESPACE}/all --all-namespaces"
         where = f" in {namespace}" if namespace else ""
         message = f"no active subscription watches the failing jobs{where}"
-        fix = f"tocsin notification create {name} --on problems --destination NAME"
+        fix = f"tocsin notification create {name} --destination NAME"
         self._add("unwatched", namespace, message, fix, job)
 
     def _check_deliveries(self, job: Job) -> None:
