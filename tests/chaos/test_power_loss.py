@@ -135,7 +135,8 @@ async def test_acknowledged_writes_survive_power_loss(site):
     shared = ""
     for node, disk in zip(NODES, site.disks, strict=True):
         shutil.rmtree(disk.folder / "data")
-        said = command(f"restore {backup} -c {scratch.config_of(node)} --node {node} {shared}")
+        place = f"-c {scratch.config_of(node)} --node {node}"
+        said = command(f"restore {backup} {place} --no-paused {shared}")
         shared = shared or re.search(r"--at \d+ --incarnation \S+", said)[0]
     site.cut()
     assert await site.lost() == (0, 0)

@@ -123,7 +123,7 @@ def test_a_restore_suspends_tokens_until_they_are_applied_again(sh):
     sh("tocsin token revoke $(tocsin token list red-worker -o name)")
     sh("tocsin access export > current.yaml")
     sh.scratch.kill("n1")
-    sh("mv data/n1 old && tocsin restore saved -c cluster.yaml")
+    sh("mv data/n1 old && tocsin restore saved -c cluster.yaml --no-paused")
     sh.scratch.start_node("n1")
     assert "suspended" in sh("tocsin whoami --credentials red-editor.cred --timeout 50s", 6)
     sh("tocsin access apply -f current.yaml && tocsin whoami --credentials red-editor.cred")
@@ -181,7 +181,7 @@ def test_a_paused_restore_runs_nothing_until_it_is_reviewed(sh):
     sh("tocsin job create red/once --queue red --command \"echo ran >> '$PWD/ran'\"")
     run = sh("tocsin job trigger red/once -o name && tocsin cluster backup saved").split()[0]
     sh.scratch.kill("n1")
-    sh("mv data/n1 old && tocsin restore saved -c cluster.yaml --paused")
+    sh("mv data/n1 old && tocsin restore saved -c cluster.yaml")
     sh.scratch.start_node("n1")
     sh("tocsin worker shell --queue red --credentials red-worker.cred &")
     (worker,) = sh.background

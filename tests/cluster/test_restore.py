@@ -65,6 +65,9 @@ async def test_a_restored_cluster_hands_out_only_tokens_above_all_that_were_give
         three.start()
         await three.leader(client)
         assert [job.name async for job in client.list_jobs()] == ["default/long"]
+        assert (await client.get_queue("default")).paused
+        assert token(await client.get_run(run.name)) <= token(lost)
+        assert three.tocsin("cluster", "resume", "--yes").returncode == 0
         after = await held(three, client, run.name, above=token(lost))
         assert token(after) > int(made["firstIndex"])
         assert after.attempts[0].outcome is AttemptOutcome.LEASE_EXPIRED

@@ -59,9 +59,22 @@ def test_a_restore_names_the_members_that_it_sets(restore):
     assert "the members will be n1, n2, n3" in restore("monday", "n1", "-o", "table").stderr
 
 
+@pytest.mark.parametrize(("flags", "is_paused"), [([], True), (["--no-paused"], False)])
+def test_a_restore_is_paused_by_default_and_other_hosts_follow_the_first(restore, flags, is_paused):
+    first = json.loads(restore("monday", "n1", *flags).stdout)
+    same = "--at", first["firstIndex"], "--incarnation", first["incarnation"]
+    second = json.loads(restore("monday", "n2", *same).stdout)
+    assert (first["paused"], second["incarnation"]) == (is_paused, first["incarnation"])
+    assert restore("monday", "n3", *same, "--no-paused").exit_code == (2 if is_paused else 0)
+
+
+def test_safe_mode_cannot_start_without_the_pause(restore):
+    assert restore("monday", "n1", "--safe-mode", "--no-paused").exit_code == 2
+
+
 def test_a_restore_without_the_pause_says_how_to_start_again(restore):
-    restore("monday", "n1")
-    refused = restore("monday", "n1", "--paused")
+    restore("monday", "n1", "--no-paused")
+    refused = restore("monday", "n1")
     assert refused.exit_code == 1
     assert "another restore of this backup, which never started" in refused.stderr
 
@@ -108,7 +121,7 @@ def test_a_repeated_restore_keeps_its_values_until_the_node_has_started(restore,
     made = json.loads(first.stdout)
     assert made["paused"]
     assert restore("monday", "n1", "--paused").stdout == first.stdout
-    for other in (["sunday", "n1", "--paused"], ["monday", "n1"]):
+    for other in (["sunday", "n1", "--paused"], ["monday", "n1", "--no-paused"]):
         assert "is not empty" in restore(*other).stderr
 
     same = ("--at", made["firstIndex"], "--incarnation", made["incarnation"])

@@ -117,7 +117,7 @@ def restore_n2(cluster, *flags):
 @each_secured_release
 async def test_the_backup_restores_with_its_access_rules(cluster):
     scratch = cluster.scratch
-    restore_n2(cluster)
+    restore_n2(cluster, "--no-paused")
     async with scratch.client("billing-editor.cred") as editor:
         with pytest.raises(NotAllowed, match="suspended"):
             await editor.get_job("billing/report")
@@ -128,7 +128,7 @@ async def test_the_backup_restores_with_its_access_rules(cluster):
 @newest_release_in_ci(RELEASES[1:], also=[V0_2])
 async def test_a_worker_of_the_release_waits_through_a_paused_restore(cluster, release, released):
     scratch = cluster.scratch
-    restore_n2(cluster, "--paused")
+    restore_n2(cluster)
     scratch.environment["worker"] = released | {
         "TOCSIN_CREDENTIALS": str(scratch.folder / "billing-worker.cred")
     }

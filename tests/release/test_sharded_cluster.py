@@ -156,7 +156,7 @@ async def test_the_folders_open_and_the_move_the_work_and_the_export_continue(cl
 async def test_the_backup_restores_every_shard_and_the_work_continues(cluster):
     scratch = cluster.scratch
     shutil.rmtree(scratch.config.with_name("data"))
-    output(cluster, "restore", scratch.folder / "backup.tocsin")
+    output(cluster, "restore", scratch.folder / "backup.tocsin", "--no-paused")
     start(cluster)
     async with scratch.client("fixture/admin.cred") as admin:
         assert await admin.locate_namespaces(TEAMS) == {"stays": 0, "away": 1, "moving": 0}

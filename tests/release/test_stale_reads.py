@@ -156,7 +156,9 @@ async def test_a_state_with_every_record_is_readable(release, tmp_path):
         scratch.credentials = secure_in_place(scratch.config)
     cluster = ProcessCluster(scratch)
     try:
-        secured.output(cluster, "restore", release.data / "backup.snapshot", "--node", "n1")
+        secured.output(
+            cluster, "restore", release.data / "backup.snapshot", "--node", "n1", "--no-paused"
+        )
         reader, jobs = await read_alone(cluster, "n1", release, fence="first/table")
     finally:
         scratch.stop()

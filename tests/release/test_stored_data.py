@@ -101,7 +101,7 @@ def install(cluster, release, source):
     if source == "folder":
         shutil.copytree(release.data / "data", cluster.scratch.folder / "data")
     else:
-        done = cluster.tocsin("restore", str(release.data / "backup.snapshot"))
+        done = cluster.tocsin("restore", str(release.data / "backup.snapshot"), "--no-paused")
         assert done.returncode == 0, done.stderr
 
 

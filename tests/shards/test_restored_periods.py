@@ -21,7 +21,7 @@ from tocsin_node.leader.upgrade import Upgrade
 EACH_SECOND = {"handler": "h", "schedules": [Cron("* * * * * *")]}
 
 
-@pytest.mark.parametrize(("shards", "flags"), [(1, ["--paused"]), (2, [])])
+@pytest.mark.parametrize(("shards", "flags"), [(1, []), (2, ["--no-paused"])])
 async def test_no_run_covers_both_sides_of_a_restore(tmp_path, monkeypatch, shards, flags):
     file, config, last = tmp_path / "backup", ("-c", str(tmp_path / "cluster.yaml")), shards - 1
     async with sharded(tmp_path, shards, secured=True) as cluster:
@@ -62,7 +62,7 @@ async def test_no_run_covers_both_sides_of_a_restore(tmp_path, monkeypatch, shar
             assert periods[-2].to_ms <= restored_ms < periods[-1].from_ms
             assert all(one.to_ms + 1_000 == other.from_ms for one, other in pairwise(periods))
         assert state.runs[min(state.pending.get("team/live", ()))].covers_to_ms <= lost_ms
-        if flags:
+        if not flags:
             monkeypatch.setenv("TOCSIN_CREDENTIALS", str(tmp_path / "admin.cred"))
             await check_plan(["cluster", "resume", "--dry-run", *config], list(state.runs.values()))
 

@@ -239,7 +239,7 @@ async def test_a_move_that_was_under_way_is_settled_and_can_be_made_again(tmp_pa
         await stop(cluster)
         tocsin("backup", "extract", tmp_path / "data/n1", file)
         shutil.rmtree(tmp_path / "data")
-        made, _ = tocsin("restore", file, "-c", tmp_path / "cluster.yaml")
+        made, _ = tocsin("restore", file, "-c", tmp_path / "cluster.yaml", "--no-paused")
         assert (made["movedBackNamespaces"], made["lostNamespaces"]) == (["s1"], [])
 
         await asyncio.gather(*map(cluster.start_shard, cluster.shards))
@@ -285,7 +285,7 @@ async def test_real_processes_restore_a_released_clients_backup_under_a_worker(t
             highest = max(server.group.replica.state.index for server in old.servers())
 
         shutil.move(tmp_path / "data", tmp_path / "old")
-        made, _ = tocsin("restore", file, "-c", scratch.config, "--node", "n1")
+        made, _ = tocsin("restore", file, "-c", scratch.config, "--node", "n1", "--no-paused")
         assert made["inFlightRuns"] == held
         same = "--at", made["firstIndex"], "--incarnation", made["incarnation"]
         for node_id in ("n2", "n3"):

@@ -66,7 +66,7 @@ class Waiting:
 @global_options
 @pass_settings
 def resume(settings: Settings, /, *, dry_run: bool, skip_until: datetime | None, yes: bool) -> None:
-    """Show the runs that wait after tocsin restore --paused, then resume their queues.
+    """Show the runs that wait after tocsin restore, then resume their queues.
 
     The command prints its plan and asks; without a terminal it needs --yes. Queues that were paused
     for another reason stay paused, until their end time if they had one. Repeating the command is

@@ -139,7 +139,7 @@ class RecoveryCalls(ServiceCalls):
         validate_only: bool = False,
         with_left: bool = False,
     ) -> list[HandledJob]:
-        """After `tocsin restore --paused`, skips a namespace's work that was due until a time.
+        """After `tocsin restore`, skips a namespace's work that was due until a time.
 
         It affects only jobs whose queue the restore still pauses, and is safe to repeat. A job with
         many runs can be listed in several parts. Needs an admin.

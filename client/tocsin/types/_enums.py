@@ -61,7 +61,7 @@ class PauseCause(enum.StrEnum):
         CREATION: `Job.start_paused`.
         SYNC: A sync, which could not delete the job because it had unfinished runs.
         PRUNE: `tocsin job apply --prune`, for the same reason.
-        RESTORE: `tocsin restore --paused`.
+        RESTORE: `tocsin restore`.
     """
 
     UNKNOWN = "UNKNOWN"

@@ -62,7 +62,7 @@ class _PauseCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PauseCause
     PAUSE_CAUSE_PRUNE: _PauseCause.ValueType  # 5
     """`tocsin job apply --prune`, for the same reason."""
     PAUSE_CAUSE_RESTORE: _PauseCause.ValueType  # 6
-    """`tocsin restore --paused`, or for a job, `tocsin backup restore-jobs`."""
+    """`tocsin restore`, or for a job, `tocsin backup restore-jobs`."""
 
 class PauseCause(_PauseCause, metaclass=_PauseCauseEnumTypeWrapper):
     """Who or what paused a job, queue or namespace."""
@@ -80,7 +80,7 @@ PAUSE_CAUSE_SYNC: PauseCause.ValueType  # 4
 PAUSE_CAUSE_PRUNE: PauseCause.ValueType  # 5
 """`tocsin job apply --prune`, for the same reason."""
 PAUSE_CAUSE_RESTORE: PauseCause.ValueType  # 6
-"""`tocsin restore --paused`, or for a job, `tocsin backup restore-jobs`."""
+"""`tocsin restore`, or for a job, `tocsin backup restore-jobs`."""
 Global___PauseCause: _TypeAlias = PauseCause  # noqa: Y015
 
 @_typing.final

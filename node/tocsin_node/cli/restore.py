@@ -39,7 +39,10 @@ SHOWN = 20  # in-flight runs listed in the text output
     help="Node whose data directory to create.",
 )
 @click.option(
-    "--paused", is_flag=True, help="Start with every queue paused, until tocsin cluster resume."
+    "--paused/--no-paused",
+    default=None,
+    help="Start with every queue paused, until tocsin cluster resume.  "
+    "[default: paused; with --incarnation, as on the first machine]",
 )
 @click.option(
     "--safe-mode",
@@ -83,7 +86,7 @@ def restore(
     *,
     backup: Path,
     node: str,
-    paused: bool,
+    paused: bool | None,
     safe_mode: bool,
     floor: int,
     at: int | None,
@@ -96,7 +99,8 @@ def restore(
     The directories must be empty: move the old ones aside and keep them. The restored log starts
     far above every fencing token issued so far, and its first entry ends all leases. Nodes and
     workers from before the restore are rejected. Changes made after the backup are lost;
-    occurrences due since then run late. A node's shards are restored together.
+    occurrences due since then run late. No run starts until tocsin cluster resume, because the
+    backup can hold work that was since done or cancelled. A node's shards are restored together.
 
     All nodes must start from identical data. On several machines, restore one node first, then copy
     the same file to each other machine and pass the --at and --incarnation values that it printed.
@@ -105,10 +109,14 @@ def restore(
     \b
     Examples:
       tocsin restore monday.tocsin
-      tocsin restore monday.tocsin --node n1 -c cluster.yaml --paused
+      tocsin restore monday.tocsin --node n1 -c cluster.yaml
     """
     if (at is None) != (not incarnation):
         raise click.UsageError("--at and --incarnation must be given together")
+    if paused is False and (safe_mode or starts_paused(incarnation)):
+        raise click.UsageError("--no-paused contradicts --safe-mode, or a paused --incarnation")
+    if paused is None:
+        paused = not incarnation  # A given incarnation already records the first machine's choice.
     config = checked_config(settings.cluster_file)
     if data_dir:
         config = dataclasses.replace(config, data_dir=Path(data_dir).absolute())

@@ -157,7 +157,7 @@ def check_pausable(gates: Iterable[Scope], queues: Iterable[str], incarnation: s
         queues = [*queues, backup.SAFE_MODE_QUEUE]
     if len({*gates, *((ScopeKind.QUEUE, name) for name in queues)}) > GATES_MAX:
         raise ValueError(
-            f"at most {GATES_MAX} queues can be paused; stop the workers instead of --paused"
+            f"at most {GATES_MAX} queues can be paused; stop the workers, and pass --no-paused"
         )
 
 
