@@ -65,7 +65,7 @@ services:
     ports: ["127.0.0.1:7302:7102", "127.0.0.1:7304:7104"]
   worker:
     <<: *worker
-    command: worker shell --max-stuck 1 --secrets-dir /etc/tocsin-worker/secrets --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102
+    command: worker shell --secrets-dir /etc/tocsin-worker/secrets --credentials /etc/tocsin-worker/default.cred -e n1:7102,n2:7102,n3:7102
     environment:
       <<: *worker-environment
       HOME: /var/lib/tocsin # where commands start

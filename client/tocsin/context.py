@@ -24,6 +24,7 @@ from tocsin.types import AttemptDetails, Event
 __all__ = ["Context", "current"]
 
 CHECKPOINT_BYTES_MAX = 16 * 1024
+UNFINISHED = "the handler then returned, which is a success only after ctx.finished()"
 
 log = logging.getLogger("tocsin.worker")
 _current: ContextVar[Context] = ContextVar("tocsin.context")
@@ -195,8 +196,14 @@ class Context:
         return self.control.secret(self.job.partition("/")[0], name)
 
     def remaining(self) -> float:
-        """Returns the seconds left until the attempt times out, or 0 if it has."""
-        return self.control.remaining()
+        """Returns the seconds left until the attempt times out, or 0 if it has.
+
+        A handler that gets 0 has seen the stop; see `finished`.
+        """
+        seconds = self.control.remaining()
+        if seconds <= 0:
+            self.control.notice()
+        return seconds
 
     def check(self) -> None:
         """Raises an exception if the attempt must stop. Call it regularly in a long handler.
@@ -209,7 +216,7 @@ class Context:
             TimedOut: The attempt timeout has passed.
             Draining: The worker is shutting down.
         """
-        stopped = self.control.stopped()
+        stopped = self.control.notice()
         if stopped is not None:
             try:
                 raise stopped
@@ -219,7 +226,23 @@ class Context:
     @property
     def stopped(self) -> ControlFlow | None:
         """The exception that `check` would raise, or None if the attempt may continue."""
-        return self.control.stopped()
+        return self.control.notice()
+
+    def finished(self) -> None:
+        """Declares that the work is complete, so that returning succeeds even after a stop.
+
+        Otherwise, a handler that has seen a stop fails when it returns, because it may have left
+        work undone. It sees a stop through `check`, `stopped`, `on_stop` or `remaining`, by
+        catching the exception that stops it, or when the worker signals its subprocess.
+
+        Example:
+            >>> def send(ctx: Context, addresses: list[str]) -> None:
+            ...     while addresses and not ctx.stopped:
+            ...         print("sending to", addresses.pop())
+            ...     if not addresses:
+            ...         ctx.finished()
+        """
+        self.control.is_finished = True
 
     def on_stop(self, callback: Callable[[ControlFlow], None]) -> Callable[[], None]:
         """Registers a callback for when the attempt must stop. Calls it now if that is the case.
@@ -230,7 +253,13 @@ class Context:
         Returns:
             A function that unregisters the callback.
         """
-        return self.control.on_stop(callback)
+        control = self.control
+
+        def notify(cause: ControlFlow) -> None:
+            control.notice()
+            callback(cause)
+
+        return control.on_stop(notify)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -301,13 +330,20 @@ if hasattr(os, "register_at_fork"):  # missing on platforms without fork
 class Control:
     """The stop state of one attempt, shared by the handler and the worker.
 
-    This base class has no deadline and cannot save checkpoints. Subclasses add both.
+    This base class has no deadline and cannot save checkpoints. Subclasses add both. Unlike the
+    methods of `Context`, `stopped`, `on_stop` and `remaining` do not count as seeing a stop.
+
+    Attributes:
+        is_noticed: the handler has seen a stop, or its work was signalled.
+        is_finished: the handler has declared its work complete.
     """
 
-    __slots__ = ("_callbacks", "_cause", "progress")
+    __slots__ = ("_callbacks", "_cause", "is_finished", "is_noticed", "progress")
 
     def __init__(self) -> None:
         self.progress = 0.0
+        self.is_noticed = False
+        self.is_finished = False
         self._cause: ControlFlow | None = None
         self._callbacks: tuple[Callable[[ControlFlow], None], ...] = ()
 
@@ -399,6 +435,19 @@ class Control:
             if overdue is not None:
                 self.stop(overdue)
         return self._cause
+
+    def notice(self) -> ControlFlow | None:
+        """Returns the reason to stop, if there is one, and records that the handler has seen it."""
+        cause = self.stopped()
+        if cause is not None:
+            self.is_noticed = True
+        return cause
+
+    def check_return(self) -> None:
+        """Raises the reason to stop if a handler that has returned may have left work undone."""
+        if self.is_noticed and not self.is_finished:
+            assert self._cause is not None, "only a stop can be noticed"
+            raise type(self._cause)(f"{self._cause}; {UNFINISHED}")
 
     def on_stop(self, callback: Callable[[ControlFlow], None]) -> Callable[[], None]:
         with _stop_lock:

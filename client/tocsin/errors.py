@@ -4,6 +4,7 @@ Exception
 └── TocsinError
     ├── ConfigError              the endpoints or credentials are unusable
     ├── NotAHandler              no worker has registered the function
+    ├── ResultUnavailable        a run succeeded, but its result is not stored
     ├── RunFailed                an awaited run did not succeed
     ├── SyncError                an application's jobs were refused
     │   └── BatchError           some items of a batch were refused
@@ -65,6 +66,7 @@ __all__ = [
     "OutcomeUnknown",
     "Overloaded",
     "Permanent",
+    "ResultUnavailable",
     "RetryLater",
     "RevisionCompacted",
     "RunFailed",
@@ -161,6 +163,13 @@ class BatchError(SyncError):
         if len(self.refusals) > _REFUSALS_SHOWN:
             lines.append(f"and {len(self.refusals) - _REFUSALS_SHOWN} more")
         return "\n".join([*lines, self.outcome])
+
+
+class ResultUnavailable(TocsinError, ValueError):
+    """A run succeeded, but its result could not be stored, or is no longer kept.
+
+    The work is done, so do not run it again. The message gives the reason.
+    """
 
 
 class RunFailed(TocsinError):

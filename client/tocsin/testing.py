@@ -25,12 +25,12 @@ from tocsin._transport.channel import Router
 from tocsin.client import AsyncClient, Client
 from tocsin.client._handlers import parts_function
 from tocsin.context import CHECKPOINT_BYTES_MAX, Context, Control
-from tocsin.errors import ControlFlow, NotAHandler
+from tocsin.errors import ControlFlow, NotAHandler, ResultUnavailable
 from tocsin.types import Event, Part, Run
 from tocsin.v1 import worker_pb2
 from tocsin.worker import Worker
 from tocsin.worker._attempts import _listing, _returned
-from tocsin.worker._attempts._arguments import EncodedList, call_arguments, encoded_result
+from tocsin.worker._attempts._arguments import EncodedList, NoResult, call_arguments, encoded_result
 from tocsin.worker._attempts._attempt import Environment, Handler
 from tocsin.worker._declaring._declared import as_handler, job_arguments, job_params, param_values
 from tocsin.worker._declaring._decorators import job_below
@@ -152,6 +152,8 @@ def run_handler(
 
     Raises:
         AttemptFailed: A worker would reject the arguments or the result.
+        ControlFlow: The handler saw `stopped`, and returned without calling `Context.finished`.
+        ResultUnavailable: The attempt would succeed, but its result could not be stored.
         TypeError, ValueError: A trigger would refuse a value, because it would not arrive unchanged
             or the job does not allow it for a parameter.
 
@@ -215,7 +217,10 @@ def run_handler(
     call = call_arguments(function.__name__, handler, context, sent, raw=raw)
 
     def ended(value: object) -> HandlerRun[Any]:
+        control.check_return()
         result = encoded_result(value, raw=raw)
+        if isinstance(result, NoResult):
+            raise ResultUnavailable(result.reason)
         shown = value if raw and isinstance(value, bytes) else json.loads(result or b"null")
         if isinstance(value, EncodedList):
             shown = list(worker_pb2.Completions.PartList.FromString(value).names)

@@ -35,7 +35,6 @@ spec:
             - --service-account=tocsin-job
             - --queue=default
             - --slots=32
-            - --max-stuck=1
             - --credentials=/etc/tocsin-worker/default.cred
           env:
             # A credential created through a forwarded port names localhost.

@@ -24,7 +24,7 @@ spec:
       containers:
         - name: worker
           image: tocsin
-          args: [worker, shell, --credentials, /etc/tocsin-worker/default.cred, --max-stuck=1]
+          args: [worker, shell, --credentials, /etc/tocsin-worker/default.cred]
           env:
             # A credential created through a forwarded port names localhost.
             - name: TOCSIN_ENDPOINTS

@@ -2,6 +2,7 @@
 
 import json
 import re
+import threading
 
 import pytest
 
@@ -206,8 +207,28 @@ def test_a_stop_deletes_the_pod_and_waits_for_it(plane, kubelet, attempt, reacti
         kubelet.print(pod, "cleaning up\n")
         until(lambda: "cleaning up" in one.text)
         assert not one.future.done()
-    kubelet.terminate(pod, code={"dies": 143, "ignores it": 137, "cleans up": 0}[reaction])
+    kubelet.terminate(pod, code={"dies": 143, "keeps running": 137, "returns early": 0}[reaction])
     assert type(one.error()) is cause
+    assert nothing_is_left(plane)
+
+
+def test_a_pod_that_succeeded_before_the_stop_is_not_repeated(plane, kubelet, attempt, monkeypatch):
+    waiting, resumed = threading.Event(), threading.Event()
+
+    def wait(self, seconds):
+        waiting.set()
+        resumed.wait()
+
+    monkeypatch.setattr(_attempt.PodAttempt, "_wait", wait)
+    try:
+        one = attempt()
+        pod = kubelet.start()
+        assert waiting.wait(PATIENCE_S)
+        kubelet.exit(pod)
+        one.stop(TimedOut("late"))
+    finally:
+        resumed.set()
+    assert one.result()["exit_code"] == 0
     assert nothing_is_left(plane)
 
 

@@ -58,6 +58,7 @@ def test_results_of_any_size_are_grouped_in_order_and_fit_an_operation():
     assert len(commands) == 9
     assert max(map(len, pack(commands))) <= BYTES_MAX
     logged = [each for payload in pack(commands) for each in single_commands(payload)]
-    assert [(each.token, each.error_kind or len(each.result)) for each in logged] == [
-        (n, "result-too-large" if size == 20_000 else size) for n, size in enumerate(sizes)
+    assert {each.outcome.name for each in logged} == {"SUCCEEDED"}
+    assert [(each.token, len(each.result), bool(each.details)) for each in logged] == [
+        (n, 0, True) if size == 20_000 else (n, size, False) for n, size in enumerate(sizes)
     ]

@@ -476,13 +476,13 @@ async def test_each_report_of_a_frame_gets_its_own_answer() -> None:
 
 
 @virtual
-async def test_a_result_over_the_limit_fails_the_attempt_for_good() -> None:
+async def test_a_result_over_the_limit_is_left_out_of_the_success() -> None:
     async with Node() as node:
         worker, lease = await assigned(node)
         assert await worker.succeed(lease, bytes(16 * 1024 + 1)) == APPLIED
         run = node.run(lease.run)
-        assert run.state is RunState.FAILED
-        assert run.attempts[0].error_kind == "result-too-large"
+        assert run.state is RunState.SUCCEEDED
+        assert b"returned 16385 bytes; the limit is 16384" in run.attempts[0].details
         assert run.result == b""
 
 

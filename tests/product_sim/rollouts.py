@@ -287,7 +287,7 @@ class Attempts(Check):
             is_due = (run.name, attempt.token) in self.sim.killed
             self.sim.seen["killed during a drain"] += is_due
         else:
-            is_due = call is not None and isinstance(call.context.stopped, Draining)
+            is_due = call is not None and isinstance(call.context.control.stopped(), Draining)
         assert is_drain or not is_due, f"a drain ended {run} as {attempt.error_kind!r}"
         return is_drain
 

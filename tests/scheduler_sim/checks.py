@@ -130,7 +130,7 @@ class DrainsAreRecognized(Check):
     def started(self, start):
         key = start.run, start.token
         self._starts[key] = start
-        start.context.on_stop(lambda cause: self._causes.setdefault(key, cause))
+        start.context.control.on_stop(lambda cause: self._causes.setdefault(key, cause))
 
     def tick(self):
         for worker in self.sim.workers:

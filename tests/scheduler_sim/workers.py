@@ -109,6 +109,7 @@ async def ignore_cancellation(sim, worker, context):
         await take_time(sim, worker, context)
     except asyncio.CancelledError:
         await take_time(sim, worker, context)
+        context.finished()
 
 
 async def block_other_handlers(sim, worker, context):

@@ -87,6 +87,7 @@ class PythonWorker(ScriptedWorker):
         while not finished.is_set():
             with contextlib.suppress(asyncio.CancelledError):
                 await finished.wait()
+        ctx.finished()
         return "finished"
 
     def _announce(self, ctx):

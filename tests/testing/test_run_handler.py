@@ -9,6 +9,7 @@ import pytest
 
 import tocsin
 from tocsin import AttemptFailed, Cancelled, Context
+from tocsin.errors import ResultUnavailable
 from tocsin.testing import run_handler
 
 
@@ -61,13 +62,21 @@ def test_what_the_handler_raises_is_raised() -> None:
         run_handler(fails)
 
 
-@pytest.mark.parametrize(
-    ("value", "kind"), [(object(), "result-invalid"), ("x" * 20_000, "result-invalid")]
-)
-def test_results_that_a_worker_would_refuse_are_refused(value: object, kind: str) -> None:
-    with pytest.raises(AttemptFailed) as caught:
+@pytest.mark.parametrize("value", [object(), "x" * 20_000], ids=["object", "long"])
+def test_a_result_that_a_worker_could_not_store_raises(value: object) -> None:
+    with pytest.raises(ResultUnavailable):
         run_handler(lambda ctx: value)
-    assert caught.value.kind == kind
+
+
+def test_a_return_after_a_stop_raises_unless_the_handler_finished() -> None:
+    def work(ctx: Context, is_done: bool) -> str:
+        if is_done:
+            ctx.finished()
+        return str(ctx.stopped)
+
+    with pytest.raises(Cancelled, match=r"ctx\.finished"):
+        run_handler(work, is_done=False, stopped=Cancelled("test"))
+    assert run_handler(work, is_done=True, stopped=Cancelled("test")).result == "test"
 
 
 def test_arguments_that_do_not_fit_are_refused() -> None:

@@ -1,8 +1,11 @@
 """Handlers that react to a stop as they are asked. They create `started`, and end at `over`."""
 
 import asyncio
+import subprocess
 import time
 from pathlib import Path
+
+RETURNS = "returns early", "says that it finished"
 
 
 def steps(folder):
@@ -16,9 +19,11 @@ def plain(ctx, reaction, folder):
     for pause in steps(folder):
         if reaction == "dies":
             ctx.check()
-        if reaction == "cleans up" and ctx.stopped:
-            return
+        if reaction in RETURNS and ctx.stopped:
+            break
         time.sleep(pause)
+    if reaction == "says that it finished":
+        ctx.finished()
 
 
 async def awaiting(ctx, reaction, folder):
@@ -28,5 +33,13 @@ async def awaiting(ctx, reaction, folder):
         except asyncio.CancelledError:
             if reaction == "dies":
                 raise
-            if reaction == "cleans up":
-                return
+            if reaction in RETURNS:
+                break
+    if reaction == "says that it finished":
+        ctx.finished()
+
+
+def runs_a_program(ctx, folder, is_done):
+    subprocess.run(["/bin/sh", "-c", ": > started; exec sleep 60"], cwd=folder, check=False)
+    if is_done:
+        ctx.finished()

@@ -1,4 +1,4 @@
-"""What becomes of the subprocesses of a handler that a drain interrupts."""
+"""What becomes of the subprocesses of a handler that is stopped."""
 
 import asyncio
 import contextvars
@@ -12,7 +12,8 @@ import pytest
 from tests.support.commands import pid_in
 from tests.workers.processes.test_processes import is_running
 from tocsin import Worker
-from tocsin.errors import ControlFlow, Draining
+from tocsin.errors import ControlFlow, Draining, LeaseLost, TimedOut
+from tocsin.v1 import worker_pb2
 from tocsin.worker._attempts import _drain
 
 pytestmark = pytest.mark.slow
@@ -161,6 +162,7 @@ async def test_a_handler_that_finishes_after_the_drain_timeout_keeps_its_process
                 check_until_stopped(ctx)
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(1)
+        ctx.finished()
         return process.returncode
 
     served, stream = kit.serve(worker), await node.accept()
@@ -172,3 +174,62 @@ async def test_a_handler_that_finishes_after_the_drain_timeout_keeps_its_process
     assert report.result == b"0"
     stream.acknowledge(report.lease)
     await served.finished()
+
+
+@pytest.mark.parametrize("stop", ["timeout", "cancellation"])
+@pytest.mark.parametrize("handler", ["returns", "awaits"])
+async def test_any_stopped_attempt_is_reported_only_after_its_processes_end(
+    kit, tmp_path, handler, stop
+):
+    node, contexts = await kit.node(), []
+    worker = Worker([node.address])
+    worker.before_attempt(contexts.append)
+
+    @worker.handler
+    def returns(ctx):
+        process = subprocess.Popen(DUMP, cwd=tmp_path)
+        threading.Thread(target=process.wait, daemon=True).start()
+        while not ctx.stopped:
+            time.sleep(0.01)
+
+    @worker.handler
+    async def awaits(ctx):
+        await (await asyncio.create_subprocess_exec(*DUMP, cwd=tmp_path)).wait()
+
+    kit.serve(worker)
+    stream = await node.accept()
+    stream.welcome()
+    stream.assign(item := kit.item("a/job/dump", 1, handler))
+    pid = await kit.until(lambda: pid_in(tmp_path / "pid"))
+    if stop == "timeout":
+        contexts[0].control.stop(TimedOut("late"))
+    else:
+        stream.send(cancel=worker_pb2.Cancel(lease=item.lease))
+    report = await stream.report("a/job/dump", 1)
+    assert not is_running(pid)
+    assert report.error.kind == "timed-out" if stop == "timeout" else report.cancelled
+    assert not (tmp_path / "continued").exists()
+
+
+@pytest.mark.parametrize("waiting", ["wait", "poll"])
+async def test_a_lost_lease_ends_the_process_that_a_handler_waits_for(kit, tmp_path, waiting):
+    node, errors = await kit.node(), []
+    worker = Worker([node.address])
+    worker.after_attempt(lambda ctx, error: errors.append(type(error)))
+
+    @worker.handler
+    def work(ctx):
+        process = subprocess.Popen(DUMP, cwd=tmp_path)
+        while getattr(process, waiting)() is None:
+            time.sleep(0.01)
+        (tmp_path / "continued").touch()
+
+    kit.serve(worker)
+    stream = await node.accept()
+    stream.welcome()
+    stream.assign(item := kit.item("a/job/dump", 1))
+    pid = await kit.until(lambda: pid_in(tmp_path / "pid"))
+    stream.send(heartbeat_ack=worker_pb2.HeartbeatAck(lost=[item.lease]))
+    await kit.until(lambda: errors and not is_running(pid))
+    assert errors == [LeaseLost]
+    assert not (tmp_path / "continued").exists()

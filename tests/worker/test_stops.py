@@ -1,11 +1,13 @@
 """Each kind of worker, way to be stopped and reaction ends as the manual's table says.
 
-`tests/kubernetes/test_worker.py` checks the row for pods, which needs a control plane.
+`tests/kubernetes/test_worker.py` checks the rows for pods, which need a control plane, and
+`tests/interop/test_stops.py` those for JavaScript, which need a cluster with sockets.
 """
 
 import asyncio
 import itertools
 import json
+import re
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -29,18 +31,25 @@ from tocsin.workers.shell import create_shell_worker
 __all__ = ["site"]
 
 TABLE = outcomes()
-TRAPS = {"dies": "-", "ignores it": "''", "cleans up": "'exit 0'"}
+TRAPS = {
+    "dies": "-",
+    "keeps running": "''",
+    "returns early": "'exit 0'",
+    "says that it finished": "'exit 0'",
+}
+UNAWARE = "finishes without noticing"
 
 
 def worker_and_payload(kind, reaction, folder, site):
     def hang(*_, **__):
-        plain(None, "ignores it", folder)
+        plain(None, "keeps running", folder)
+        return SimpleNamespace(id="task") if kind == "sending to celery" else None
 
     site.default = hang
-    grace = 0.1 if reaction == "ignores it" else 60
+    grace = 0.1 if reaction == "keeps running" else 60
     if "command" in kind:
         line = f"trap {TRAPS[reaction]} TERM; : > started; until [ -e over ]; do sleep 0.05; done"
-        env = {"TOCSIN_FINISHES_ON_DRAIN": "true"} if "opts out" in kind else {}
+        env = {"TOCSIN_FINISHES_ON_DRAIN": "true"} if "finished" in reaction else {}
         payload = {"command": line, "cwd": folder, "env": env, "kill_grace_s": grace}
         return create_shell_worker(), payload
     if kind == "http request":
@@ -61,12 +70,15 @@ def worker_and_payload(kind, reaction, folder, site):
 
 
 def test_the_table_has_every_reaction_of_work_that_can_react():
-    kinds = "command", "async handler", "thread handler", "process handler", "pod"
+    kinds = "command", "async handler", "thread handler", "process handler", "javascript handler"
     assert set(itertools.product(kinds, TRAPS, STOPS)) <= TABLE.keys()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "reaction", "stop"), [key for key in TABLE if key[0] != "pod"])
+@pytest.mark.parametrize(
+    ("kind", "reaction", "stop"),
+    [key for key in TABLE if key[0] not in ("pod", "javascript handler")],
+)
 async def test_a_stopped_attempt_ends_as_documented(tmp_path, site, kind, reaction, stop):
     worker, payload = worker_and_payload(kind, reaction, str(tmp_path), site)
     worker.drain_timeout = "1s"
@@ -91,6 +103,8 @@ async def test_a_stopped_attempt_ends_as_documented(tmp_path, site, kind, reacti
             elif stop == "lost lease":
                 await cluster.expire_lease(name)
             await cluster.advance(31 if stop == "timeout" else 4, while_running=True)
+            if reaction == UNAWARE:
+                (tmp_path / "over").touch()
             if TABLE[kind, reaction, "timeout"] != "stuck":
                 await until(lambda: not worker._session.running())
             await cluster.advance(60, while_running=True)
@@ -100,9 +114,9 @@ async def test_a_stopped_attempt_ends_as_documented(tmp_path, site, kind, reacti
         failure = attempt.error.kind if attempt.error else attempt.outcome
         outcome = (failure if run.state == "FAILED" else run.state).lower()
         assert outcome == TABLE[kind, reaction, stop]
-        if "command" in kind and outcome == "succeeded":
+        if outcome == "succeeded":
             settings = Settings(open_client=lambda _: cluster.sync_client())
             shown = await asyncio.to_thread(
                 CliRunner().invoke, cli, ["run", "get", name], obj=settings
             )
-            assert f"signalled_by {stop}" in shown.stdout
+            assert re.search(f"(?m)^signalled_by +{stop}$", shown.stdout)

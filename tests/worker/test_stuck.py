@@ -123,11 +123,13 @@ async def test_a_drain_waits_only_until_the_attempt_is_given_up(site):
     await asyncio.wait_for(asyncio.wrap_future(site.served), 30)
 
 
-@pytest.mark.parametrize(("runs", "limit", "exits"), [(1, 1, True), (1, 2, False), (2, 5, True)])
+@pytest.mark.parametrize(
+    ("runs", "limit", "exits"), [(1, 1, True), (1, 2, False), (2, 5, True), (2, None, False)]
+)
 async def test_a_worker_exits_at_its_limit_of_stuck_slots(site, runs, limit, exits):
     await site.start(runs, max_stuck=limit)
     await site.advance(50)
-    assert [each.stuck for each in await site.client.list_workers()] == ([] if exits else [1])
+    assert [each.stuck for each in await site.client.list_workers()] == ([] if exits else [runs])
     assert not await site.client.list_stalls()
 
 

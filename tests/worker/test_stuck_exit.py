@@ -40,16 +40,21 @@ async def ignores_cancellation(ctx):
 
 
 @pytest.mark.parametrize(
-    ("handler", "limited"),
-    [("thread", True), ("pool", True), ("blocks_loop", False), ("ignores_cancellation", False)],
+    ("handler", "options", "code"),
+    [
+        ("thread", "--slots=1", 1),
+        ("pool", "--max-stuck=1", 1),
+        ("blocks_loop", "--slots=2", 0),
+        ("ignores_cancellation", "--slots=1 --max-stuck=never", 0),
+    ],
 )
-async def test_the_process_exits_and_logs_the_stack(kit, tmp_path, handler, limited):
+async def test_the_process_exits_and_logs_the_stack(kit, tmp_path, handler, options, code):
     (tmp_path / "hangs.py").write_text(f"{PROGRAM}\nworker.add_handler('work', {handler})")
     node, item = await kit.node(), kit.item("a/job/run", 1)
     command = ["-m", "tocsin", "worker", "run", "hangs:worker", "-e", node.address]
     pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}
     process = await asyncio.create_subprocess_exec(
-        sys.executable, *command, *["--max-stuck=1"] * limited, cwd=tmp_path, **pipes
+        sys.executable, *command, *options.split(), cwd=tmp_path, **pipes
     )
     try:
         async with asyncio.timeout(60):
@@ -59,7 +64,7 @@ async def test_the_process_exits_and_logs_the_stack(kit, tmp_path, handler, limi
             stream.assign(item)
             assert await process.stdout.readline() == b"started\n"
             stream.send(heartbeat_ack=worker_pb2.HeartbeatAck(lost=[item.lease]))
-            if not limited:
+            if code == 0:  # The worker stays until it is asked to leave.
                 await stream.until(lambda: any(each.stuck for each in stream.of_kind("heartbeat")))
                 process.terminate()
             _, logged = await process.communicate()
@@ -67,7 +72,7 @@ async def test_the_process_exits_and_logs_the_stack(kit, tmp_path, handler, limi
         if process.returncode is None:
             process.kill()
             await process.communicate()
-    assert process.returncode == 0
+    assert process.returncode == code
     assert f", in {handler}\n" in logged.decode()
 
 

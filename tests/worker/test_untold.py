@@ -90,7 +90,7 @@ async def test_a_process_tells_of_an_error_without_a_text(kit: Any, case: str) -
 @pytest.mark.parametrize("raw", [False, True])
 @pytest.mark.parametrize("how", ["async", "sync"])
 @pytest.mark.parametrize("value", ["caf\udce9", {"caf\udce9": 1}])
-async def test_a_result_that_cannot_be_encoded_is_invalid_and_the_worker_goes_on(
+async def test_a_result_that_cannot_be_encoded_is_left_out_and_the_worker_goes_on(
     kit: Any, how: str, raw: bool, value: object
 ) -> None:
     node = await kit.node()
@@ -101,8 +101,8 @@ async def test_a_result_that_cannot_be_encoded_is_invalid_and_the_worker_goes_on
     stream.welcome()
     stream.assign(kit.item(RUN, 9))
     report = await stream.report(RUN, 9)
-    assert (report.error.kind, report.retryable) == ("result-invalid", False)
-    assert r"\udce9" in report.error.message
+    assert (report.WhichOneof("outcome"), report.result) == ("result", b"")
+    assert r"\udce9" in report.details.result_error
     stream.assign(kit.item(f"{RUN}-2", 10, "fine"))
     assert (await stream.report(f"{RUN}-2", 10)).result == b'"fine"'
 

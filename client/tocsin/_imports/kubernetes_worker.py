@@ -70,7 +70,6 @@ spec:
             - --in-cluster
             - --queue-map=/etc/tocsin-queues/queues.yaml
             - --slots={slots}
-            - --max-stuck=1
             - --credentials=/etc/tocsin-worker/worker.cred
           env:
             - name: TOCSIN_ENDPOINTS

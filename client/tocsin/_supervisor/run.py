@@ -37,7 +37,8 @@ class Ended:
 
     Attributes:
         interrupted: why the attempt did not succeed, whatever the exit code is.
-        signalled_by: the first cause of a stop that reached the command while it ran.
+        signalled_by: the first cause of a stop whose signal reached one of the command's processes
+            while the command ran.
     """
 
     process: ProcessExit
@@ -200,7 +201,10 @@ class _Run:
             self._stop_if_draining()
         cause = self._control.stopped() if report.stopped or report.signalled else None
         interrupted = expired or (cause if report.cut_short else None)
-        return Ended(process, interrupted, cause and (self._cause or cause))
+        is_only_asked = self._command.cooperative and not (report.killed or report.signalled)
+        if cause is None or is_only_asked:
+            return Ended(process, interrupted, None)
+        return Ended(process, interrupted, self._cause or cause)
 
     def _stop_if_draining(self) -> None:
         """Makes the attempt a drained one if the stop signal was sent to the worker too."""

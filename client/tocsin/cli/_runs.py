@@ -244,6 +244,8 @@ def _input_fields(run: Run) -> list[tuple[str, str | list[str]]]:
 def _result_fields(run: Run) -> list[tuple[str, str | list[str]]]:
     if run.output_dropped:
         return [("result", "output dropped to stay within limits.total_outputs")]
+    if run.result_error:
+        return [("result", _output.lines_of(f"not stored: {run.result_error}"))]
     text, rest = output_of(run)
     if text is None:
         shown = run.result.decode(errors="backslashreplace")

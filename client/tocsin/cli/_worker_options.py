@@ -30,8 +30,12 @@ secrets_dir_option = click.option(
 )
 max_stuck_option = click.option(
     "--max-stuck",
-    type=Whole(1, 10_000),
-    help="Drain and exit when this many slots, or all, are taken by attempts that do not stop.",
+    metavar="N",
+    callback=lambda context, option, value: (
+        value if value in (None, "never") else Whole(1, 10_000).convert(value, option, context)
+    ),
+    help="Drain and exit with 1 when this many slots are taken by attempts that do not stop: 1 to "
+    "10000, or never.  [default: all slots]",
 )
 destinations_dir_option = click.option(
     "--destinations-dir",

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 import click
 
 from tocsin._convert.params import key_term
-from tocsin._display import params_text, shorten
+from tocsin._display import escape, params_text, shorten
 from tocsin._losses import losses_json
 from tocsin._specs import losses
 from tocsin._specs.times import shown_elapsed, shown_instant
@@ -343,6 +343,8 @@ def output_(settings: Settings, /, *, name: str, key: str | None, stale: bool) -
         raise click.ClickException(
             f"the output of {found.name} was dropped to stay within limits.total_outputs"
         )
+    if reason := escape(found.result_error):
+        raise click.ClickException(f"{found.name} succeeded, but its result is missing: {reason}")
     text, rest = output_of(found)
     error = found.attempts[-1].error if found.attempts else None
     if text is None and not found.result and error is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
@@ -106,7 +106,7 @@ def worker() -> None:
 @secrets_dir_option
 @cluster_options
 @pass_settings
-def shell(settings: Settings, /, max_stuck: int | None, **options: Any) -> None:
+def shell(settings: Settings, /, max_stuck: int | Literal["never"] | None, **options: Any) -> None:
     """Run the commands of shell jobs on this machine until Ctrl-C.
 
     Each command gets TOCSIN_RUN, TOCSIN_IDEMPOTENCY_KEY, TOCSIN_NOMINAL_TIME and

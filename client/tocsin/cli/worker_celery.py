@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 import click
 
@@ -23,7 +23,9 @@ from tocsin.cli._worker_options import (
 @max_stuck_option
 @cluster_options
 @pass_settings
-def celery(settings: Settings, /, app: str, max_stuck: int | None, **options: Any) -> None:
+def celery(
+    settings: Settings, /, app: str, max_stuck: int | Literal["never"] | None, **options: Any
+) -> None:
     """Send the tasks of jobs from `tocsin import celery` until Ctrl-C.
 
     APP is what you pass to `celery -A`. A run succeeds when its task is sent, and your Celery

@@ -139,14 +139,14 @@ def _cancelled_with_attempt(future: Future[_T]) -> Iterator[None]:
         context = current()
     except LookupError:
         context = None
-    if context is None or context.stopped is not None:  # A handler may wait while it cleans up.
+    if context is None or context.control.stopped():  # A handler may wait while it cleans up.
         yield
         return
 
     def cancel(_: BaseException) -> None:
         future.cancel()
 
-    unregister = context.on_stop(cancel)
+    unregister = context.control.on_stop(cancel)
     try:
         yield
     except CancelledError:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
+from tocsin.errors import ResultUnavailable
 from tocsin.types._enums import (
     AttemptOutcome,
     RunCause,
@@ -171,7 +172,7 @@ class Run:
         due_time: The nominal time plus jitter, or the time that the trigger asked for.
         attempts: Oldest first. Only the newest 20 finished attempts are kept.
         progress: The handler's last reported progress, 0 to 1.
-        result: What the handler returned. See `result_json`.
+        result: What the handler returned. See `result_json`. Empty if there is a `result_error`.
         covers_from_time: The first nominal time that it covers.
         covers_to_time: The last nominal time that it covers.
         covers_count: The number of nominal times that it covers. Exact up to 1,000, and a lower
@@ -294,12 +295,27 @@ class Run:
         return self.name.rpartition("/")[0]
 
     @property
+    def result_error(self) -> str:
+        """Why the result of a successful run is not stored, or empty."""
+        if self.state is not RunState.SUCCEEDED or self.result or not self.attempts:
+            return ""
+        if self.output_dropped and self.erased:
+            return "it was erased after limits.run_retention"
+        if self.output_dropped:
+            return "it was dropped to stay within limits.total_outputs"
+        details = self.attempts[-1].details
+        return details.result_error if details else ""
+
+    @property
     def result_json(self) -> Any:
         """The result decoded from JSON, or None if there is no result.
 
         Raises:
+            ResultUnavailable: The run succeeded, but has a `result_error`.
             ValueError: The result is not JSON.
         """
+        if reason := self.result_error:
+            raise ResultUnavailable(f"{self.name} succeeded, but its result is missing: {reason}")
         return json.loads(self.result) if self.result else None
 
 

@@ -1454,7 +1454,7 @@ class Completions(_message.Message):
         SNOOZE_MESSAGE_FIELD_NUMBER: _builtins.int
         result: _builtins.bytes
         """The attempt succeeded with this result. One larger than `limits.result`, which defaults to
-        16 KiB, fails the run.
+        16 KiB, is not stored, and `details.result_error` says so.
         """
         cancelled: _builtins.bool
         """The attempt stopped because it was cancelled."""

@@ -26,6 +26,7 @@ class WorkerGroup(Worker):
         members, address = self._members, _settings.effective("health_port", self.health_port)
         for member in members:
             vars(member).update({name: getattr(self, name) for name in _settings.PARSERS})
+            member._owns_process = self._owns_process
         with _health.serving(address, lambda: [(each._session, each.slots) for each in members]):
             tasks = [asyncio.create_task(member._serve(stop)) for member in members]
             await asyncio.sleep(0)  # each member opens its sessions
@@ -35,6 +36,9 @@ class WorkerGroup(Worker):
                 sessions.drain("drained")  # without `drain_timeout`, as for the cluster's request
             for error in filter(None, await asyncio.gather(*tasks, return_exceptions=True)):
                 raise error
+
+    def _exit_code(self) -> int:
+        return max(member._exit_code() for member in self._members)
 
     def drain(self, reason: str = "drained") -> None:
         super().drain(reason)

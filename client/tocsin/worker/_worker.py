@@ -79,8 +79,8 @@ class Worker(Application):
     """Takes runs from a cluster and calls this process's handlers.
 
     A handler is called as `function(context, **arguments)`, where the arguments come from the job's
-    payload, a JSON object. Its return value is the run's result, which must be JSON, normally of at
-    most 16 KiB. If it raises, the attempt fails and the job's retry policy applies. Raise
+    payload, a JSON object. Its return value is the run's result, which is stored if it is JSON of
+    at most 16 KiB. If it raises, the attempt fails and the job's retry policy applies. Raise
     `Permanent` to prevent a retry, or `RetryLater` to delay it. `Snooze` waits without failing.
 
     Async handlers run on the worker's event loop, and others on threads.
@@ -109,7 +109,8 @@ class Worker(Application):
         max_memory: Drain when an attempt ends and the process's resident memory is above this. A
             number of bytes or a size such as `"512MiB"`, at least 1 MiB.
         max_stuck: Drain when this many slots, or all of them, are stuck: their handlers still run
-            10 seconds after the cluster gave up their attempts. At least 1.
+            10 seconds after the cluster gave up their attempts. At least 1, or `"never"`. Default:
+            all slots under `run` on the main thread, and otherwise never.
         secrets_dir: The folder in which `Context.secret` reads `<namespace>/<name>`.
         health_port: Answer `/livez` and `/readyz` on this port of loopback, or at an address such
             as `"0.0.0.0:8080"`. Default: `TOCSIN_HEALTH_PORT`, or else no port.
@@ -158,7 +159,7 @@ class Worker(Application):
         queue: str | None = None,
         job_defaults: Mapping[str, Any] | None = None,
         capture_printing: bool | None = None,
-        max_stuck: int | None = None,
+        max_stuck: int | Literal["never"] | None = None,
         health_port: int | str | None = None,
         log_format: Literal["text", "json"] | None = None,
         echo_output: bool | None = None,
@@ -212,6 +213,8 @@ class Worker(Application):
         self._clock = boottime
         self._environment = Environment()
         self._is_guest = True  # False under `run`, where the worker is the whole program
+        self._owns_process = False  # True under `run` on the main thread
+        self._lifetime: Lifetime | None = None
         self._on_serving: Callable[[], object] = lambda: None  # once all settings have worked
 
     @property
@@ -426,7 +429,7 @@ class Worker(Application):
             ApiError: The cluster rejected the worker.
             RuntimeError: The worker has no handlers, or is already running.
             SystemExit: The endpoints, credentials or another setting are unusable. The error is
-                printed, and the exit code is 2.
+                printed, and the exit code is 2. It is 1 after a drain because of stuck slots.
         """
         returned, self._is_guest = threading.Event(), False
         self._drain_time = None
@@ -439,16 +442,24 @@ class Worker(Application):
             )
             if threading.current_thread() is threading.main_thread():
                 self._returned = returned
+                self._owns_process = True
             with self._collector.running():
                 asyncio.run(self._run())
             if self._returned is not None and _log_writer.is_left_stalled():
-                _exit.ensure_exit(returned, within=0, code=0)
+                _exit.ensure_exit(returned, within=0, code=self._exit_code())
+            if code := self._exit_code():
+                raise SystemExit(code)
         except ConfigError as error:
             print(f"error: {error}", file=sys.stderr)
             raise SystemExit(2) from None
         finally:
             self._returned, self._is_guest = None, True
+            self._owns_process = False
             returned.set()
+
+    def _exit_code(self) -> int:
+        """A process manager that restarts only failed processes must replace a stuck worker."""
+        return int(self._owns_process and self._lifetime is not None and self._lifetime.is_stuck)
 
     async def serve(self, stop: asyncio.Event | None = None) -> None:
         """Runs the worker on the current event loop until it is drained. Handles no signals.
@@ -570,8 +581,10 @@ class Worker(Application):
         before, after = flask.before + self._hooks.before, self._hooks.after + flask.after
         hooks = Hooks(before, after) if before or after else None
         secrets, new_context = self._secrets(), _variables.snapshot()
-        limits = self.max_runs, self.max_memory, self.max_stuck
+        max_stuck = self.max_stuck or (self.slots if self._owns_process else None)
+        limits = self.max_runs, self.max_memory, max_stuck
         lifetime = Lifetime(*limits) if any(each is not None for each in limits) else None
+        self._lifetime = lifetime
         self._drain_timeout = _settings.effective("drain_timeout", self.drain_timeout)
         self._loop = asyncio.get_running_loop()
         self._environment = environment or Environment(clock=self._clock)
@@ -583,8 +596,8 @@ class Worker(Application):
 
         def ended(some: list[list[Ended]]) -> None:
             reports = list(itertools.chain(*some))
-            if services.drained:
-                reports = _abandoned.hold_drained(reports, services)
+            if services.stopped:
+                reports = _abandoned.hold_stopped(reports, services)
             session.ended(reports)
             self._collector.attempts_ended()
 
@@ -661,7 +674,7 @@ class Worker(Application):
         except ApiError:
             self._exit_after_drain_timeout(code=1)
             raise
-        self._exit_after_drain_timeout(code=0)
+        self._exit_after_drain_timeout(code=self._exit_code())
 
     def _exit_after_drain_timeout(self, *, code: int) -> None:
         """Threads can outlive their attempts, and both `asyncio.run` and Python wait for them."""
@@ -704,7 +717,8 @@ class Worker(Application):
         is_stuck = session.stuck_count() or (self._drain_timeout is not None and session.running())
         if (returned := self._returned) is not None and is_stuck:
             with contextlib.suppress(RuntimeError):  # no thread can be started
-                _exit.ensure_exit(returned, within=FLUSH_S, code=int(error is not None))
+                code = 1 if error is not None else self._exit_code()
+                _exit.ensure_exit(returned, within=FLUSH_S, code=code)
 
         def finish() -> None:
             if finished.done():

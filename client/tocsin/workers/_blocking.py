@@ -58,12 +58,14 @@ def _threads(pid: int) -> ThreadRunner:
 def call_until_stopped(context: Context, function: Callable[[], _T], timeout_s: float) -> _T:
     """Runs a function on a daemon thread, which is left to finish alone if the wait ends first.
 
+    If the function has returned, its result stands despite a stop.
+
     Raises:
         TimeoutError: it did not return in time.
         Cancelled, LeaseLost, TimedOut, Draining: the attempt was stopped.
     """
     request = _Request(function)
-    forget = context.on_stop(request.wake.put)
+    forget = context.control.on_stop(request.wake.put)
     try:
         context.check()
         _threads(os.getpid()).add([request])

@@ -17,7 +17,7 @@ from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import Ended, supervise
 from tocsin.client import Endpoints
 from tocsin.context import Context
-from tocsin.errors import AttemptFailed, Cancelled, Draining, Permanent, Snooze, TimedOut
+from tocsin.errors import AttemptFailed, Permanent, Snooze
 from tocsin.types import ProcessExit
 from tocsin.worker import Worker
 from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
@@ -42,8 +42,8 @@ log = logging.getLogger("tocsin.worker")
 KILL_GRACE = 5.0  # seconds from SIGTERM to SIGKILL
 ERROR_TAIL_BYTES = 2048  # output bytes shown with an error
 # A job sets this variable if its command exits with 0 after SIGTERM only when the work is done.
+# It applies to every cause of a stop.
 FINISHES_ON_DRAIN = "TOCSIN_FINISHES_ON_DRAIN"
-_STOPS: Mapping[type, str] = {Draining: "drain", TimedOut: "timeout", Cancelled: "cancellation"}
 
 
 def create_shell_worker(
@@ -139,9 +139,8 @@ def run_shell(
 
     Returns:
         `exit_code` (0), `output`, `output_truncated_bytes`, `duration_ms`, `cpu_ms` and
-        `peak_memory_bytes`; also `left_running` or `killed` if processes remained, and
-        `signalled_by` if it succeeded after a stop signal. Output is stdout and stderr, without
-        its middle if the result would exceed 16 KiB of JSON.
+        `peak_memory_bytes`; also `left_running` or `killed` if processes remained. Output is
+        stdout and stderr, without its middle if the result would exceed 16 KiB of JSON.
         `deleted_files` names any files that a script wrote beside itself.
 
     Raises:
@@ -174,8 +173,7 @@ def run_shell(
     process = ended.process
     is_clean = process.exit_code == 0 and ended.interrupted is None
     finishes = command.env.get(FINISHES_ON_DRAIN, "").lower() in ("1", "true")
-    if is_clean and (finishes or not isinstance(ended.signalled_by, Draining)):
-        stop = _STOPS.get(type(ended.signalled_by))
+    if is_clean and (finishes or ended.signalled_by is None):
         remaining = {
             "left_running": process.left_running,
             "killed": process.killed,
@@ -183,7 +181,6 @@ def run_shell(
         }
         return output.result(
             exit_code=0,
-            **({"signalled_by": stop} if stop else {}),
             duration_ms=int((time.monotonic() - began) * 1000),
             cpu_ms=round(process.cpu_duration.total_seconds() * 1000),
             peak_memory_bytes=process.peak_memory_bytes,

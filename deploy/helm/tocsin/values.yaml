@@ -61,7 +61,7 @@ workerDefaults:
   # Replaces `image`, for example with one that has the programs of your jobs.
   image: ""
   # What follows `tocsin worker`.
-  args: [shell, --max-stuck=1]
+  args: [shell]
   # Only this key of the Secret is mounted.
   credential: {secret: tocsin-worker, key: default.cred}
   # How long a stopping worker waits for its runs. The pod's grace period is 30 s longer.

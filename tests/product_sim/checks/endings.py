@@ -101,7 +101,7 @@ class Failures(Check):
         elif self.sim.is_calm and run.shown.attempts[-1].outcome != "LEASE_EXPIRED":
             last = run.calls[-1]
             # A handler can return at the instant of its timeout. `NoEarlyEnd` judges that instant.
-            has_failed = last.result is None or isinstance(last.context.stopped, TimedOut)
+            has_failed = last.result is None or isinstance(last.context.control.stopped(), TimedOut)
             assert last.ended, f"{run} failed while its handler ran"
             assert has_failed, f"{run} failed, but its handler did not"
 

@@ -14,7 +14,7 @@ from tests.product_sim import definitions, site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.swarm.twins import Variation
 from tests.scheduler_sim.pacing import paced, without_parking, without_standbys
-from tocsin.errors import ControlFlow, LeaseLost
+from tocsin.errors import LeaseLost
 from tocsin_node.core.access import TOKEN_ID_LENGTH
 from tocsin_node.service.access.tokens import bearer_hash
 
@@ -100,15 +100,11 @@ class LeasesAreKept(Check):
         up_for = min(sim.undisturbed_for, sim.world.now - self._down_time)
         calls, self._calls = [call for call in self._calls if not call.worker.dead], []
         for call in calls:
-            try:
-                call.context.check()
-            except LeaseLost:
+            cause = call.context.control.stopped()
+            if isinstance(cause, LeaseLost):
                 assert up_for < sim.lease_s * 2 / 3, f"{call.worker.id} lost {call.run}"
-            except ControlFlow:
-                continue
-            else:
-                if not call.ended:
-                    self._calls.append(call)
+            elif cause is None and not call.ended:
+                self._calls.append(call)
 
 
 class WithStandbys(Variation):

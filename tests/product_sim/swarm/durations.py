@@ -75,7 +75,7 @@ class NoEarlyEnd(Check):
 
     def entry_applied(self):
         for call, since_ms in self._timed:
-            if call.ended and isinstance(call.context.stopped, TimedOut):
+            if call.ended and isinstance(call.context.control.stopped(), TimedOut):
                 self._require(f"the timeout of {call.run}", since_ms, _timeout_ms(call))
         self._timed = [(call, since_ms) for call, since_ms in self._timed if not call.ended]
 

@@ -116,7 +116,7 @@ def test_a_command_that_had_exited_with_0_before_the_drain_succeeds(start):
     control.is_draining = True
     os.kill(os.getsid(pid), signal.SIGTERM)
     control.stop(tocsin.Draining("leaving"))
-    assert "signalled_by" not in future.result(PATIENCE)
+    assert future.result(PATIENCE)["exit_code"] == 0
 
 
 @pytest.mark.parametrize("line", ["kill -9 $$", "sh -c 'kill -9 $$'; exit"])

@@ -330,7 +330,7 @@ def stuck_slots(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
                 worker.worker_id,
                 f"{worker.stuck} of {worker.slots} slots are stuck in handlers that did not stop",
                 Level.WARNING,
-                "restart it; its log has their stacks, and --max-stuck makes it exit by itself",
+                "restart it; its log has their stacks",
             )
 
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import functools
 import json
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from typing import Any
 
 from tocsin import _values
@@ -12,6 +13,7 @@ from tocsin._signature import misfit, signature_of
 from tocsin.context import Context
 from tocsin.errors import AttemptFailed
 from tocsin.worker._capture._output import RESULT_BYTES_MAX
+from tocsin.worker._capture._text import text_of
 
 # Kinds of error.
 PAYLOAD_INVALID = "payload-invalid"
@@ -22,12 +24,27 @@ NO_ARGUMENTS = (b"{}", b"")
 DECODE = "_tocsin_decode"  # the attribute of a declared job's handler that converts its arguments
 _scan_json = json.JSONDecoder().raw_decode
 _Function = Callable[..., Any]
+# Values that stand for work which has yet to be done.
+_DEFERRED = (Awaitable, Generator, AsyncGenerator, concurrent.futures.Future, map)
+REASON_LENGTH_MAX = 1_000
 
 
 class EncodedList(bytes):
     """The result of a listing: a serialized `PartList`, which has its own size limit."""
 
     __slots__ = ()
+
+
+class NoResult(bytes):
+    """The empty result of a handler whose return value cannot be stored."""
+
+    reason: str
+
+    @classmethod
+    def because(cls, reason: str) -> NoResult:
+        result = cls()
+        result.reason = reason[:REASON_LENGTH_MAX]
+        return result
 
 
 def call_arguments(
@@ -108,7 +125,11 @@ def _fits(function: _Function, names: tuple[str, ...]) -> None:
 
 
 def encoded_result(value: object, *, raw: bool) -> bytes:
-    """Encodes a handler's result. Raises AttemptFailed if it is not JSON or is too large."""
+    """Encodes a handler's result. Returns `NoResult` if it is not JSON or is too large.
+
+    Raises:
+        AttemptFailed: the value shows that the handler has not done its work.
+    """
     if value is None:
         return b""
     if raw and isinstance(value, bytes):
@@ -116,20 +137,30 @@ def encoded_result(value: object, *, raw: bool) -> bytes:
     else:
         try:
             result = _values.encode(value)
-        except (TypeError, ValueError) as error:
+        except Exception as error:  # Encoding a model runs the application's code.
+            _refuse_deferred(value)
+            problem = text_of(error)
+            return NoResult.because(f"the handler's result is not JSON serializable: {problem}")
+    if len(result) > RESULT_BYTES_MAX and not isinstance(result, EncodedList):
+        return NoResult.because(
+            f"the handler returned {len(result)} bytes; the limit is {RESULT_BYTES_MAX}: store "
+            "the result elsewhere and return its location"
+        )
+    return result
+
+
+def _refuse_deferred(value: object) -> None:
+    """Raises AttemptFailed for a generator or an awaitable, or a collection of them."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    for each in value if isinstance(value, list | tuple | set) else [value]:
+        if isinstance(each, _DEFERRED):
             raise AttemptFailed(
-                f"the handler's result is not JSON serializable: {error}",
+                f"the handler returned a {type(each).__name__} object, so its work may not be "
+                "done: await it or iterate over it before returning",
                 kind=RESULT_INVALID,
                 retryable=False,
             ) from None
-    if len(result) > RESULT_BYTES_MAX and not isinstance(result, EncodedList):
-        raise AttemptFailed(
-            f"the handler returned {len(result)} bytes; the limit is {RESULT_BYTES_MAX}: store "
-            "the result elsewhere and return its location",
-            kind=RESULT_INVALID,
-            retryable=False,
-        )
-    return result
 
 
 def received_by(handler: _Function, arguments: dict[str, Any]) -> dict[str, Any]:

@@ -40,7 +40,6 @@ from tocsin.v1 import run_pb2
 from tocsin.worker._attempts import _process, _returned
 from tocsin.worker._attempts._arguments import (
     NO_ARGUMENTS,
-    EncodedList,
     call_arguments,
     encoded_result,
     takes_only_context,
@@ -50,7 +49,7 @@ from tocsin.worker._attempts._drain import DRAINING, LEASE_LOST, Drain
 from tocsin.worker._attempts._exception_groups import is_all, unwrapped
 from tocsin.worker._attempts._executor import LoopQueue
 from tocsin.worker._attempts._hooks import Hooks
-from tocsin.worker._attempts._interrupt import Interrupt, raise_in
+from tocsin.worker._attempts._interrupt import Interrupt
 from tocsin.worker._attempts._reports import Ended, Item, Report, success, wire_lease
 from tocsin.worker._attempts._stacks import stack_of
 from tocsin.worker._capture import _logging, _printing
@@ -76,6 +75,14 @@ TIMED_OUT = "timed-out"
 NO_THREAD = "no-thread"
 SNOOZED = "snoozed"
 UNREPORTABLE = _process.UNREPORTABLE
+
+# The values of `AttemptDetails.signalled_by`.
+_STOP_NAMES: dict[type, str] = {
+    Draining: "drain",
+    TimedOut: "timeout",
+    Cancelled: "cancellation",
+    LeaseLost: "lost lease",
+}
 
 _Function = Callable[..., Any]
 
@@ -194,7 +201,7 @@ class WorkerServices:
         ends: the queue that carries the reports of ended attempts to the session's event loop.
         loop: the event loop that runs the async handlers.
         resumable: the attempts that `hand_back` stops. `is_leaving` is set once it was called.
-        drained: the attempts that a drain made fail, until their reports are taken from `ends`.
+        stopped: the attempts that a stop made fail, until their reports are taken from `ends`.
         ended: reports of async attempts that have not been added to `ends` yet.
     """
 
@@ -211,7 +218,7 @@ class WorkerServices:
     drain: Drain = field(default_factory=Drain)
     resumable: set[Attempt] = field(default_factory=set)
     is_leaving: threading.Event = field(default_factory=threading.Event)
-    drained: dict[Lease, Attempt] = field(default_factory=dict)
+    stopped: dict[Lease, Attempt] = field(default_factory=dict)
     ended: list[Ended] = field(default_factory=list)
     loop_thread_id: int = field(default_factory=threading.get_ident)
     traced: bool = field(default_factory=spans.enabled)
@@ -247,6 +254,8 @@ class Attempt(Control):
         # Set the fields of `Control` directly, because calling `Control.__init__` would double the
         # cost of this constructor.
         self.progress = 0.0
+        self.is_noticed = False
+        self.is_finished = False
         self._cause = None
         self._callbacks = ()
         self._details: AttemptDetails | None = None
@@ -390,14 +399,13 @@ class Attempt(Control):
             if not is_in_time:
                 report = self._unstarted()
             elif handler.in_process:
-                result = self._traced(self._in_process, handler)
-                report = self._with_details(success(self._lease, result))
+                report = self._succeeded(self._traced(self._in_process, handler))
             elif self._services.hooks is None:
                 report = self._traced(self._on_thread, handler)
             else:
                 report, retire = self._between_hooks(self._services.hooks, handler)
-            if self._details is not None and isinstance(report, EncodedList):
-                report = self._with_details(success(self._lease, report))
+            if (self._cause or type(report) is not bytes) and isinstance(report, bytes):
+                report = self._succeeded(report)
             if self._tees is not None:
                 self._finish_printing()
         except BaseException as error:
@@ -433,6 +441,8 @@ class Attempt(Control):
         if type(value) is CoroutineType:
             self._place = value
             value = _returned.result_of(value, context, self._services.loop)
+        if self.is_noticed:
+            self.check_return()
         return encoded_result(value, raw=handler.raw)
 
     def _between_hooks(self, hooks: Hooks, handler: Handler) -> tuple[bytes, bool]:
@@ -491,6 +501,8 @@ class Attempt(Control):
             value = await self._call(handler, context)()
             if type(value) is CoroutineType:
                 value = await _returned.awaited(value)
+            self.check_return()
+            self.is_finished = True  # A stop that only an `after` hook sees changes nothing.
             if self._services.hooks is not None:
                 # Encode the result only to validate it, so that the `after` hooks receive the error
                 # if it is invalid.
@@ -508,22 +520,29 @@ class Attempt(Control):
         loop = task.get_loop()
 
         def cancel(cause: ControlFlow) -> None:
-            loop.call_soon_threadsafe(task.cancel, str(cause))
+            loop.call_soon_threadsafe(self._cancel, task, str(cause))
 
         self.on_stop(cancel)
+
+    def _cancel(self, task: asyncio.Task[None], message: str) -> None:
+        self.notice()
+        task.cancel(message)
 
     def done(self, value: Any, error: BaseException | None) -> None:
         if self._tees is not None:
             self._finish_printing()
         if self._callbacks or self._cause:
             self._release_frames()
-        if error is None and value is None:  # fast path: most handlers return None
+        if error is None and value is None and self._cause is None:  # most handlers return None
             self._services.ended.append((self._lease, b""))
             return
         report: Report
         if error is None:
             try:
+                self.check_return()
                 report = encoded_result(value, raw=self._known_handler().raw)
+                if self._cause or type(report) is not bytes:
+                    report = self._succeeded(report)
             except BaseException as unfit:
                 report = self.from_error(unfit)
         elif isinstance(error, SystemExit):
@@ -570,16 +589,13 @@ class Attempt(Control):
             return stack_of(place)
         return stack_of(self._services.loop_thread_id, place)
 
-    def was_drained(self, services: WorkerServices) -> bool:
-        """Whether a drain of this worker made the attempt fail."""
-        is_failed = self._services is services and self._lease.failed
-        return is_failed and isinstance(self._cause, Draining)
+    @property
+    def has_ended(self) -> bool:
+        return self._lease.finished
 
-    def interrupt(self) -> None:
-        """Raises `Draining` in a plain handler that is still running."""
-        for thread in threading.enumerate():
-            if thread.ident == self._place and thread.name.endswith(self.name):
-                raise_in(thread.ident, Draining)
+    def was_stopped(self, services: WorkerServices) -> bool:
+        """Whether the attempt is one of this worker's, and failed after a stop."""
+        return self._services is services and self._lease.failed and self._cause is not None
 
     def _known_handler(self) -> Handler:
         assert self._handler is not None, "the attempt has no handler"
@@ -598,6 +614,13 @@ class Attempt(Control):
         )
 
     # Reports
+
+    def _succeeded(self, result: bytes) -> Item:
+        """Builds the report of a success that has more to report than its result."""
+        item = self._with_details(success(self._lease, result))
+        if stop := _STOP_NAMES.get(type(self._cause)):
+            item.details.signalled_by = stop
+        return item
 
     def _unstarted(self) -> Item:
         if isinstance(self._cause, Cancelled):
@@ -630,8 +653,8 @@ class Attempt(Control):
         the exception. This method never raises: without a report, the worker would keep renewing
         the run's lease until the attempt timeout.
         """
-        if isinstance(self._cause, Draining):
-            self._services.drained[self._lease] = self
+        if self.stopped() is not None:
+            self._services.stopped[self._lease] = self
         try:
             if self._tees is not None:
                 self._finish_printing()
@@ -643,7 +666,7 @@ class Attempt(Control):
 
     def _with_details(self, item: Item) -> Item:
         if self._details is not None:
-            item.details.CopyFrom(wire_details(self._details))
+            item.details.MergeFrom(wire_details(self._details))
         return item
 
     def _log_failure(self, what: str, error: BaseException) -> None:
@@ -727,6 +750,7 @@ class _ProcessCall:
         call = call_arguments(self.name, self.function, context, self.payload, raw=self.raw)
         if type(value := call()) is CoroutineType:
             value = _returned.result_of(value, context)
+        context.control.check_return()
         return encoded_result(value, raw=self.raw)
 
 

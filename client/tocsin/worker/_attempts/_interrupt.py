@@ -26,6 +26,7 @@ class Interrupt:
     """Raises an exception in the creating thread if the attempt must stop before `close`."""
 
     def __init__(self, control: Control) -> None:
+        self._control = control
         self._thread = threading.get_ident()
         self._lock = threading.Lock()
         self._open = True
@@ -35,6 +36,7 @@ class Interrupt:
         with self._lock:
             if self._open and threading.get_ident() != self._thread:
                 self._open = False
+                self._control.notice()
                 raise_in(self._thread, type(cause))
 
     def close(self) -> None:

@@ -36,7 +36,7 @@ from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import Ended, supervise
 from tocsin._tracing import spans
 from tocsin.context import Context, Control
-from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost, Snooze
+from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost, Snooze, TimedOut
 from tocsin.types import AttemptDetails
 from tocsin.worker._attempts import _telemetry
 from tocsin.worker._attempts._exception_groups import unwrapped
@@ -117,10 +117,15 @@ def run(work: Work, control: Control, *, grace: float) -> bytes:
     output = Output(log=control.log)
     ended, outcome = _run_child(work, control, grace, output)
     process = ended.process
-    if "result" in outcome and ended.interrupted is None:
-        control.record(AttemptDetails(process=process))
-        return cast("bytes", outcome["result"][0])
     details = output.details(process)
+    if "result" in outcome and ended.interrupted is None:
+        result, control.is_finished = outcome["result"]
+        if ended.signalled_by is not None and not control.is_finished:
+            control.record(details)
+            control.notice()
+        control.check_return()
+        control.record(AttemptDetails(process=process))
+        return cast("bytes", result)
     if "failed" in outcome and ended.interrupted is None:
         *failure, trace = outcome["failed"]
         control.record(replace(details, traceback=trace))
@@ -128,10 +133,13 @@ def run(work: Work, control: Control, *, grace: float) -> bytes:
     control.record(details)
     if "snoozed" in outcome and ended.interrupted is None:
         raise Snooze(*outcome["snoozed"])
-    if cause := control.stopped() or ended.interrupted:
-        raise cause
+    cause = control.stopped() or ended.interrupted
     if "stopped" in outcome:
-        raise _cause(*outcome["stopped"])
+        reported = _cause(*outcome["stopped"])
+        if cause is None or (type(reported) is type(cause) and str(reported)):
+            raise reported  # Its message says whether the handler returned.
+    if cause is not None:
+        raise cause
     how = f"signal {process.signal}" if process.signal else f"exit code {process.exit_code}"
     raise AttemptFailed(f"the handler's process ended with {how}{ended.hint}", kind=PROCESS_DIED)
 
@@ -282,7 +290,7 @@ def _call(work: Work, pipe: Connection) -> None:
     try:
         with _telemetry.flushed(), context.entered(), spans.continued(context):
             result = work.hooks.around(context, call, lambda: None)
-        control.send(("result", result))
+        control.send(("result", result, control.is_finished))
     except ControlFlow as cause:
         control.send(("stopped", type(cause).__name__, text_of(cause)))
     except BaseException as raised:
@@ -325,6 +333,9 @@ class _ChildControl(Control):
 
     def remaining(self) -> float:
         return float("inf") if self._ends is None else max(0.0, self._ends - boottime())
+
+    def overdue(self) -> ControlFlow | None:
+        return None if self.remaining() else TimedOut("the attempt timed out")
 
     def send(self, message: tuple[Any, ...]) -> None:
         # Ignore a failed send. It means that the worker has exited, and `listen` then ends this

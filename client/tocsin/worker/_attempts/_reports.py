@@ -7,10 +7,11 @@ import math
 from collections import deque
 from collections.abc import Mapping, Sequence
 
-from tocsin.v1 import worker_pb2
-from tocsin.worker._attempts._arguments import EncodedList
+from tocsin.v1 import run_pb2, worker_pb2
+from tocsin.worker._attempts._arguments import EncodedList, NoResult
 from tocsin.worker._capture._logs import Uploader
 from tocsin.worker._capture._report_logs import ReportLogs
+from tocsin.worker._capture._text import loggable
 from tocsin.worker._lease import Key, Lease
 
 log = logging.getLogger("tocsin.worker")
@@ -177,7 +178,15 @@ def success(lease: Lease, result: bytes) -> Item:
     if isinstance(result, EncodedList):
         parts = worker_pb2.Completions.PartList.FromString(result)
         return Item(lease=wire_lease(lease), parts=parts)
+    if isinstance(result, NoResult):
+        log.warning("%s: succeeded without a result: %s", lease.run, loggable(result.reason))
+        details = run_pb2.AttemptDetails(result_error=result.reason)
+        return Item(lease=wire_lease(lease), result=b"", details=details)
     return Item(lease=wire_lease(lease), result=result)
+
+
+def is_success(report: Report) -> bool:
+    return isinstance(report, bytes) or report.WhichOneof("outcome") in ("result", "parts")
 
 
 def log_if_rejected(ack: worker_pb2.CompletionAcks.Item) -> None:

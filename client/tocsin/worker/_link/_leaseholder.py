@@ -20,6 +20,7 @@ from tocsin.worker._attempts._reports import (
     Item,
     Report,
     Reports,
+    is_success,
     wire_lease,
 )
 from tocsin.worker._attempts._stuck import StoppingAttempts
@@ -183,7 +184,7 @@ class Leaseholder(abc.ABC):
         for end in ends:
             lease = end[0]
             key = lease.key
-            lease.failed = not isinstance(end[1], bytes)
+            lease.failed = type(end[1]) is not bytes and not is_success(end[1])
             lease.finished = True
             running.pop(key, None)
             if is_usual or self._is_reported(key, end[1]):
@@ -209,7 +210,7 @@ class Leaseholder(abc.ABC):
             self._void.discard(key)
             self._lost.discard(key)
             return False
-        if key in self._lost and not isinstance(report, bytes):
+        if key in self._lost and not is_success(report):
             # The leader has already ended this lease, so a failure needs no report. A result is
             # still sent, because the leader decides whether it is too late.
             self._lost.discard(key)
@@ -289,7 +290,7 @@ class Leaseholder(abc.ABC):
 
     def find_stuck(self) -> None:
         if self.stopping.find_stuck(self._clock(), is_connected=self.is_connected):
-            if self._lifetime is not None:
+            if self._lifetime is not None and self.draining.reason is None:
                 self._recycle(
                     self._lifetime.stuck(self._worker.stuck_count(), self._identity.slots)
                 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from typing import Literal
 
 from tocsin._input.sizes import shown_size, size_bytes
 from tocsin._platform.process import resident_bytes
@@ -15,14 +16,20 @@ class Lifetime:
 
     Attributes:
         starts_left: how many more attempts may start.
+        is_stuck: stuck slots have made the worker drain.
 
     Raises:
         ValueError: a limit is invalid.
     """
 
     def __init__(
-        self, max_runs: int | None, max_memory: int | str | None, max_stuck: int | None = None
+        self,
+        max_runs: int | None,
+        max_memory: int | str | None,
+        max_stuck: int | Literal["never"] | None = None,
     ) -> None:
+        if max_stuck == "never":
+            max_stuck = None
         for name, count in (("max_runs", max_runs), ("max_stuck", max_stuck)):
             if count is not None and (type(count) is not int or count < 1):
                 raise ValueError(f"{name} is {count!r}: it must be a whole number, at least 1")
@@ -36,6 +43,7 @@ class Lifetime:
         self._max_bytes = size
         self._max_stuck = max_stuck
         self.starts_left = max_runs or sys.maxsize
+        self.is_stuck = False
 
     def started(self, count: int) -> str | None:
         """Counts attempts that have started. Returns the reason to drain, if there is one."""
@@ -46,6 +54,7 @@ class Lifetime:
         """Returns the reason to drain with `count` stuck slots, if there is one."""
         if self._max_stuck is None or count < min(self._max_stuck, slots):
             return None
+        self.is_stuck = True
         return f"has {count} of {slots} slots stuck, with max_stuck {self._max_stuck}"
 
     def ended(self) -> str | None:

@@ -79,7 +79,7 @@ class PodAttempt:
         deadline_s = math.ceil(self._options.orphan_timeout)
         manifest = build_job(context, template, self._options.service_account, deadline_s)
         with self._changes.of(self._history):
-            forget = context.on_stop(lambda _: self._changed.set())
+            forget = context.control.on_stop(lambda _: self._changed.set())
             try:
                 ended = self._start(manifest) or self._follow()
                 # A deleted pod has no log. A container that still runs ends only by deletion.
@@ -165,7 +165,6 @@ class PodAttempt:
         """Waits for the pod's end. An unreachable API is no reason to give up on a running pod."""
         progressed = boottime()
         while True:
-            self._context.check()
             wait = min(LOOK_S, self._options.orphan_timeout / 8)
             try:
                 self._look()
@@ -175,6 +174,7 @@ class PodAttempt:
                 pod = self._pod()
                 if ended := self._outcome(self._context.fencing_token) or self._overdue(pod):
                     return ended
+                self._context.check()  # only now, so that a pod that has succeeded is not repeated
                 self._renew()
                 if pod and is_deleted(pod):
                     self._wait(min(wait, self._stopped_by - boottime()))
@@ -194,6 +194,7 @@ class PodAttempt:
                     self._note(waiting.message)
                     wait = min(wait, left)
             except KubernetesError as error:
+                self._context.check()
                 self._note(str(error))
                 wait = min(wait, RETRY_S)
             self._wait(wait)
@@ -249,7 +250,7 @@ class PodAttempt:
                 if not is_deleted(self._job):
                     self._api.delete_job(self._job)
                 live = [pod for pod in self._pods if may_run(pod)]
-                is_lost = isinstance(self._context.stopped, LeaseLost)
+                is_lost = isinstance(self._context.control.stopped(), LeaseLost)
                 if not live or is_lost or boottime() >= self._stopped_by:
                     break
                 self._follow_log()
@@ -290,7 +291,7 @@ class PodAttempt:
                     self._log.note(remark)
 
     def _wait(self, seconds: float) -> None:
-        self._changed.wait(max(0.0, min(seconds, self._context.remaining())))
+        self._changed.wait(max(0.0, min(seconds, self._context.control.remaining())))
         time.sleep(0.02)  # Changes come in bursts.
 
     def _note(self, message: str) -> None:
