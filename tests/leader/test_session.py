@@ -478,6 +478,7 @@ async def test_each_report_of_a_frame_gets_its_own_answer() -> None:
 @virtual
 async def test_a_result_over_the_limit_is_left_out_of_the_success() -> None:
     async with Node() as node:
+        await node.propose(c.UseSchema(c.SCHEMA))
         worker, lease = await assigned(node)
         assert await worker.succeed(lease, bytes(16 * 1024 + 1)) == APPLIED
         run = node.run(lease.run)

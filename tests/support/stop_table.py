@@ -19,3 +19,10 @@ def outcomes():
         for reaction in reactions.split(", ")
         for stop, outcome in zip(STOPS, cells, strict=True)
     }
+
+
+def ending_of(run):
+    """How a run of one attempt has ended, in the table's words."""
+    (attempt,) = run.attempts
+    failure = attempt.error.kind if attempt.error else attempt.outcome
+    return (failure if run.state == "FAILED" else run.state).lower()

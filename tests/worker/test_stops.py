@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from tests.support.async_waiting import until
 from tests.support.http_jobs import LOCAL
 from tests.support.http_site import site
-from tests.support.stop_table import STOPS, outcomes
+from tests.support.stop_table import STOPS, ending_of, outcomes
 from tests.worker.stopped_handlers import awaiting, plain
 from tocsin import Job, RetryPolicy, Worker
 from tocsin.cli import cli
@@ -108,11 +108,9 @@ async def test_a_stopped_attempt_ends_as_documented(tmp_path, site, kind, reacti
             if TABLE[kind, reaction, "timeout"] != "stuck":
                 await until(lambda: not worker._session.running())
             await cluster.advance(60, while_running=True)
-            (attempt,) = (run := await cluster.client.get_run(name)).attempts
+            outcome = ending_of(await cluster.client.get_run(name))
         finally:
             (tmp_path / "over").touch()
-        failure = attempt.error.kind if attempt.error else attempt.outcome
-        outcome = (failure if run.state == "FAILED" else run.state).lower()
         assert outcome == TABLE[kind, reaction, stop]
         if outcome == "succeeded":
             settings = Settings(open_client=lambda _: cluster.sync_client())

@@ -187,7 +187,7 @@ async def test_what_was_given_up_without_a_leader_is_named_to_the_next_one(kit: 
     first.welcome()
     first.assign(kit.item(RUN, 9, lease_seconds=3))
     first.confirm(9)
-    await kit.until(lambda: seen and isinstance(seen[0].stopped, tocsin.LeaseLost))
+    await kit.until(lambda: seen and isinstance(seen[0].control.stopped(), tocsin.LeaseLost))
     first.end()
     for number in range(2):  # while it still runs, and when its end is not acknowledged
         stream = await node.accept()

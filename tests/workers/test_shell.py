@@ -221,10 +221,7 @@ def test_a_stop_ends_the_whole_group_in_good_order(
         _until(lambda: Path(f"/proc/{int(child.read_text())}/comm").read_text() == "sleep\n")
         control.stop(cause)
         thread.join(PATIENCE)
-        if isinstance(cause, tocsin.Draining):
-            assert type(ended[0]) is tocsin.Draining
-        else:
-            assert ended[0]["exit_code"] == 0
+        assert type(ended[0]) is type(cause)
     assert file.read_text() == "bye\n"
     _until(lambda: not _is_alive(int(child.read_text())))
 
