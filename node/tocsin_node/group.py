@@ -36,6 +36,7 @@ from tocsin_node.leader.retirements import Retirements
 from tocsin_node.leader.self_check import SelfCheck
 from tocsin_node.leader.start_deadlines import Deadlines
 from tocsin_node.leader.ticker import Ticker
+from tocsin_node.leader.updates import Updates
 from tocsin_node.leader.upgrade import Upgrade
 from tocsin_node.leader.watchdog import Watchdog
 from tocsin_node.leader.withheld import WithheldRuns
@@ -110,6 +111,7 @@ class RaftGroup:
             PauseAndDeadlineLoop(self.replica, may_plan_zones=lambda: self.fitness.may_plan_zones),
             JobCleaner(self.replica),
             Retirements(self.replica),
+            Updates(self.replica),
             WithheldRuns(self.replica),
             HeldRetries(self.replica),
             PassedParents(self.replica),

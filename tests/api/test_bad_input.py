@@ -58,7 +58,7 @@ OWN = (
     commands.Fire, commands.Lapse, commands.Grant, commands.Expire, commands.Release,
     commands.LeaseUsed, commands.RaiseAlert, commands.CancelDeleted, commands.ReplanJob,
     commands.AdvanceWide, commands.EndWide, commands.SettleJob, commands.SetZones,
-    commands.RenewChain, commands.SetAside,
+    commands.RenewChain, commands.SetAside, commands.FollowEdit,
     commands.SetByteLimits, commands.RaiseOverdue, commands.ReportAlarms,
     commands.SendWithheld,
     commands.SwitchTimeouts,

@@ -27,6 +27,7 @@ from tocsin_node.leader.needs import Needs
 from tocsin_node.leader.parents import Parents
 from tocsin_node.leader.pauses_and_deadlines import PauseAndDeadlineLoop
 from tocsin_node.leader.resumer import Resumer
+from tocsin_node.leader.updates import Updates
 from tocsin_node.planning import planner
 
 EPOCH = 5
@@ -51,6 +52,7 @@ async def shard(shard_id):
             Hosts(replica, node.dispatcher.sessions),
             PauseAndDeadlineLoop(replica, may_plan_zones=lambda: True),
             JobCleaner(replica),
+            Updates(replica),
             Needs(replica),
             ByteLimitKeeper(replica),
         ]

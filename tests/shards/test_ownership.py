@@ -105,6 +105,7 @@ def commands_about_a(change):
         c.CancelBackfills(KEY, JOB, ()),
         c.DismissFailures(KEY, JOB, None, None),
         c.RenewChain(JOB),
+        c.FollowEdit(JOB, 1, 1, ()),
         c.SetAside(RUN),
         c.EraseHistory(KEY, JOB),
         c.SkipHandled(KEY, JOB, 1, 1, 0, c.Plan(0, None, None)),

@@ -198,6 +198,7 @@ def view(state, namespace):
                 "undone",
                 "unlisted_until",
                 "runs_dismissed_until",
+                "updates",
             )
         },
         "witnesses": {

@@ -98,3 +98,11 @@ _execution = _values(Trait.EXECUTION)
 def same_execution(one: JobSpec, other: JobSpec) -> bool:
     """Whether two definitions agree in every field that affects what a run does."""
     return one is other or _execution(one) == _execution(other)
+
+
+def same_for_runs(one: JobSpec, other: JobSpec) -> bool:
+    """Whether an edit from one definition to the other changes nothing for unfinished runs."""
+    return same_execution(one, other) and _conditions(one) == _conditions(other)
+
+
+_conditions = attrgetter("overlap", "finish_within_ms", "exclusions", "on_excluded")

@@ -93,6 +93,7 @@ from tocsin_node.core.command.runs import (
     EndChildren,
     Expire,
     FailUnmet,
+    FollowEdit,
     Grant,
     Lapse,
     LeaseUsed,

@@ -192,6 +192,20 @@ class ReconcileRuns(Command, frozen=True, tag=248):
     version: Annotated[int, Since(12)] = 0
 
 
+class FollowEdit(Command, frozen=True, tag=252):
+    """Decides one batch of a job's stale runs; see rules/by_request/following.py."""
+
+    schema: ClassVar[int] = 13
+
+    name: str  # the job
+    version: int  # the job's version and that of its `Update`, as the leader saw them
+    update: int
+    names: tuple[str, ...]
+    unwanted: tuple[str, ...] = ()  # those of `names` whose times a calendar now excludes
+    reached_ms: int | None = None  # the new `Update.reached_ms`
+    last: bool = False  # no other run is stale
+
+
 class SweepRuns(Command, frozen=True, tag=25):
     """Cancels or retries one batch of the runs that match a request's filter.
 

@@ -19,6 +19,7 @@ from tocsin_node.core.model.features import (
     Family,
     KeyState,
     KeyStreak,
+    Misfit,
     Period,
     RunDate,
 )
@@ -179,6 +180,8 @@ class Origin(Record, frozen=True):
     # For a trigger of a job with parameters, its place in the log; see store/lines.py.
     position: Annotated[int, Since(12)] = 0
     upstream_dates: Annotated[tuple[RunDate, ...], Since(13)] = ()  # see core/dates.py
+    # An edit has changed the `after` that created the run, so `job reconcile` judges it.
+    has_lost_source: Annotated[bool, Since(13)] = False
 
     @property
     def input_bytes(self) -> int:
@@ -258,6 +261,11 @@ class RunProgress(Record, frozen=True):
     ending: Annotated[Ending, Since(13)] = Ending.UNRECORDED  # read it with `endings.of`
     # It has ended, but stays in its key's line; see rules/by_request/held_keys.py.
     holds_key: Annotated[bool, Since(13)] = False
+    # These are for edits; see rules/by_request/following.py.
+    judged_version: Annotated[int, Since(13)] = 0  # of the `Update` that it has not followed
+    misfit: Annotated[Misfit, Since(13)] = Misfit.NONE
+    next_key: Annotated[str, Since(13)] = ""  # a second line in which it has a place
+    deadline_from_ms: Annotated[int, Since(13)] = 0  # its start deadline counts from no earlier
 
     @property
     def must_stop(self) -> bool:
@@ -418,7 +426,11 @@ class Run(Record, frozen=True):
 
     @property
     def max_attempts(self) -> int:
-        return self.template.retry.max_attempts + self.stage.drain_count
+        """An edit can lower the limit below the attempts used. A waiting run has one more."""
+        stage = self.stage
+        is_waiting = stage.state in (RunState.PENDING, RunState.RETRY_WAIT)
+        limit = self.template.retry.max_attempts + stage.drain_count
+        return max(limit, stage.attempt_count + is_waiting)
 
     @property
     def uncounted_drains_left(self) -> int:

@@ -27,6 +27,7 @@ from tocsin_node.core.model import (
     Scope,
     ScopeKind,
     ScopeLimits,
+    Update,
     UsedKeys,
     ZoneRules,
 )
@@ -55,30 +56,97 @@ from tocsin_node.core.store.successes import SuccessIndex
 from tocsin_node.core.store.transfers import Transfers
 from tocsin_node.core.store.undelivered import Undelivered
 from tocsin_node.core.store.undone import UndoneTable
+from tocsin_node.core.store.updates import Misfits
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
 
 
 class FeatureState:
     __slots__ = (
-        "access", "alarms", "alerts", "alone_index", "backup_time_ms", "baselines", "byte_limits",
-        "calendar_jobs", "calendar_uses", "calendar_versions", "calendars", "chains",
-        "changed_calendars", "changed_gates", "changed_wide", "changed_zones",
-        "clocks_start_time_ms", "counters",
-        "deadlines", "deleted_schedules",
-        "dependants", "dismissed", "dropped_events", "dropped_runs", "end_times",
-        "entry_events", "entry_triggers", "extras", "failed", "failed_count", "failed_runs",
-        "failing", "families", "freed_keys",
-        "gates", "incidents", "jobs_by_namespace", "key_leases", "key_limits", "keyed",
-        "last_edits", "last_runs", "limits", "lines", "links", "moves", "namespace_leases",
+        "access",
+        "alarms",
+        "alerts",
+        "alone_index",
+        "backup_time_ms",
+        "baselines",
+        "byte_limits",
+        "calendar_jobs",
+        "calendar_uses",
+        "calendar_versions",
+        "calendars",
+        "chains",
+        "changed_calendars",
+        "changed_gates",
+        "changed_wide",
+        "changed_zones",
+        "clocks_start_time_ms",
+        "counters",
+        "deadlines",
+        "deleted_schedules",
+        "dependants",
+        "dismissed",
+        "dropped_events",
+        "dropped_runs",
+        "end_times",
+        "entry_events",
+        "entry_triggers",
+        "extras",
+        "failed",
+        "failed_count",
+        "failed_runs",
+        "failing",
+        "families",
+        "freed_keys",
+        "gates",
+        "incidents",
+        "jobs_by_namespace",
+        "key_leases",
+        "key_limits",
+        "keyed",
+        "last_edits",
+        "last_runs",
+        "limits",
+        "lines",
+        "links",
+        "misfits",
+        "moves",
+        "namespace_leases",
         "needed_by",
-        "outages", "owed", "pause_times", "pauses", "prefix_jobs", "queue_leases", "relay",
-        "removed", "reported",
-        "reruns", "restored", "retention", "roster", "run_drops_left", "runs_dismissed_until",
-        "sharding", "snoozed_count",
-        "strays", "streaks", "subscriptions", "successes", "transfers", "tzdata", "undelivered",
-        "undone", "unlisted_until", "usage",
-        "used_keys", "wide", "wide_active", "withheld", "witnesses", "zone_rules", "zones",
+        "outages",
+        "owed",
+        "pause_times",
+        "pauses",
+        "prefix_jobs",
+        "queue_leases",
+        "relay",
+        "removed",
+        "reported",
+        "reruns",
+        "restored",
+        "retention",
+        "roster",
+        "run_drops_left",
+        "runs_dismissed_until",
+        "sharding",
+        "snoozed_count",
+        "strays",
+        "streaks",
+        "subscriptions",
+        "successes",
+        "transfers",
+        "tzdata",
+        "undelivered",
+        "undone",
+        "unlisted_until",
+        "updates",
+        "usage",
+        "used_keys",
+        "wide",
+        "wide_active",
+        "withheld",
+        "witnesses",
+        "zone_rules",
+        "zones",
     )  # fmt: skip
 
     def __init__(self, jobs: dict[str, Job], versions: PastVersions) -> None:
@@ -98,6 +166,10 @@ class FeatureState:
         # The active bulk operations by id, oldest first.
         self.wide_active: dict[int, BulkOperation] = {}
         self.changed_wide: dict[int, None] = {}
+
+        # -- edits; see rules/by_request/following.py
+        self.updates: dict[str, Update] = {}  # by job
+        self.misfits = Misfits()
 
         # -- keys of triggers
         self.keyed = KeyedRuns()

@@ -1,6 +1,7 @@
 """Sorts the unfinished runs with `overlap: in_order` into one line for each concurrency key.
 
-A run that has ended stays in its line while it holds its key. The lines are derived from the runs.
+A run that has ended stays in its line while it holds its key. A run that cannot follow an edit of
+its key yet also has a place in the new key's line. The lines are derived from the runs.
 See rules/policies/order.py for their use.
 """
 
@@ -40,11 +41,12 @@ def position(index: int, count: int) -> int:
 
 
 class Lines:
-    __slots__ = ("_chunks", "holder_counts", "holders", "places", "shortened")
+    __slots__ = ("_chunks", "_next_places", "holder_counts", "holders", "places", "shortened")
 
     def __init__(self) -> None:
         self._chunks: dict[str, list[list[Place]]] = {}  # by key; no line or chunk is empty
         self.places: dict[str, Place] = {}  # by run
+        self._next_places: dict[str, Place] = {}  # by run, for `RunProgress.next_key`
         self.holders: dict[str, set[str]] = {}  # by job, the ended runs that hold their keys
         self.holder_counts = Tally()
         self.shortened: dict[str, None] = {}  # the keys whose lines a run left in this log entry
@@ -80,11 +82,25 @@ class Lines:
         place = place_of(run)
         if self.places.get(run.name) != place:
             self.remove(run.name)
+            self.places[run.name] = place
             self._add(place)
+        if stage.next_key or self._next_places:
+            self._put_next_place(run, place[-1])
         if stage.holds_key:
             self._add_holder(run)
         elif self.holders:
             self._remove_holder(run.name)
+
+    def _put_next_place(self, run: Run, own_key: str) -> None:
+        key = run.stage.next_key
+        place = (*rank_of(run), key) if key and key != own_key else None
+        if self._next_places.get(run.name) == place:
+            return
+        if run.name in self._next_places:
+            self._drop(self._next_places.pop(run.name))
+        if place is not None:
+            self._next_places[run.name] = place
+            self._add(place)
 
     def _add_holder(self, run: Run) -> None:
         names = self.holders.setdefault(run.job, set())
@@ -102,8 +118,7 @@ class Lines:
             del self.holders[job]
 
     def _add(self, place: Place) -> None:
-        _, _, name, key = place
-        self.places[name] = place
+        key = place[-1]
         if (chunks := self._chunks.get(key)) is None:
             self._chunks[key] = [[place]]
             return
@@ -117,6 +132,11 @@ class Lines:
             return
         if self.holders:
             self._remove_holder(run)
+        if run in self._next_places:
+            self._drop(self._next_places.pop(run))
+        self._drop(place)
+
+    def _drop(self, place: Place) -> None:
         key = place[-1]
         chunks = self._chunks[key]
         at = bisect_left(chunks, place, key=_last)

@@ -71,6 +71,8 @@ def put_run(state: State, run: Run) -> None:
     elif before.stage.state is run.stage.state:
         if run.stage.state in _UNSUCCESSFUL:
             state.failed_runs.put(run)
+        elif (run.stage.misfit or before.stage.misfit) and not run.stage.end_index:
+            state.misfits.put_run(run)
         return
     else:
         LEAVE[before.stage.state](state, own, before)
@@ -92,6 +94,15 @@ def put_rescheduled(state: State, run: Run) -> None:
     elif run.name in own.pending:
         own.among_timers = added(own.among_timers, run.name)
     put_run(state, run)
+
+
+def reindex_active(state: State, run: Run) -> None:
+    """Precedes storing a run with another overlap policy, in case it stays active."""
+    own = state.index_for(run)
+    if run.name in own.active:
+        own.keyless = without(own.keyless, run.name)
+        if run.template.overlap in CONCURRENT and not run.origin.key:
+            own.keyless = added(own.keyless, run.name)
 
 
 def in_creation_order(state: State, names: Iterable[str]) -> list[str]:
@@ -354,6 +365,8 @@ def enter_pending(state: State, own: RunIndex, run: Run) -> None:
     own.pending = added(own.pending, name) if own.pending else alone
     if run.template.overlap is _IN_ORDER:
         state.lines.put(run)
+    if stage.misfit:
+        state.misfits.put_run(run)
     origin = run.origin
     if origin.cause is not _TRIGGER:
         own.untriggered = added(own.untriggered, name) if own.untriggered else alone
@@ -380,6 +393,8 @@ def _leave_pending(state: State, own: RunIndex, run: Run) -> None:
     own.namespace.waiting -= 1
     if run.origin.event:
         state.usage.deliveries.add(own.namespace.scope[1], -1)
+    if run.stage.misfit:
+        state.misfits.remove_run(run)
     if own.pending_reruns:
         own.pending_reruns -= run.is_rerun
     if len(own.pending) == 1:
@@ -459,6 +474,7 @@ def _enter_running(state: State, own: RunIndex, run: Run) -> None:
     _enter_active(own, run)
     own.leased += 1
     state.families.started[run.name] = None
+    state.misfits.put_run(run)
 
 
 def _leave_running(state: State, own: RunIndex, run: Run) -> None:
@@ -469,6 +485,7 @@ def _leave_running(state: State, own: RunIndex, run: Run) -> None:
     own.leased -= 1
     del state.families.started[run.name]
     state.families.ended.append(run)
+    state.misfits.remove_run(run)
 
 
 def _enter_retry_wait(state: State, own: RunIndex, run: Run) -> None:

@@ -176,6 +176,7 @@ FIELDS = {
     "lines": DERIVED,
     "links": DERIVED,
     "loaded_templates": LOCAL,
+    "misfits": DERIVED,
     "moves.arrival": LOCAL,
     "moves.departure": LOCAL,
     "moves.exclusive": LOCAL,

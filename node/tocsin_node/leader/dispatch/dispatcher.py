@@ -24,6 +24,7 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
+from tocsin_node.core.rules.kernel.lease import ARGUMENTS_INVALID
 from tocsin_node.leader.dispatch import explain, features, prefetch
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.paces import Paces
@@ -250,7 +251,7 @@ class Dispatcher(LeaderLoop):
         for stage, names in changes.leased:
             self._on_leased(stage, names)
         returned = [run.name for run in changes.waiting if run.stage.last_token]
-        released = {name for name in returned if changes.state.runs[name].is_often_released}
+        released = {name for name in returned if _needs_other_worker(changes.state.runs[name])}
         placement.remove(self.holders.not_held(changes.over))
         for instance_id, ended in self.holders.remove(changes.over + returned).items():
             placement.leases_ended(ended.items())
@@ -482,6 +483,14 @@ class Dispatcher(LeaderLoop):
             log.error("granting %s was refused: %s", name, rejected.message)
         retry_ms = self._replica.clock.now_ms() + REGRANT_MS[min(count, len(REGRANT_MS)) - 1]
         self._placement.place((self._replica.state.runs[name],), not_before_ms=retry_ms)
+
+
+def _needs_other_worker(run: Run) -> bool:
+    """Whether a run keeps being handed back, or its last worker could not take its arguments."""
+    is_refused = bool(run.attempts) and run.attempts[-1].error_kind == ARGUMENTS_INVALID
+    return run.is_often_released or (
+        is_refused and run.stage.revision == run.attempts[-1].end_index
+    )
 
 
 def _grants(batches: Iterable[Batch]) -> list[Grants]:

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from itertools import chain, islice
+from itertools import islice
 
 from msgspec.structs import replace
 
-from tocsin import _advice
 from tocsin._specs.payload import check_built_in
 from tocsin._specs.times import shown_duration
 from tocsin.v1 import job_pb2
@@ -17,10 +16,8 @@ from tocsin.workers.http_payload import HttpPayload
 from tocsin_node import admission
 from tocsin_node.admission import Violations, inference
 from tocsin_node.config import Config
-from tocsin_node.core.job_traits import same_execution
 from tocsin_node.core.model import (
     ALARM_EVENTS,
-    CONCURRENT,
     DAY_MS,
     DEFAULT_NAMESPACE,
     SECOND_MS,
@@ -29,15 +26,12 @@ from tocsin_node.core.model import (
     Need,
     Notify,
     Overlap,
-    RunState,
     ScheduleKind,
     namespace_of,
 )
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.by_request import reconciling, updating
-from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import advice, deletions, gaps
+from tocsin_node.planning import deletions, gaps
 from tocsin_node.planning.longest_wait import Waits
 from tocsin_node.planning.needs import time_text
 from tocsin_node.planning.pairing import Pairing, Timeline
@@ -115,13 +109,8 @@ class Review:
             found += gaps.return_warnings(
                 self.state, name, spec, now_ms, created=created, entries=gap
             )
-        stopped = rollback_review.of_stopped_runs(self.state, stored, spec) if stored else []
-        found += stopped
-        if stored is not None and not same_execution(stored.spec, spec):
-            found += self._of_lifted_limit(name, spec, stored.template.max_concurrent_runs)
-            if not stopped:
-                found += self._of_waiting_runs(name, spec)
-                found += self._of_started_parents(name, spec)
+        if stored is not None:
+            found += rollback_review.of_waiting_runs(self.state, stored, spec)
         found += key_review.warnings(self.state, name, spec, before)
         found += key_review.of_shared_prefix(self.state, name, spec, self.related)
         if spec.overlap is Overlap.PER_KEY:
@@ -227,90 +216,6 @@ class Review:
                 f"their keys again, or cancel them, as in: tocsin run cancel {' '.join(names[:3])}"
             )
 
-    def _of_lifted_limit(self, name: str, spec: JobSpec, old_limit: int) -> Iterator[str]:
-        """A waiting run keeps its overlap policy, but obeys the job's current limit."""
-        state, limit = self.state, spec.max_concurrent_runs
-        if spec.overlap is Overlap.ALLOW or not old_limit or 0 < limit <= old_limit:
-            return
-        names = islice(chain(state.active.get(name, ()), state.pending.get(name, ())), _RUNS_MAX)
-        kept = {state.runs[each].template.overlap for each in names if each in state.waiting}
-        if kept.intersection(CONCURRENT) - {spec.overlap}:
-            yield (
-                "its waiting runs keep their earlier overlap policy but not the limit, so they can "
-                f"start together; to prevent that, keep max_concurrent at {old_limit} until they "
-                f"end or tocsin job move-runs {name} --current has updated them"
-            )
-
-    def _of_waiting_runs(self, name: str, spec: JobSpec) -> Iterator[str]:
-        """Warns about waiting runs that will keep the job's earlier definition.
-
-        Runs that wait on an old queue or handler are left out. They are reported separately, with
-        `tocsin job move-runs` as the fix.
-        """
-        state = self.state
-        names = chain(state.active.get(name, ()), state.pending.get(name, ()))
-        runs = [state.runs[each] for each in islice(names, _RUNS_MAX) if each in state.waiting]
-        old = [
-            run
-            for run in runs
-            if (run.template.queue, run.template.handler) == (spec.queue, spec.handler)
-            and not same_execution(state.spec_of(run), spec)
-            and run is not chains.unstarted(state, name)
-            and not key_review.changes_line(run.template, spec)
-        ]
-        more = " or more" if len(runs) == _RUNS_MAX else ""
-        for scheduled in (True, False):
-            if not (some := [run for run in old if (run.origin.period is not None) == scheduled]):
-                continue
-            if scheduled:
-                first_ms = min(run.origin.period.from_ms for run in some if run.origin.period)
-                fix = f"tocsin job repair {name} --from {time_text(first_ms)}"
-            elif some := [run for run in some if not updating.has_started(run)]:
-                fix = f"tocsin job move-runs {name} --current"
-            else:
-                continue
-            count = (
-                "1 waiting run keeps" if len(some) == 1 else f"{len(some)}{more} waiting runs keep"
-            )
-            yield f"{count} an earlier definition; to use this one, run: {fix}"
-        snoozed = (run for run in old if run.is_snoozed and not offboarding.is_earlier(state, run))
-        for run in islice(snoozed, 1):
-            fix = advice.to_current_definition(state, run)
-            yield f"a snoozed run keeps its definition until it ends; to use this one, run: {fix}"
-        old = [run for run in old if not run.is_snoozed]
-        if started := sum(run.origin.period is None and updating.has_started(run) for run in old):
-            count = "1 started run keeps" if started == 1 else f"{started}{more} started runs keep"
-            yield (
-                f"{count} an earlier definition for the remaining attempts; if those fail, run: "
-                f"tocsin run retry --filter state=FAILED --job {name} --current"
-            )
-
-    def _of_started_parents(self, name: str, spec: JobSpec) -> Iterator[str]:
-        """A run with parts or hosts counts as leased, even while all of those wait for a worker."""
-        state = self.state
-        active = map(state.runs.__getitem__, islice(state.active.get(name, ()), _RUNS_MAX))
-        old = [
-            run
-            for run in active
-            if run.is_parent
-            and run.state is RunState.LEASED
-            and not run.cancel_requested
-            and (run.template.queue, run.template.handler) == (spec.queue, spec.handler)
-            and not same_execution(state.spec_of(run), spec)
-            and not offboarding.is_earlier(state, run)
-        ]
-        unlisted = sum(run.lacks_list and not reconciling.is_running(state, run) for run in old)
-        if unlisted:
-            yield (
-                f"{_runs_keep(unlisted, 'waiting')} an earlier definition; to use this one, run: "
-                f"tocsin job reconcile {name}"
-            )
-        if started := len(old) - unlisted:
-            yield (
-                f"{_runs_keep(started, 'started')} an earlier definition for the remaining parts "
-                f"or hosts; if those fail or hang, run: {_advice.repair(name)}"
-            )
-
     def _of_pairing(self, name: str, spec: JobSpec, need: Need) -> list[str]:
         if (upstream := self._spec(need.job)) is None or not upstream.schedules:
             return []
@@ -367,10 +272,6 @@ class Review:
                 f"overlap {spec.overlap} applies only to scheduled runs; every run that "
                 "after starts is queued, and none is dropped"
             )
-
-
-def _runs_keep(count: int, kind: str) -> str:
-    return f"1 {kind} run keeps" if count == 1 else f"{count} {kind} runs keep"
 
 
 def _repeats(spec: JobSpec) -> bool:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from tocsin_node.core import schemas
 from tocsin_node.core.command import NOTIFY_SCHEMA
 from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Disposal, Ending, Extra, KeyState, Run, RunState, changed
+from tocsin_node.core.model import Disposal, Ending, Extra, KeyState, Misfit, Run, RunState, changed
 from tocsin_node.core.rules.by_request import params
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
@@ -34,7 +34,12 @@ def requeue(state: State, run: Run, *, current_definition: bool) -> None:
             again = changed(again, checkpoint=b"")
         origin = params.current_origin(state, run)
         again = replace(again, version=job.version, template=job.template, origin=origin)
+        again = changed(again, misfit=Misfit.NONE, next_key="")
         release_version(state, run)
+    elif checks.ended(run):
+        # The request asks for the run's own definition, so it follows only later edits.
+        update = state.updates.get(run.job)
+        again = changed(again, misfit=Misfit.NONE, judged_version=update.version if update else 0)
     before = state.runs.get(run.name)
     put_run(state, again)
     # If the run was already PENDING, `put_run` did not update the indexes of pending runs. Update

@@ -114,6 +114,8 @@ def accepted(
         names = [name for name in names if name not in finished]
         parts = packed([*names, *earlier])
     count, is_recorded = len(names), state.schema >= schemas.DECIDES_AGAIN
+    # The parent may have followed an edit while its listing was running.
+    lister = listing if state.schema >= schemas.RUNS_FOLLOW_EDITS else parent
     resized = Family(
         count,
         bytes((count + 7) // 8),
@@ -123,6 +125,6 @@ def accepted(
         has_warning=has_warning and state.schema >= schemas.LISTING_WARNINGS,
         unnamed=family.unnamed,
         unnamed_dismissed=family.unnamed_dismissed,
-        listed_by=listing_of(state.spec_of(parent)) if is_recorded else "",
+        listed_by=listing_of(state.spec_of(lister)) if is_recorded else "",
     )
     return replace(parent, origin=replace(parent.origin, parts=parts)), resized

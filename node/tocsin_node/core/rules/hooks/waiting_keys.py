@@ -9,7 +9,8 @@ of a real scope, and differs from all others of that kind by its shape:
             namespace/               ends with a slash
             namespace/queue          two parts
             namespace//earlier       three parts, of which the second is empty
-            namespace/job/hold       three parts; no run has the id `hold` or `keyless`
+            namespace/job/hold       three parts; no run has the id `hold`, `keyless` or `update`
+            namespace/job/update
             namespace/job/keyless
             namespace/job/id         a run, whose id is a time or has a prefix such as `manual-`
     KEY     namespace/key            a real concurrency key
@@ -51,6 +52,11 @@ def withheld_scope(run: Run) -> Scope:
 def hold_scope(job: str) -> Scope:
     """Where held runs wait, so that a run triggered during the hold is not queued behind them."""
     return _QUEUE, f"{job}/hold"
+
+
+def update_scope(job: str) -> Scope:
+    """Where runs wait while their job's runs follow an edit."""
+    return _QUEUE, f"{job}/update"
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -64,7 +64,7 @@ NAMES: dict[type, _Names] = {
         *(c.Fire, c.SettleJob, c.ReplanJob, c.ReplanZones, c.RaiseAlert, c.RaiseOverdue),
         *(c.SetCalendar, c.DeleteCalendar, c.RescheduleRun, c.DismissFailures, c.CancelKey),
         *(c.UpdateRuns, c.ReconcileRuns, c.SkipHandled, c.EraseHistory, c.RenewChain),
-        *(c.RepairRuns, c.DismissRuns),
+        *(c.RepairRuns, c.DismissRuns, c.FollowEdit),
     ),
     **_rows(
         lambda state, command: [command.run],

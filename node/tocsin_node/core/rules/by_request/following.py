@@ -1,0 +1,247 @@
+"""Gives the unfinished runs of an edited job its current definition.
+
+The edit only stores an `Update` (edits.py). The job's runs from before it are then "stale", and
+cannot start. The leader names them in batches, the earliest first, and each has one outcome:
+
+    takes the definition    the usual case; it keeps its time, input, keys and used attempts
+    keeps its own           its work has begun, and the new definition could repeat that work
+    is held as a misfit     it stays pending and listed, until another edit or a person decides
+    is cancelled            a calendar now excludes its time
+
+A running attempt continues. Its run stays stale until the attempt ends, and the `Update` stays
+until no run is stale. An edit in a paused namespace is a "rollback". The earlier definition may
+then be harmful, so no run keeps it.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tocsin_node.core import shares
+from tocsin_node.core.command import FollowEdit
+from tocsin_node.core.model import (
+    SCHEDULED_CAUSES,
+    Cause,
+    Job,
+    JobSpec,
+    Misfit,
+    Overlap,
+    Run,
+    RunState,
+    Update,
+    changed,
+)
+from tocsin_node.core.result import Applied, Result
+from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.rules.by_request import params, updating
+from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.kernel import checks
+from tocsin_node.core.rules.policies import start_deadlines
+from tocsin_node.core.rules.resources import capacity
+from tocsin_node.core.store.counters import key_of
+from tocsin_node.core.store.runs import put_quietly, put_run, reindex_active, release_version
+from tocsin_node.core.store.state import State
+from tocsin_node.core.store.updates import is_stale
+from tocsin_node.core.undone import listing_of
+
+
+def follow_edit(state: State, command: FollowEdit) -> Result:
+    job, update = state.job(command.name), state.updates.get(command.name)
+    if job is None:
+        return checks.no_job(command.name)
+    if update is None or (job.version, update.version) != (command.version, command.update):
+        return checks.stale(job)
+    updating.cancel_unwanted(state, job, command)
+    for name in command.names:
+        run = state.runs.get(name)
+        if run is not None and run.job == job.name and is_due_to_follow(state, run):
+            _decide(state, job, update, run)
+    if command.last:
+        del state.updates[job.name]
+    else:
+        state.updates[job.name] = replace(update, reached_ms=command.reached_ms)
+    state.changed_jobs[job.name] = state.jobs[job.name]
+    return Applied()
+
+
+def is_due_to_follow(state: State, run: Run) -> bool:
+    """Whether a stale run is unfinished, or holds its key."""
+    return is_stale(state.updates, run) and (not checks.ended(run) or run.stage.holds_key)
+
+
+def _decide(state: State, job: Job, update: Update, run: Run) -> None:
+    is_rollback = run.version < update.rollback_version
+    if checks.ended(run):
+        run = changed(run, judged_version=update.version, next_key=_next_key(state, job, run))
+        put_quietly(state, run)
+        state.lines.put(run)
+    elif run.lease is not None:
+        if (key := _next_key(state, job, run)) != run.stage.next_key:
+            put_run(state, changed(run, next_key=key, revision=state.index))
+    elif run.origin.child is not None:
+        _decide_child(state, job, update, run)
+    elif _is_exempt(state, job, run) or (not is_rollback and _has_begun(state, job, run)):
+        _keep(state, job, update, run, Misfit.NONE)
+    elif misfit := misfit_for(state, job, run):
+        _keep(state, job, update, run, misfit)
+    else:
+        _take(state, job, update, run)
+
+
+def _decide_child(state: State, job: Job, update: Update, run: Run) -> None:
+    """A child follows only if its parent has. A misfit's children are held with it."""
+    parent = children.awaiting(state, run)
+    if parent is not None and is_due_to_follow(state, parent):
+        _decide(state, job, update, parent)
+        parent = state.runs[parent.name]
+    is_rollback = run.version < update.rollback_version
+    has_own_checkpoint = not is_rollback and _is_bound_by_checkpoint(state, run, job.spec)
+    if parent is None or parent.version < update.version or has_own_checkpoint:
+        _keep(state, job, update, run, Misfit.NONE)
+        return
+    if _is_bound_by_checkpoint(state, run, job.spec):
+        run = changed(run, checkpoint=b"")
+    release_version(state, run)
+    origin = replace(run.origin, params=parent.origin.params)
+    run = replace(run, version=job.version, template=job.template, origin=origin)
+    reindex_active(state, run)
+    put_run(state, changed(run, revision=state.index))
+
+
+# -- which runs cannot follow
+
+
+def _is_exempt(state: State, job: Job, run: Run) -> bool:
+    """Whether a run is about to end, is an earlier team's, or is no longer this job's kind."""
+    if run.cancel_requested or offboarding.is_foreign(state, run):
+        return True
+    if run.is_parent and run.state is RunState.LEASED and children.why_stopped(state, run):
+        return True
+    return run.event is not None and job.template.notify is None
+
+
+def _has_begun(state: State, job: Job, run: Run) -> bool:
+    """Whether the job's definition could repeat work that a run has done."""
+    return _is_bound_by_checkpoint(state, run, job.spec) or _is_split_otherwise(state, job, run)
+
+
+def _is_bound_by_checkpoint(state: State, run: Run, spec: JobSpec) -> bool:
+    """Whether a run has a checkpoint that another handler or input may not understand."""
+    if not run.checkpoint:
+        return False
+    old = state.spec_of(run)
+    return (old.handler, old.payload, old.params) != (spec.handler, spec.payload, spec.params)
+
+
+def _is_split_otherwise(state: State, job: Job, run: Run) -> bool:
+    """Whether a run has started, with other parts or hosts than its job has now."""
+    if run.stage.family is not None:
+        return not children.may_take(state, run, job.template)
+    return not run.is_unassigned and not run.is_parent and job.template.fan_out is not None
+
+
+def misfit_for(state: State, job: Job, run: Run) -> Misfit:
+    """Why a run that is no child cannot take its job's definition, if it cannot."""
+    if _is_split_otherwise(state, job, run):
+        return Misfit.PARTS
+    if misfit := input_misfit(state, run, job.spec):
+        return misfit
+    added_bytes = params.current_origin(state, run).input_bytes - run.origin.input_bytes
+    is_full = capacity.refusal(state, shares.PAYLOADS, run.name, added_bytes) is not None
+    return Misfit.SIZE if is_full else Misfit.NONE
+
+
+def input_misfit(state: State, run: Run, spec: JobSpec) -> Misfit:
+    """Why a definition cannot take what a run's trigger gave, if it cannot."""
+    origin, old = run.origin, run.template
+    if origin.only and not children.may_take(state, run, spec):
+        return Misfit.PARTS
+    if params.dropped(run, spec) or not params.fits(params.with_args_as_params(run, spec), spec):
+        return Misfit.PARAMS
+    if origin.payload is None or params.BUILT_IN_HANDLERS.isdisjoint((old.handler, spec.handler)):
+        return Misfit.NONE
+    if old.handler != spec.handler:
+        return Misfit.PAYLOAD
+    has_old_command = origin.own_env and state.spec_of(run).payload != spec.payload
+    is_stuck_with_it = has_old_command and params.with_own_env(origin, spec) is None
+    return Misfit.PAYLOAD if is_stuck_with_it else Misfit.NONE
+
+
+def _keep(state: State, job: Job, update: Update, run: Run, misfit: Misfit) -> None:
+    if misfit and run.state is RunState.RETRY_WAIT:
+        run = changed(run, state=RunState.PENDING)  # It must not hold up the job's other runs.
+    key = _next_key(state, job, run)
+    run = changed(run, judged_version=update.version, misfit=misfit, next_key=key)
+    put_run(state, changed(run, revision=state.index))
+
+
+def _next_key(state: State, job: Job, run: Run) -> str:
+    """The line in which a run must keep a place, because the rest of its line moves there."""
+    if not run.template.overlap is job.template.overlap is Overlap.IN_ORDER:
+        return ""
+    moved = replace(params.with_args_as_params(run, job.template), template=job.template)
+    key = key_of(moved)
+    return "" if key == state.lines.key_of(run) else key
+
+
+# -- taking the definition
+
+
+def _take(state: State, job: Job, update: Update, run: Run) -> None:
+    old, new = run.template, job.template
+    if _is_bound_by_checkpoint(state, run, job.spec):
+        run = changed(run, checkpoint=b"")
+    if old.start_deadline_ms != new.start_deadline_ms or run.stage.misfit:
+        run = changed(run, deadline_from_ms=update.time_ms)
+    if new.start_deadline_ms is None:
+        start_deadlines.close_ranges(state, run)
+    if old.needs != new.needs and run.cause in SCHEDULED_CAUSES:
+        run = _with_new_needs(state, run)
+    if run.cause is Cause.AFTER and has_lost_source(old, new):
+        run = replace(run, origin=replace(run.origin, has_lost_source=True))
+    if run.stage.family is not None:
+        run = _as_parent(state, run, new)
+    if run.state is RunState.RETRY_WAIT and _turns(old) != _turns(new):
+        run = changed(run, state=RunState.PENDING)  # It must take its turn under the new policy.
+    run = changed(run, misfit=Misfit.NONE, next_key="")
+    reindex_active(state, replace(run, template=new))
+    updating.update(state, run, job)
+
+
+def _turns(spec: JobSpec) -> object:
+    return spec.overlap, spec.fan_out is None
+
+
+def _with_new_needs(state: State, run: Run) -> Run:
+    """A run that has not started waits for its new needs, from now on. Any other continues."""
+    run = changed(run, timeout_stop_time_ms=0, timeout_stopped_ms=0)
+    if not run.is_unassigned or run.state is not RunState.PENDING:
+        return changed(run, released_to_ms=run.covers_to_ms or 0)
+    ready_time_ms = max(run.ready_time_ms, state.time_ms)
+    return changed(
+        run, released_to_ms=0, ready_time_ms=ready_time_ms, deadline_from_ms=state.time_ms
+    )
+
+
+def has_lost_source(old: JobSpec, new: JobSpec) -> bool:
+    """Whether an edit changes `after`, and gives the job nothing new to start it instead."""
+    added = {each.job for each in new.after} - {each.job for each in old.after}
+    if old.after == new.after or added:
+        return False
+    return _starts_itself(old) or not _starts_itself(new)
+
+
+def _starts_itself(spec: JobSpec) -> bool:
+    return bool(spec.schedules or spec.fixed_delay_ms)
+
+
+def _as_parent(state: State, run: Run, new: JobSpec) -> Run:
+    """Keeps a record of what made a run's list, and makes started parents take turns if need be."""
+    family = run.stage.family
+    assert family is not None, f"{run.name} has not started"
+    if family.has_list and not family.listed_by:
+        family = replace(family, listed_by=listing_of(state.spec_of(run)))
+    is_stricter = new.overlap not in (run.template.overlap, Overlap.ALLOW) and not new.is_each_host
+    if is_stricter and run.state is RunState.LEASED and len(state.run_indexes[run.job].active) > 1:
+        family = replace(family, is_passed=True)
+    return changed(run, family=family)
