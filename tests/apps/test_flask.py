@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.async_waiting import until
 from tocsin import RunState, Worker
+from tocsin.errors import ConfigError
 from tocsin.testing import Cluster
 
 JOBS = """
@@ -214,29 +215,31 @@ async def test_an_application_that_no_process_can_import_is_refused_at_the_start
 
 
 @pytest.mark.parametrize("held", ["flask.g", "a request", "database objects"])
-async def test_an_inherited_context_that_holds_something_stays_with_a_warning(shop, held, caplog):
-    seen, row = [], shop.jobs.Row(text="settings")
-    shop.worker.before_attempt(lambda ctx: seen.append(flask.g._get_current_object()))
+async def test_attempts_never_share_an_inherited_context_that_holds_something(shop, held):
+    row = shop.jobs.Row(text="settings")
     with shop.app.test_request_context() if held == "a request" else shop.app.app_context():
         if held == "flask.g":
             flask.g.tenant = "eu"
         elif held == "database objects":
             shop.db.session.add(row)
-        await shop.cluster.serve(shop.worker)
-        await shop.worker.sync_async()
+        with pytest.raises(ConfigError, match=f"{held}.*use_flask"):
+            await shop.cluster.serve(shop.worker)
+        await shop.serve("app")
+        await shop.run("plain", "fails")
         await shop.run("plain", "good")
-        assert seen == [flask.g._get_current_object()]
-    (warning,) = (each for each in caplog.messages if "use_flask" in each)
-    assert held in warning
+    assert shop.rows() == ["good"]
 
 
-async def test_a_session_in_any_inherited_variable_gets_a_warning(shop, caplog):
-    variable = contextvars.ContextVar("database")
+async def test_attempts_do_not_inherit_a_session_in_a_context_variable(shop, caplog):
+    variable, seen = contextvars.ContextVar("database"), []
+    shop.worker.before_attempt(lambda ctx: seen.append(variable.get(None)))
     with closing(sqlite3.connect(":memory:")) as connection:
         token = variable.set(connection)
-        await shop.cluster.serve(shop.worker)
+        await shop.serve("app")
         variable.reset(token)
-    assert "share the Connection in the context variable database" in caplog.text
+        await shop.run("plain", "good")
+    assert seen == [None]
+    assert "the Connection in the context variable database" in caplog.text
 
 
 async def test_the_current_app_proxy_stands_for_its_application(shop):

@@ -15,7 +15,8 @@ def snapshot() -> Callable[[], contextvars.Context]:
 
     The `decimal` context and Sentry's scopes are mutable, so each copy gets its own, and one
     attempt's changes do not reach another. A default `decimal` context is left out, because
-    `decimal` creates it on demand.
+    `decimal` creates it on demand. So is a database session or connection, through which attempts
+    would commit or discard each other's changes.
     """
     base = contextvars.Context()
     makers: dict[contextvars.ContextVar[Any], Callable[[], object]] = {}
@@ -28,15 +29,15 @@ def snapshot() -> Callable[[], contextvars.Context]:
                 makers[variable] = settings.copy
         elif isinstance(value, sentry_scope) and hasattr(value, "fork"):
             makers[variable] = value.fork
+        elif hasattr(type(value), "commit") and hasattr(type(value), "rollback"):
+            logging.getLogger("tocsin.worker").warning(
+                "attempts do not get the %s in the context variable %s; if handlers need one, "
+                "set it in a before_attempt hook",
+                type(value).__name__,
+                variable.name,
+            )
         else:
             base.run(variable.set, value)
-            if hasattr(type(value), "commit") and hasattr(type(value), "rollback"):
-                logging.getLogger("tocsin.worker").warning(
-                    "attempts share the %s in the context variable %s, and can commit or discard "
-                    "each other's changes: set it in a before_attempt hook instead",
-                    type(value).__name__,
-                    variable.name,
-                )
 
     def copy_with_own_values() -> contextvars.Context:
         context = base.copy()

@@ -7,7 +7,6 @@ each other's changes. Flask is used only if the program has imported it.
 import contextvars
 import importlib
 import inspect
-import logging
 import sys
 from dataclasses import dataclass
 from types import ModuleType
@@ -17,8 +16,6 @@ from tocsin.context import Context
 from tocsin.errors import ConfigError
 from tocsin.worker._attempts._hooks import Hooks
 from tocsin.worker._attempts._process import is_importable
-
-log = logging.getLogger("tocsin.worker")
 
 _FOR_PROCESSES = "create it at the top level of a module, or pass use_flask a factory that is there"
 _outer: contextvars.ContextVar[Any] = contextvars.ContextVar("tocsin_flask_outer")
@@ -86,12 +83,12 @@ def hooks(source: Source, *, has_processes: bool) -> Hooks:
     if (inherited := _current()) is None:
         return Hooks()
     if held := _contents(inherited):
-        log.warning(
-            "attempts share one Flask application context, because it holds %s. They also share "
-            "its database session, and can lose rows: call worker.use_flask(app)",
-            held,
+        raise ConfigError(
+            f"the worker starts in a Flask application context that holds {held}, which attempts "
+            "cannot share without losing rows; call worker.use_flask(app), and set up what the "
+            "handlers need in a before_attempt hook"
         )
-    return Hooks() if held else Hooks((_Push(inherited.app),), (_pop,))
+    return Hooks((_Push(inherited.app),), (_pop,))
 
 
 def _application(source: Any) -> Any:
