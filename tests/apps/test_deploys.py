@@ -128,12 +128,10 @@ def test_a_rename_prints_the_options_that_keep_the_job(client):
     assert client.get_job("purge_carts").held
 
 
-def test_a_removed_job_whose_runs_wait_is_given_the_command_that_removes_it(client):
+def test_a_forced_sync_says_what_becomes_of_runs_whose_handler_is_gone(client):
     delayed_call(client)
-    (warning,) = app(other=HOURLY).sync(client).warnings
-    assert "and its history" in warning
-    assert tocsin(client, warning.rpartition(": tocsin ")[2] + " --yes").exit_code == 0
-    assert names(client) == ["other"]
+    (warning,) = app(other=HOURLY).sync(client, force=True).warnings
+    assert "it has no handler shop.remind; they run while an old worker has it" in warning
 
 
 def test_tocsin_dev_removes_a_job_whose_runs_wait_but_not_a_paused_one(cluster, client, capsys):
@@ -164,7 +162,7 @@ def test_a_sync_keeps_a_removed_job_that_a_person_paused(client, hold):
     assert app(up={}).sync(client).deleted == ("default/purge",)
 
 
-async def test_an_automatic_pause_does_not_keep_a_job(cluster, client):
+async def test_a_job_that_its_failures_paused_is_retired_like_any_other(cluster, client):
     worker, _ = declaring(
         lambda: 1 / 0, name="a", handler="a", max_attempts=1, pause_after_failures=1
     )
@@ -173,6 +171,9 @@ async def test_an_automatic_pause_does_not_keep_a_job(cluster, client):
     client.trigger("a")
     await cluster.advance("1m")
     assert client.get_job("a").held
+    assert app(b=HOURLY).sync(client).paused == {"default/a": 0}
+    assert client.get_job("a").retired
+    client.dismiss("a")
     assert app(b=HOURLY).sync(client).deleted == ("default/a",)
 
 
@@ -201,6 +202,24 @@ def test_a_prune_keeps_a_job_that_a_person_paused(client, tmp_path, command, lin
     client.pause_job(paused, "legal hold", hold=False)
     assert f"{paused} is no longer defined, but is kept" in load("a")
     assert set(names(client)) == {first, paused}
+
+
+def test_a_crontab_prune_retires_a_job_with_a_timer_and_an_import_brings_it_back(client, tmp_path):
+    def load(*words):
+        (tmp_path / "jobs").write_text("".join(f"0 7 * * * echo {each}\n" for each in words))
+        done = tocsin(client, f"crontab import {tmp_path / 'jobs'} --prune")
+        assert done.exit_code == 0, done.output
+        return done.stderr
+
+    load("a")
+    (name,) = names(client)
+    load("a", "b")
+    timer = client.trigger(name, delay="1h")
+    assert f"retired default/{name} until its work is done, keeping 1 future timer" in load("b")
+    assert client.get_job(name).retired
+    load("a", "b")
+    assert not client.get_job(name).paused
+    assert client.get_run(timer.name).state is RunState.PENDING
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from tocsin import Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
+from tocsin.errors import SyncError
 from tocsin.testing import Cluster
 
 
@@ -29,31 +30,19 @@ def shop(namespace, app="shop", jobs=("digest", "receipt")):
     return worker
 
 
-def emptied(report):
-    return [each for each in report.warnings if "app=" in each]
-
-
 def active(client):
     return [job.name for job in client.list_jobs() if not job.paused]
 
 
-@pytest.mark.parametrize("dry_run", [True, False])
-def test_a_sync_warns_that_it_empties_a_namespace(client, dry_run):
-    report = shop("staging").sync(client, dry_run=dry_run)
-    (warning,) = emptied(report)
-    verb = "would remove" if dry_run else "removes"
-    assert f"{verb} every job of shop in the namespace production" in warning
-    assert "To undo" in warning
-    assert report.deleted == ("production/digest", "production/receipt")
-    assert report.renames == ()  # their advice would store staging's code under production's names
+@pytest.mark.parametrize("options", [{}, {"dry_run": True}, {"force": True}])
+def test_a_sync_that_would_empty_a_namespace_is_refused(client, options):
+    with pytest.raises(SyncError, match='namespace production.*app="shop-staging".*--allow-empty'):
+        shop("staging").sync(client, **options)
+    assert active(client) == ["production/digest", "production/receipt"]
 
 
-def test_following_the_warning_restores_deleted_and_paused_jobs(client):
-    client.trigger("production/receipt")
-    report = shop("staging").sync(client)
-    assert (len(emptied(report)), report.paused) == (1, {"production/receipt": 1})
-    shop("production").sync(client)
-    assert not emptied(shop("staging", app="shop-staging").sync(client))
+def test_the_advice_keeps_both_environments(client):
+    shop("staging", app="shop-staging").sync(client)
     assert active(client) == [
         f"{namespace}/{job}"
         for namespace in ("production", "staging")
@@ -61,25 +50,35 @@ def test_following_the_warning_restores_deleted_and_paused_jobs(client):
     ]
 
 
+def test_allow_empty_is_needed_only_once(client):
+    client.trigger("production/receipt")
+    report = shop("staging").sync(client, allow_empty=True)
+    assert (report.deleted, report.paused) == (("production/digest",), {"production/receipt": 1})
+    assert report.renames == ()  # their advice would store staging's code under production's names
+    assert shop("staging").sync(client).paused == {"production/receipt": 1}
+
+
 def test_each_emptied_namespace_is_named_although_another_stays(client):
     shop("production", jobs=("digest", "eu/vat", "shared/purge")).sync(client)
-    first, second = emptied(shop("staging", jobs=("digest", "shared/purge")).sync(client))
+    with pytest.raises(SyncError) as refused:
+        shop("staging", jobs=("digest", "shared/purge")).sync(client)
+    first, second = refused.value.refusals
     assert "namespace eu" in first
     assert "namespace production" in second
 
 
-def test_there_is_no_warning_if_the_namespace_keeps_its_jobs(client):
-    assert not emptied(shop("production", jobs=["other"]).sync(client))
-    assert not emptied(shop("staging").sync(client, prune=False))
+def test_a_sync_passes_if_the_namespace_keeps_its_jobs(client):
+    shop("production", jobs=["other"]).sync(client)
+    shop("staging").sync(client, prune=False)
     client.pause_job("production/other", hold=False)
-    assert not emptied(shop("staging").sync(client))
+    assert shop("staging").sync(client).kept == ("production/other",)
 
 
-@pytest.mark.parametrize("output", ["table", "json", "yaml", "name"])
-def test_every_output_format_has_the_warning(client, monkeypatch, output):
+@pytest.mark.parametrize(("option", "code"), [("--force", 1), ("--allow-empty", 0)])
+def test_only_its_own_option_lets_the_command_empty_a_namespace(client, monkeypatch, option, code):
     monkeypatch.setitem(sys.modules, "staged", SimpleNamespace(worker=shop("staging")))
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr(Settings, "client", lambda self: client)
-    result = CliRunner().invoke(cli, ["job", "sync", "staged:worker", "-o", output])
-    assert result.exit_code == 0, result.output
-    assert "app=" in (result.stderr if output == "name" else result.stdout)
+    result = CliRunner().invoke(cli, ["job", "sync", "staged:worker", option])
+    assert result.exit_code == code, result.output
+    assert ("production/digest" in active(client)) == bool(code)

@@ -121,7 +121,7 @@ def test_a_job_that_appears_during_the_sync_is_not_overwritten(client, monkeypat
 
 def test_a_job_that_is_handed_over_during_the_sync_is_not_deleted(client, monkeypatch):
     app(old={}).sync(client)
-    after_the_plan(monkeypatch, client, "delete_job", lambda: client.update_job("old", labels={}))
+    after_the_plan(monkeypatch, client, "_remove_job", lambda: client.update_job("old", labels={}))
     with pytest.raises(SyncError, match="default/old was not removed"):
         app().sync(client, allow_empty=True)
     assert not client.get_job("old").paused
@@ -130,13 +130,13 @@ def test_a_job_that_is_handed_over_during_the_sync_is_not_deleted(client, monkey
 async def test_a_removed_job_finishes_its_runs_and_is_deleted_later(cluster, client, monkeypatch):
     old = app(old=HOURLY)
     old.sync(client)
-    after_the_plan(monkeypatch, client, "delete_job", lambda: client.trigger("old"))
+    after_the_plan(monkeypatch, client, "_remove_job", lambda: client.trigger("old"))
     for _ in range(2):
         report = app().sync(client, allow_empty=True)
         assert (report.paused, report.deleted) == ({"default/old": 1}, ())
     assert "! default/old" in str(report)
     await cluster.serve(old)
-    await cluster.advance("3h")
+    await cluster.advance("1m")
     assert [run.state for run in await cluster.runs("old")] == [RunState.SUCCEEDED]
     assert (await app().sync_async(cluster.client, allow_empty=True)).deleted == ("default/old",)
     assert names(client) == []
@@ -157,16 +157,6 @@ def test_only_the_pauses_of_a_sync_are_undone(client):
         (True, "incident"),
         (True, "keep it off"),
     ]
-
-
-def test_a_removed_job_gets_no_more_runs_from_its_upstream(client):
-    app(down={"after": "up"}, up={}).sync(client)
-    client.trigger("down")
-    assert app(up={}).sync(client).paused == {"default/down": 1}
-    assert client.get_job("down").after == ()
-    assert client.get_job("down").active_run_count == 1
-    app(down={"after": "up"}, up={}).sync(client)
-    assert client.dependants_of("up") == ["default/down"]
 
 
 def test_a_job_that_another_runs_after_is_not_removed(client):

@@ -26,6 +26,8 @@ async def shared(site):
         worker.sync(client)
         client.apply_job(site.remind.as_job("customer", cron="@yearly"))
         client.trigger("red/remind", delay="30d")
+        for name in "red/idle", "red/ops":
+            client.dismiss(name)
     site.tocsin("notification create red/chat --destination chat")
     site.tocsin("job create red/pager --handler work --notify-on overdue")
     return site
@@ -69,9 +71,9 @@ async def test_a_prune_leaves_a_subscription_that_a_program_stores(site, method)
     assert not (await site.client.apply_job(job)).changed
     assert not (await site.client.apply_jobs([job]))[0].changed
     assert "tocsin.owner: application" in site.tocsin("job export red/own").stdout
-    await site.client.cancel_matching("*")
     site.tocsin(f"job apply {PRUNE} --yes")
-    assert await site.names() == {"kept", "own"}
+    left = {job.name async for job in site.client.list_jobs() if not job.retired}
+    assert left == {"red/kept", "red/own"}
 
 
 async def test_edits_leave_a_subscription_to_the_file_that_stored_it(site):
@@ -86,7 +88,7 @@ async def test_edits_leave_a_subscription_to_the_file_that_stored_it(site):
 
 @pytest.mark.parametrize("more", ["", "description: changed\n"])
 async def test_the_plan_of_a_prune_names_the_jobs_that_it_resumes(site, more):
-    site.tocsin(f"job apply {PRUNE} --yes", code=1)
+    site.tocsin(f"job apply {PRUNE} --yes")
     await site.client.apply_job("red/extra", handler="work")
     file = f"{KEPT_FILE}---\njob: red/busy\nhandler: work\nkeep_runs: 3\n{more}"
     assert "resume red/busy" in site.tocsin(f"job apply {PRUNE} --yes", file).stderr

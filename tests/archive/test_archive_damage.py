@@ -56,7 +56,7 @@ async def test_reads_continue_past_a_damaged_run_and_raise_an_alarm(tmp_path):
         with pytest.raises(NotFound, match="may have existed"):
             await client.get_run(lost, with_archived=True)
         assert "damaged record" in alarm(group)
-        await client.delete_job(JOB.name)
+        await client.delete_job(JOB.name, keep_archived_runs=False)
         await until(lambda: not alarm(group))
 
 

@@ -249,7 +249,7 @@ async def test_offboarding_reaches_a_shard_and_empties_the_shared_file(tmp_path)
         await cluster.place("team", 1)
         await client.apply_access(AccessPolicy(namespaces=[NamespacePolicy("team", ["default"])]))
         await client.create_job(JOB)
-        await client.delete_job(JOB.name)
+        await client.delete_job(JOB.name, keep_archived_runs=False)
         home, shard = (await cluster.leader(0)).group, (await cluster.leader(1)).group
 
         async def has_definitions(count):

@@ -63,10 +63,10 @@ async def test_pruned_runs_stay_readable_through_a_rollback_until_the_name_is_de
     with pytest.raises(NotFound):
         await client.delete_job("red/a", keep_archived_runs=True)
     for _ in range(2):
-        await client.delete_job("red/a", request_id="erase")
+        await client.delete_job("red/a", request_id="erase", keep_archived_runs=False)
     assert (await client.count_losses(["red/a"]))["red/a"].archived_run_count == 0
     with pytest.raises(NotFound):
-        await client.delete_job("red/a")
+        await client.delete_job("red/a", keep_archived_runs=False)
     await client.create_job(job("red/a"))
     assert await listed(cluster) == []
 
@@ -78,7 +78,7 @@ async def test_deleting_a_live_job_also_erases_the_runs_of_its_pruned_predecesso
     with pytest.raises(AlreadyExists, match="has jobs"):
         await cluster.client.erase_history("red")
     assert await listed(cluster) == [name]
-    await cluster.client.delete_job("red/a")
+    await cluster.client.delete_job("red/a", keep_archived_runs=False)
     assert await listed(cluster) == []
 
 
@@ -100,7 +100,7 @@ async def test_pruned_runs_expire(cluster):
 async def test_without_an_archive_a_pruned_job_is_not_found(cluster):
     await cluster.client.delete_job("red/a", keep_archived_runs=True)
     with pytest.raises(NotFound):
-        await cluster.client.delete_job("red/a")
+        await cluster.client.delete_job("red/a", keep_archived_runs=False)
 
 
 def test_at_the_bound_the_namespace_with_the_most_pruned_jobs_loses_its_oldest():
@@ -187,5 +187,5 @@ async def test_a_full_offboarding_after_one_that_kept_the_jobs_erases_all_histor
         await until(lambda: has_rows(group, "definitions WHERE namespace = 'red'", 0))
         assert await has_rows(group, "definitions", 2)
         assert not await client.erase_history("red", validate_only=True)
-        await tocsin(web, "job delete blue/pruned")
+        await tocsin(web, "job delete blue/pruned --erase")
         await until(lambda: has_rows(group, "runs", 0))

@@ -66,7 +66,7 @@ async def play_round(cluster, client, number):
 
     await cluster.until("the newest run has its log", has_log)
     assert len(await retained(client, "b/works")) >= RUNS
-    await client.delete_job(brief)
+    await client.delete_job(brief, keep_archived_runs=False)
 
 
 async def retained(client, *jobs):

@@ -224,7 +224,7 @@ def test_pause_resume_delete(tocsin: Tocsin, client: FakeClient) -> None:
     client.jobs["default/x"] = make_job("default/x", paused=True)
     assert tocsin("job", "resume", "x").stdout.startswith("resumed default/x: every 5s, next 2026")
     client.jobs = {"default/x": make_job("default/x"), "default/y": make_job("default/y")}
-    assert tocsin("job", "delete", "x", "y", "--cancel-running").exit_code == 0
+    assert tocsin("job", "delete", "x", "y", "--cancel-running", "--yes").exit_code == 0
     assert client.jobs == {}
     assert client.asked("delete_job")[0][1] == {
         "cancel_active_runs": True,

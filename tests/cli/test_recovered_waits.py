@@ -90,7 +90,7 @@ def test_runs_that_cannot_have_started_are_counted_and_come_back(site, tmp_path)
     site.advance(at(1))
     wake = client.get_by_key("alpha/sleep", "7d").next_attempt_time
     restore = back_up(site, tmp_path)
-    output = site("job delete alpha/held alpha/released alpha/sleep --cancel-running").output
+    output = site("job delete alpha/held alpha/released alpha/sleep --cancel-running --yes").output
     site.advance(at(3))
     bring_back(site, restore)
     site.advance(at(4))

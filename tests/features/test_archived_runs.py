@@ -178,7 +178,7 @@ async def test_a_recreated_job_has_none_of_the_old_runs(cluster):
     old = await ran(cluster, key="k")
     await ran(cluster)
     assert old in await listed(cluster)
-    await cluster.client.delete_job("red/a")
+    await cluster.client.delete_job("red/a", keep_archived_runs=False)
     await cluster.client.create_job(job("red/a"))
     assert await listed(cluster) == (await exported(cluster))[0] == []
     with pytest.raises(NotFound):
@@ -255,7 +255,7 @@ async def test_every_past_state_of_a_namespace_can_be_read(cluster, monkeypatch)
         kind = rng.choice(["updated", "deleted"]) if name in present else "created"
         kinds += [kind] * (name == "red/a")
         if kind == "deleted":
-            await client.delete_job(name)
+            await client.delete_job(name, keep_archived_runs=False)
             del present[name]
         else:
             present[name] = (

@@ -142,7 +142,7 @@ async def test_the_advice_repeats_no_time_that_was_filled_or_is_waiting(shop):
 async def test_the_gap_begins_when_a_prune_paused_the_job(shop):
     shop.deploy("good", other={}, backup=BACKUP)
     await shop.client.trigger("shop/backup", delay=5)
-    shop.deploy("good", code=1, other={})
+    shop.deploy("good", other={})
     await shop.cluster.advance("2h")
     shop.deploy("good", other={})
     await shop.cluster.advance("1h")
@@ -219,14 +219,15 @@ async def test_an_interval_without_a_start_gets_the_times_of_the_deleted_job(sho
 @pytest.mark.parametrize(
     ("command", "job"),
     [
-        ("job delete red/idle", "red/idle"),
+        ("job delete red/idle --yes", "red/idle"),
         ("job delete --filter namespace=red --yes", "red/idle"),
         ("notification delete red/ops", "red/ops"),
     ],
 )
-async def test_a_deletion_can_keep_the_history(site, command, job):
+@pytest.mark.parametrize("option", ["", "--keep-history"])
+async def test_a_deletion_keeps_the_history(site, command, job, option):
     archived = (await site.census())[2]
-    assert "keeping 5 archived runs" in site.tocsin(f"{command} --keep-history").stderr
+    assert "keeping 5 archived runs" in site.tocsin(f"{command} {option}").stderr
     assert job.removeprefix("red/") not in await site.names()
     assert (await site.census())[2] == archived
     assert len(site.json(f"run list {job}")) == 5

@@ -41,14 +41,23 @@ async def owned(site):
     await site.label(APP, "red/busy", "red/idle", "red/kept")
 
 
+async def dismissed(site):
+    """A deploy deletes a job's failed runs only once they are written off."""
+    await owned(site)
+    site.tocsin("job dismiss red/idle")
+
+
 async def pruned(site):
-    site.tocsin(f"job apply {PRUNE} --yes", code=1)
+    for name in "red/idle", "red/ops":
+        site.tocsin(f"job dismiss {name}")
+    site.tocsin(f"job apply {PRUNE} --yes")
 
 
 async def imported(site):
     site.tocsin("crontab import - --prefix a --namespace red --tz UTC", "@yearly old\n")
     (job,) = [job async for job in site.client.list_jobs() if job.labels]
-    await site.label(job.labels, "red/busy")
+    await site.label(job.labels, "red/busy", "red/idle")
+    site.tocsin("job dismiss red/idle")
 
 
 class Case(NamedTuple):
@@ -65,16 +74,26 @@ class Case(NamedTuple):
 CRONTAB = "- --prefix a --namespace red --tz UTC --prune"
 DESTRUCTIVE = {
     "job delete": [
-        Case("red/busy red/idle --cancel-running", (3, 4, 10)),
-        Case("--filter namespace=red --yes", (0, 6, 15)),
-        Case("--filter namespace=red --yes --cancel-running", (3, 8, 20)),
-        Case("red/idle", (0, 0, 5), prepare=pruned),
+        Case("red/busy red/idle --cancel-running --yes", (3, 4, 0)),
+        Case("red/busy red/idle --cancel-running --yes --erase", (3, 4, 10)),
+        Case("--filter namespace=red --yes", (0, 6, 0)),
+        Case("--filter namespace=red --yes --cancel-running --erase", (3, 8, 20)),
+        Case("red/idle --erase", (0, 0, 5), prepare=pruned),
     ],
-    "job apply": [Case(f"{PRUNE} --yes", (0, 4, 0), code=1)],
-    "job sync": [Case("shop_app:worker", (0, 2, 0), prepare=owned)],
-    "crontab import": [Case(CRONTAB, (3, 2, 0), prepare=imported, stdin="@daily new\n")],
-    "import crontab": [Case(CRONTAB, (3, 2, 0), prepare=imported, stdin="@daily new\n")],
-    "notification delete": [Case("red/ops", (0, 2, 5), plan=None)],
+    "job apply": [
+        Case(f"{PRUNE} --yes", (0, 0, 0)),
+        Case(f"{PRUNE} --yes --all-owners", (0, 2, 0), prepare=dismissed),
+    ],
+    "job sync": [
+        Case("shop_app:worker", (0, 0, 0), prepare=owned),
+        Case("shop_app:worker", (0, 2, 0), prepare=dismissed),
+    ],
+    "crontab import": [Case(CRONTAB, (0, 2, 0), prepare=imported, stdin="@daily new\n")],
+    "import crontab": [Case(CRONTAB, (0, 2, 0), prepare=imported, stdin="@daily new\n")],
+    "notification delete": [
+        Case("red/ops", (0, 2, 0), plan=None),
+        Case("red/ops --erase", (0, 2, 5), plan=None),
+    ],
     "access offboard": [
         Case("red --yes", (3, 8, 20)),
         Case("red --yes", (3, 4, 20), prepare=pruned),
@@ -141,7 +160,7 @@ HARMLESS = {
 DESTRUCTIVE_RPCS = {
     "DeleteJob": (
         {"jobs": ["red/busy"]},
-        lambda client: client.delete_job("red/busy", cancel_active_runs=True),
+        lambda client: client.delete_job("red/busy", cancel_active_runs=True, keep_archived_runs=False),
         (3, 2, 5),
     ),
     "CancelRuns": ({"runs": [TIMER]}, lambda client: client.cancel_runs([TIMER]), (1, 0, 0)),
@@ -184,7 +203,7 @@ def reported(data):
 
 def printed(text):
     """The counts in a text: the total if it has one, and otherwise the sum of its lines."""
-    text = re.sub(r"keeping \d+ archived run|(pause|unfinished).*", "", text)
+    text = re.sub(r"keeping \d+ archived run|(retire|unfinished).*", "", text)
     totals = re.findall(r"(?:\d+ jobs?, with|this deletes) .*", text)
     text = totals[0] if totals else text
     nouns = "future timer", "failed run", "archived run"
@@ -276,15 +295,19 @@ async def test_a_sync_to_a_dev_node_counts_the_timers_that_it_cancels(site, caps
     ("line", "question"),
     [
         (
-            "job delete --filter job=red/busy --cancel-running",
+            "job delete --filter job=red/busy --cancel-running --erase",
             "delete 1 job, with 3 future timers, 2 failed runs and 5 archived runs?",
         ),
         (
-            "job delete red/busy --cancel-running",
+            "job delete red/busy --cancel-running --erase",
             "delete red/busy anyway, with 3 future timers, 2 failed runs and 5 archived runs?",
         ),
+        (
+            "job delete red/idle",
+            "would be lost; delete red/idle anyway, with 2 failed runs, keeping 5 archived runs?",
+        ),
         ("run cancel --filter '*'", "cancel 3 runs, including 3 future timers?"),
-        (f"job apply {PRUNE}", "Apply this plan, which deletes 4 failed runs?"),
+        (f"job apply {PRUNE}", "Apply this plan?"),
         (
             "access offboard red",
             "Apply this plan, which deletes 3 future timers, 8 failed runs and 20 archived runs?",
@@ -305,33 +328,43 @@ async def test_a_question_has_the_counts(site, monkeypatch, line, question):
     assert await site.census() == before
 
 
-async def test_a_prune_names_the_timers_at_stake_and_its_advice_counts_them(site):
+async def test_a_prune_names_what_each_job_keeps_or_loses(site):
+    site.tocsin("job dismiss red/idle")
+    kept = "until its work is done, keeping 3 future timers and 2 failed runs"
     plan = site.tocsin(f"job diff {PRUNE}", code=9).stdout
-    assert "red/busy (only paused while it has unfinished runs, including 3 future timers)" in plan
+    assert f"- red/busy: retired {kept}" in plan
     assert "- red/idle, with 2 failed runs, keeping 5 archived runs" in plan
-    assert reported(site.json(f"job diff {PRUNE}", code=9)) == (0, 4, 0)
-    errors = site.tocsin(f"job apply {PRUNE} --yes", code=1).stderr
+    assert reported(site.json(f"job diff {PRUNE}", code=9)) == (0, 2, 0)
+    errors = site.tocsin(f"job apply {PRUNE} --yes").stderr
     assert "plan: delete red/idle, with 2 failed runs, keeping 5 archived runs" in errors
-    advice = re.search(r"error: red/busy .* including 3 future timers.*: tocsin (.*)", errors)[1]
-    assert printed(site.tocsin(advice).output) == (3, 2, 5)
-    site.tocsin(f"job apply {PRUNE} --yes")
+    assert f"plan: retire red/busy {kept}" in errors
+
+
+@pytest.mark.parametrize("arguments", ["red/idle", "red/busy --cancel-running"])
+async def test_without_a_terminal_a_deletion_that_loses_work_needs_yes(site, arguments):
+    before = await site.census()
+    assert "pass --yes" in site.tocsin(f"job delete {arguments}", code=2).stderr
+    assert await site.census() == before
+
+
+async def test_a_deletion_that_loses_no_work_does_not_ask(site):
+    site.tocsin("job dismiss red/idle")
+    site.tocsin("job delete red/idle")
+    assert "idle" not in await site.names()
 
 
 async def test_the_advice_for_a_job_that_a_person_paused_counts_and_works(site):
     site.tocsin("job pause --schedule-only red/busy")
     warnings = site.tocsin(f"job apply {PRUNE} --yes").stderr
-    site.tocsin(
-        re.search(
-            r"to remove it and its history, with 3 future timers, run: tocsin (.*)", warnings
-        )[1]
-    )
-    assert await site.names() == {"kept"}
+    advice = re.search(r"to remove it, with 3 future timers, run: tocsin (.*)", warnings)[1]
+    site.tocsin(f"{advice} --yes")
+    assert "busy" not in await site.names()
 
 
 @pytest.mark.parametrize("option", ["", "--dry-run"])
 async def test_a_refused_deletion_says_what_forcing_it_would_take(site, option):
     before = await site.census()
-    assert printed(site.tocsin(f"job delete red/busy {option}", code=4).stderr) == (3, 2, 5)
+    assert printed(site.tocsin(f"job delete red/busy {option}", code=4).stderr) == (3, 2, 0)
     site.tocsin(f"job delete red/none {option}", code=3)
     assert await site.census() == before
 
@@ -367,9 +400,10 @@ async def test_an_archive_that_cannot_answer_gives_unknown(site, monkeypatch, er
         raise error("broken")
 
     monkeypatch.setattr(Archive, "query", fail)
-    result = site.tocsin("job delete red/idle -o json")
+    result = site.tocsin("job delete red/idle --yes --erase -o json")
     assert "with 2 failed runs and an unknown number of archived runs" in result.stderr
     assert '"archivedRunCount": null' in result.stdout
+    site.tocsin("job dismiss red/ops")
     assert "keeping an unknown number" in site.tocsin(f"job diff {PRUNE}", code=9).stdout
 
 
@@ -412,5 +446,5 @@ async def test_a_node_without_the_count_gives_unknown(site, monkeypatch):
 
     monkeypatch.setattr("tocsin.Client.count_losses", missing)
     assert site.json("run cancel red/busy --key k0")["losses"]["timerCount"] is None
-    text = site.tocsin("job delete red/busy --cancel-running").stderr
+    text = site.tocsin("job delete red/busy --cancel-running --yes").stderr
     assert "with 2 future timers, 2 failed runs and an unknown number of archived runs" in text

@@ -119,7 +119,7 @@ def check_each_host_job(client, workers):
         spans = {run: span for run, span in covered(worker) if run in succeeded}
         assert Counter(second for span in spans.values() for second in span) == Counter(times)
         print(f"{worker.name}: {len(times)} occurrences in {executed.total()} executions")
-    client.run("tocsin job delete each")
+    client.run("tocsin job delete each --yes")
 
 
 def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):

@@ -48,6 +48,6 @@ async def test_a_deleted_jobs_logs_are_removed(tmp_path, monkeypatch):
                 runs[name] = (await web.client.trigger(name)).name
                 assert await web.read(runs[name], follow=True) == b"hello\n"
         assert len(web.logs_on("n1")) == 2
-        await web.client.delete_job("deleted")
+        await web.client.delete_job("deleted", keep_archived_runs=False)
         await until(lambda: len(web.logs_on("n1")) == 1)
         assert await web.read(runs["live"]) == b"hello\n"

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from tocsin.client import Client
 
 DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
+# For a cluster that cannot retire jobs yet.
 NOTES = {
     PauseCause.SYNC: "removed from the application's code; a later sync deletes it",
     PauseCause.PRUNE: "removed from the job files; a later prune deletes it",

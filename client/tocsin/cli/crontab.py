@@ -21,10 +21,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._input.files import folder_entries, read_text, source_name
-from tocsin._losses import Losses, losses_json, suffix, total
+from tocsin._losses import Losses, kept_suffix, losses_json, suffix, total
 from tocsin._specs import losses
 from tocsin._specs.job_masking import masked_command
-from tocsin._specs.job_owners import is_paused_by_a_person, kept_line
+from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
+from tocsin._specs.job_removals import owes_work
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.times import known_zone, zone_name
 from tocsin.cli import _complete, _output
@@ -44,7 +45,7 @@ from tocsin.crontab._names import digest_of, distinct_names, slugify
 from tocsin.crontab._plan import NotACrontab
 from tocsin.errors import ApiError, ConfigError, InvalidArgument, NotFound, Unavailable
 from tocsin.schedule import Cron
-from tocsin.types import Applied, Job
+from tocsin.types import PauseCause, Applied, Job
 from tocsin.workers.shell_payload import HANDLER
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ class _Step:
         "unknown"  # create, update, no change, refused; unknown: the cluster was not asked
     )
     why: str = ""
+    is_retired: bool = False  # an earlier prune removed its job, which the import brings back
 
 
 @crontab.command("import", short_help="Create a job for each crontab entry.")
@@ -208,8 +210,16 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
                     for warning in review_edits(client, [client.apply_job(step.job)]).warnings:
                         if not any(message in warning for message in in_plan):
                             _output.note(f"warning: {warning}")
-            for name in lost:
-                client.delete_job(name, cancel_active_runs=True, keep_archived_runs=True)
+            for step in steps:
+                if step.is_retired:
+                    reinstate(client, step.job.name, PauseCause.PRUNE)
+            retired = [job.name for job in pruned if remove(client, job, PauseCause.PRUNE)]
+        else:
+            retired = [job.name for job in pruned if owes_work(job, lost[job.name])]
+        for name in retired:
+            verb = "retired" if done else "would retire"
+            _output.note(f"{verb} {name} until its work is done{kept_suffix(lost.pop(name))}")
+            gone.remove(name)
         _note_old_mail(client, steps, options["namespace"])
         note_schedules(client, (step.job for step in steps if step.action in {"create", "update"}))
     _finish(settings, plans, steps, gone, options, lost=lost, done=done)
@@ -347,9 +357,14 @@ def _keep_names(
 
 def _ask(client: Client, step: _Step) -> None:
     try:
-        step.action = _action(client.apply_job(step.job, validate_only=True))
+        answer = client.apply_job(step.job, validate_only=True)
     except InvalidArgument as error:
         step.action, step.why = "refused", str(error)
+        return
+    step.action = _action(answer)
+    if not answer.created:
+        stored = client.get_job(step.job.name) if answer.changed else answer.job
+        step.is_retired = is_retired(stored, PauseCause.PRUNE)
 
 
 def _action(applied: Applied) -> str:

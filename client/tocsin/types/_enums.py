@@ -59,7 +59,7 @@ class PauseCause(enum.StrEnum):
         PERSON: A person, or a program that acts for one.
         FAILURES: `Job.pause_after_failures`.
         CREATION: `Job.start_paused`.
-        SYNC: A sync, which could not delete the job because it had unfinished runs.
+        SYNC: A sync, which could not delete the job because it had unfinished or undone work.
         PRUNE: `tocsin job apply --prune`, for the same reason.
         RESTORE: `tocsin restore`.
     """

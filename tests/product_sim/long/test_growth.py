@@ -68,7 +68,7 @@ def _week(sim, number):
     sim.pass_time(0)
     sim.call(None, "cancel_backfill", "alpha/extract")  # leaves a time out of date for good
     sim.call(None, "resume_job", "alpha/report")
-    sim.call(None, "delete_job", temporary, cancel_active_runs=True)
+    sim.call(None, "delete_job", temporary, cancel_active_runs=True, keep_archived_runs=False)
     sim.call(
         None, "backfill", "alpha/extract", began + timedelta(days=3), again=True, downstream=True
     )

@@ -73,7 +73,7 @@ async def store_batch(sim, rng):
 
 async def delete_job(sim, rng):
     sim.jobs.discard(name := _some_job(sim, rng))
-    await sim.write(name, "delete_job", name, cancel_active_runs=True)
+    await sim.write(name, "delete_job", name, cancel_active_runs=True, keep_archived_runs=False)
 
 
 async def trigger(sim, rng):

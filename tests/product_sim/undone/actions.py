@@ -52,9 +52,15 @@ def _deploy_and_roll_back(sim, team, specs):
     sim.deploy(team, specs)
     sim.review()
     sim.wait(sim.some_periods())
-    for name in {each.name for each in specs} - {each.name for each in good}:
-        _cancel_all(sim, sim.model.jobs[name])  # A prune would only pause a job that has runs.
+    added = [sim.model.jobs[each.name] for each in specs if each not in good]
+    for job in added:
+        _cancel_all(sim, job)
     sim.deploy(team, good)
+    for job in added:
+        if job.is_retired:  # The team gives up what failed under the other name.
+            sim.review()
+            sim.terminals[team].run(f"job delete {job.spec.name} --yes")
+            sim.model.removed(job, is_retired=False)
 
 
 def _cancel_all(sim, job):

@@ -15,7 +15,7 @@ def faults(model, team, rows, now, *, is_bounded):
     Args:
         is_bounded: a job may have more entries than the list keeps.
     """
-    jobs = model.present(team)
+    jobs = model.with_rows(team)
     for row in rows:
         if not any(job.spec.name == row.job for job in jobs):
             yield f"{team} has no job for the row {described(row)}"

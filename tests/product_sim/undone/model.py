@@ -112,6 +112,7 @@ class JobModel:
         self.is_paused = False
         self.is_silent = False
         self.deleted_at = None
+        self.is_retired = False  # a prune removed it at `deleted_at`, but it keeps its rows
         self.returned_at = None
         self.results_since = now  # A deletion erases the results of earlier times.
         self.newest_success = None  # a scheduled time
@@ -151,6 +152,11 @@ class Model:
         jobs = (job for job in self.jobs.values() if job.deleted_at is None)
         return [job for job in jobs if team in (None, job.spec.team)]
 
+    def with_rows(self, team=None):
+        """The jobs that exist or are retired."""
+        jobs = (job for job in self.jobs.values() if job.deleted_at is None or job.is_retired)
+        return [job for job in jobs if team in (None, job.spec.team)]
+
     def times(self, first, last):
         return self.schedule.between(first - timedelta(seconds=1), last)
 
@@ -167,7 +173,8 @@ class Model:
         spec = job.spec
         if spec.latest_only is not None:
             return spec.latest_only
-        return not (spec.wants_every_time or spec.upstream or self.followers(job))
+        is_followed = any(each.spec.upstream == spec.name for each in self.with_rows())
+        return not (spec.wants_every_time or spec.upstream or is_followed)
 
     def lacks_input(self, job, work):
         """Whether it needs a time that has not succeeded."""
@@ -252,7 +259,7 @@ class Model:
         earlier_rules = {job: self._skip_rule(job) for job in self.present(team)}
         for job in self.present(team):
             if job.spec.name not in names:
-                self._delete(job)
+                job.deleted_at = now
         returned, skipped = [], []
         for spec in specs:
             job = self.jobs.setdefault(spec.name, JobModel(spec, now))
@@ -546,15 +553,27 @@ class Model:
 
     # Deletions
 
-    def _delete(self, job):
-        job.deleted_at = job.results_since = self._now()
-        # deleting.md: a prune deletes the failed triggered runs. They return as a count.
+    def removed(self, job, *, is_retired):
+        """Follows a job's removal. Returns the work that its deletion has wrongly lost."""
+        job.is_retired = is_retired
+        if is_retired:
+            for work in job.entered:
+                work.entry.is_certain &= not self._is_dropped_by_prune(job, work)
+            return []
+        job.results_since = self._now()
+        # deleting.md: a deletion takes the failed triggered runs. They return as a count.
         had_dropped = job.counts.pop("dropped", None) is not None
         job.lost_triggers |= had_dropped or any(work.time is None for work in job.entered)
+        listed = [work for work in job.entered if not self._is_dropped_by_prune(job, work)]
+        return [work for work in listed if work.entry.is_certain and work.entry.quiet is False]
+
+    def _is_dropped_by_prune(self, job, work):
+        return work.time is not None and work.entry.is_latest_only
 
     def _return(self, job, deleted_at):
         now = job.decided_until = job.returned_at = self._now()
-        is_remembered = now - deleted_at < KEPT_AFTER_PRUNE
+        is_remembered = job.is_retired or now - deleted_at < KEPT_AFTER_PRUNE
+        job.is_retired = False
         for entry in filter(None, (work.entry or work.hidden for work in job.work.values())):
             entry.is_certain &= is_remembered
         if not is_remembered:

@@ -217,12 +217,17 @@ class Simulation(simulation.Simulation):
 
     def deploy(self, team, specs):
         self.files[team] = specs
+        before = self.model.present(team)
         self.model.deployed(team, specs)
         anchor = jobs.Spec(f"{team}/anchor")  # A prune refuses an empty file.
         documents = json.dumps([spec.document() for spec in (*specs, anchor)])
         self.note(documents)
         self.terminals[team].forget_gaps()
         self.terminals[team].run(f"job apply -f - --prune --namespace {team} --yes", documents)
+        stored = {job.name for job in self.terminals[team].client.list_jobs(team)}
+        for job in (job for job in before if job.deleted_at):
+            for work in self.model.removed(job, is_retired=job.spec.name in stored):
+                self.report("Listed", f"a prune has deleted {work}, which was undone")
 
     def note_cancellation(self, name):
         run, _, part = name.partition("@")

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import PauseCause
+from tocsin_node.core.model import Job, PauseCause
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.store.state import State
+from tocsin_node.planning import pause_causes
 from tocsin_node.service import _convert
 from tocsin_node.service.jobs._pauses import DEPLOYS
 
@@ -25,3 +28,11 @@ def requested_cause(request: job_pb2.DeleteJobRequest, faults: Violations) -> Pa
             return cause
     faults.expected("removed_by", request.removed_by, "SYNC or PRUNE")
     return None
+
+
+def can_retire(state: State, job: Job) -> bool:
+    """A retired job resumes when it returns, so its pause may replace only an automatic one."""
+    if not job.paused:
+        return True
+    is_restored = holds.pause_of(state, job.name).own is not None
+    return pause_causes.of_job(state, job) is PauseCause.FAILURES and not is_restored
