@@ -160,7 +160,9 @@ HARMLESS = {
 DESTRUCTIVE_RPCS = {
     "DeleteJob": (
         {"jobs": ["red/busy"]},
-        lambda client: client.delete_job("red/busy", cancel_active_runs=True, keep_archived_runs=False),
+        lambda client: client.delete_job(
+            "red/busy", cancel_active_runs=True, keep_archived_runs=False
+        ),
         (3, 2, 5),
     ),
     "CancelRuns": ({"runs": [TIMER]}, lambda client: client.cancel_runs([TIMER]), (1, 0, 0)),

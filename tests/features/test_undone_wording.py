@@ -1,15 +1,8 @@
 """What a team reads about its undone work must not lead it to drop or hide the wrong work."""
 
-import json
-
-import pytest
-
 from tests.support.nights import nights  # noqa: F401
-from tocsin import Worker
-from tocsin.errors import SyncError
 
 # ruff: noqa: F811
-
 
 
 async def test_a_row_of_several_parts_says_whose_error_it_shows(nights):
@@ -37,5 +30,3 @@ async def test_a_dismissal_before_the_run_has_ended_says_to_try_again(nights):
     nights.hanging.add("bill 01T01 globex")
     await nights.to("01T01:05")
     assert "has ended or is stuck" in nights.tocsin("job dismiss pay/bill --part acme")
-
-

@@ -45,7 +45,7 @@ from tocsin.crontab._names import digest_of, distinct_names, slugify
 from tocsin.crontab._plan import NotACrontab
 from tocsin.errors import ApiError, ConfigError, InvalidArgument, NotFound, Unavailable
 from tocsin.schedule import Cron
-from tocsin.types import PauseCause, Applied, Job
+from tocsin.types import Applied, Job, PauseCause
 from tocsin.workers.shell_payload import HANDLER
 
 if TYPE_CHECKING:

@@ -70,7 +70,9 @@ async def edit_and_move_runs(sim, job):
 
 @uses("after", "needs")
 async def recreate(sim, job):
-    await sim.user_of(job).delete_job(job, cancel_active_runs=sim.rng.random() < 0.8, keep_archived_runs=False)
+    await sim.user_of(job).delete_job(
+        job, cancel_active_runs=sim.rng.random() < 0.8, keep_archived_runs=False
+    )
     await asyncio.sleep(sim.rng.choice((0, 0, sim.duration())))
     await _store(sim, [job])
 

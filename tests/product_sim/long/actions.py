@@ -140,7 +140,9 @@ def prune(sim, job):
     """Deletes all jobs of a team, which later come back from a backup."""
     saved = namespace.of_state(sim.history.state, site.team_of(job), "")
     for each in saved.jobs:
-        sim.call(job, "delete_job", each.job.name, cancel_active_runs=True, keep_archived_runs=False)
+        sim.call(
+            job, "delete_job", each.job.name, cancel_active_runs=True, keep_archived_runs=False
+        )
     sim.plan(sim.rng.choice((3 * HOUR_MS, DAY_MS)), restore_jobs, sim, saved)
 
 

@@ -444,10 +444,10 @@ class Model:
         return self.is_latest_only(job), self._is_skip_quiet(job)
 
     def _is_skip_quiet(self, job):
-        needing = [each for each in self.followers(job) if each.spec.needs]
+        needing = [each for each in self.with_rows() if each.spec.needs == job.spec.name]
         if job.spec.wants_every_time:
             return False
-        if needing and all(each.is_paused for each in needing):
+        if needing and all(each.is_paused or each.is_retired for each in needing):
             return None  # A run will need it.
         return not needing
 
@@ -558,17 +558,14 @@ class Model:
         job.is_retired = is_retired
         if is_retired:
             for work in job.entered:
-                work.entry.is_certain &= not self._is_dropped_by_prune(job, work)
+                work.entry.is_certain &= not work.entry.latest_only
             return []
         job.results_since = self._now()
         # deleting.md: a deletion takes the failed triggered runs. They return as a count.
         had_dropped = job.counts.pop("dropped", None) is not None
         job.lost_triggers |= had_dropped or any(work.time is None for work in job.entered)
-        listed = [work for work in job.entered if not self._is_dropped_by_prune(job, work)]
+        listed = [work for work in job.entered if not work.entry.latest_only]
         return [work for work in listed if work.entry.is_certain and work.entry.quiet is False]
-
-    def _is_dropped_by_prune(self, job, work):
-        return work.time is not None and work.entry.is_latest_only
 
     def _return(self, job, deleted_at):
         now = job.decided_until = job.returned_at = self._now()

@@ -6,9 +6,9 @@ def faults(model, paged):
     for name in sorted({*paged}):
         if paged.count(name) > 1:
             yield f"{name} has {paged.count(name)} series"
-        if name not in (job.spec.name for job in model.present()):
+        if name not in (job.spec.name for job in model.with_rows()):
             yield f"{name} has a series, but does not exist"
-    for job in model.present():
+    for job in model.with_rows():
         name = job.spec.name
         counted = [row.kind for row in job.counts.values() if not row.quiet]
         possible = [work for work in job.entered if not work.entry.quiet]
