@@ -36,7 +36,7 @@ def active(client):
 
 @pytest.mark.parametrize("options", [{}, {"dry_run": True}, {"force": True}])
 def test_a_sync_that_would_empty_a_namespace_is_refused(client, options):
-    with pytest.raises(SyncError, match='namespace production.*app="shop-staging".*--allow-empty'):
+    with pytest.raises(SyncError, match=r'namespace production.*app="shop-staging".*--allow-empty'):
         shop("staging").sync(client, **options)
     assert active(client) == ["production/digest", "production/receipt"]
 

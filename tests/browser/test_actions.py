@@ -219,7 +219,7 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
     await client.trigger("data/load", delay="1d")  # The page is older than this timer.
     await click("Delete job")
     await expect(page.locator("#question")).to_contain_text("1 future timer")
-    await page.locator("#confirm [value=yes]").click()
+    await page.locator("dialog[open] .primary").click()
     await page.wait_for_url("**/jobs")
     with pytest.raises(NotFound):
         await client.get_job("data/load")
