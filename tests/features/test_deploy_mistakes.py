@@ -1,6 +1,7 @@
 """A deploy refuses a mistake that it introduces, unless it is intended or part of a rollback."""
 
 import json
+import re
 import sys
 import types
 from datetime import UTC, date, datetime
@@ -97,9 +98,14 @@ async def test_only_the_value_with_the_mistake_is_compared(team, deploy):
     assert "args.loud" in deploy(WORK + "args: {dry: False, loud: False, size: 2}", code=1)
 
 
-async def test_the_pause_of_another_namespace_admits_nothing(team, deploy):
+@pytest.mark.parametrize("keys", ["after: [eu, us]", "args: {dry: False}"])
+async def test_only_a_pause_of_the_jobs_namespace_or_queue_admits_a_mistake(team, deploy, keys):
     team.tocsin("namespace pause other")
-    deploy(f"{WORK}after: [eu, us]", code=1)
+    team.tocsin("queue pause other")
+    team.tocsin("job pause eu")
+    deploy(WORK + keys, code=1)
+    team.tocsin("queue pause default")
+    deploy(WORK + keys)
 
 
 async def test_after_is_checked_before_its_jobs_exist(team):
@@ -254,3 +260,57 @@ async def test_the_clusters_state_refuses_no_unchanged_deploy(team, deploy, comm
     stored = team.tocsin("job export").stdout
     store()
     assert team.tocsin("job export").stdout == stored
+
+
+@pytest.fixture(params=["files", "code"])
+def store(team, request):
+    """Deploys exactly these jobs, and removes the others that it deployed."""
+
+    def store(names, function=lambda: None, **keys):
+        if request.param == "code":
+            worker = Worker(app="shop")
+            for name in names:
+                worker.job(name, **keys)(function)
+            worker.sync(team.cluster.sync_client())
+        else:
+            jobs = json.dumps([{"job": name, "labels": {"from": "git"}, **keys} for name in names])
+            team.tocsin("job apply -f - --prune --label from=git --yes", jobs)
+
+    return store
+
+
+async def test_a_follower_of_a_kept_job_refuses_no_unchanged_deploy(team, store):
+    store(["a", "kept"], handler="work")
+    team.tocsin("job pause kept")
+    store(["a"], handler="work")
+    await team.create("follower", after=["kept"])
+    stored = team.tocsin("job export").stdout
+    store(["a"], handler="work")
+    assert team.tocsin("job export").stdout == stored
+
+
+async def test_waiting_work_refuses_no_rollback_in_a_paused_namespace(team, store):
+    ordered = {"params": {"user": "ann"}, "concurrency_key": "u-{{param.user}}"}
+    store(["kept", "renamed"], lambda user: None, handler="new", overlap="in_order", **ordered)
+    for name in "kept", "renamed":
+        await team.client.trigger(name, params={"user": "bob"})
+        await team.client.trigger(name, params={"user": "cy"}, delay="24h")
+    team.tocsin("namespace pause default")
+    store(["kept", "original"], handler="old", queue="other")
+    for name in "kept", "original":
+        assert (await team.client.get_job(name)).handler == "old"
+
+
+async def test_the_advice_about_a_declared_subscription_still_holds_after_a_sync(team):
+    async def advice(events):
+        worker = Worker(app="shop")
+        worker.job("pager", handler="work", notify_on=events)(lambda: None)
+        await worker.sync_async(team.client)
+        await team.cluster.advance(60)
+        groups = await team.client.list_stalls(notifications=True)
+        return [each.stall.fix for each in groups if each.stall.kind == "blocked_unwatched"]
+
+    await team.create("a")
+    (fix,) = await advice(["dead_letter"])
+    assert "job update" not in fix
+    assert await advice(json.loads(re.search(r"notify_on=(\[.*\])", fix)[1])) == []

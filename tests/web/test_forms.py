@@ -231,6 +231,13 @@ async def test_the_problems_of_every_stage_are_found_at_once(editor):
     assert "schedules[" not in await editor.text("/editor/preview", form | {"more": ""})
 
 
+async def test_a_mistake_is_saved_only_if_it_is_intended(editor):
+    form = await editor.form("/jobs/new?namespace=red") | {"job": "red/new", "command": "# x"}
+    assert "tocsin.intended=empty-command" in (await editor.problems(form))["command"]
+    saved = await editor.save(form | {"more": "labels: {tocsin.intended: empty-command}"})
+    assert saved.name == "red/new"
+
+
 async def test_each_problem_is_at_its_field(editor):
     form = await editor.form("/jobs/new?namespace=red") | {"job": "red/new", "command": "true"}
     for field, changes in [

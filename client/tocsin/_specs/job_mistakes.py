@@ -1,8 +1,8 @@
 """Decides which mistakes in files and code refuse a deploy.
 
-A mistake refuses only the deploy that introduces it, and none in a paused namespace, which is how a
-rollback starts. Otherwise it is a warning. The cluster applies the same rule to the mistakes that
-it can see without the source.
+A mistake refuses only the deploy that introduces it, and none while the job's namespace or queue is
+paused, which is how a rollback starts. Otherwise it is a warning. The cluster applies the same rule
+to the mistakes that it can see without the source.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from tocsin._owner_labels import LABELS_MAX
 from tocsin._specs.job_diff import stored_job
 from tocsin._specs.job_documents import Document
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS, SCHEDULE_FIELDS
+from tocsin._specs.job_undo import is_stopped
 from tocsin._specs.job_words import document_of
-from tocsin.types import Applied, Job, QueueKind
+from tocsin.types import Applied, Job
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -42,12 +43,12 @@ class Judge:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._is_paused = functools.cache(self._read_pause)
+        self._is_stopped = functools.cache(functools.partial(is_stopped, client))
 
     def verdict(self, document: Document, answer: Applied) -> Verdict:
         """`answer` is from validating the document."""
         new = self._introduced(document, answer)
-        if new and self._is_paused(document.name.partition("/")[0]):
+        if new and self._is_stopped(document.name.partition("/")[0], answer.job.queue):
             return Verdict([], warnings_of(document))
         errors = [Mistake(each.mistake).refusal(str(each)) for each in new]
         known = tuple(each for each in document.mistakes if each not in new)
@@ -60,9 +61,6 @@ class Judge:
         if stored is None:
             return list(document.mistakes)
         return [each for each in document.mistakes if not _has(stored, each, answer.job)]
-
-    def _read_pause(self, namespace: str) -> bool:
-        return self._client.get_queue(namespace, QueueKind.NAMESPACE).paused
 
 
 def warnings_of(document: Document) -> list[str]:

@@ -8,6 +8,7 @@ that change was the same.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -414,12 +415,14 @@ def _needed(
 ) -> Iterator[str]:
     """An error for each remaining job that runs after a removed one."""
     replaced = {job.name for job in obsolete} | {document.name for document in documents}
+    leaving = {job.name for job in job_removals.newly_removed(obsolete)}
     for job in obsolete:
-        try:
-            others = [name for name in client.dependants_of(job.name) if name not in replaced]
-        except NotFound:
-            others = []
-        others += [each.name for each in documents if job.name in comes_after(each.job)]
+        if is_paused_by_a_person(job):
+            continue  # It is kept.
+        others = [each.name for each in documents if job.name in comes_after(each.job)]
+        if job.name in leaving:
+            with suppress(NotFound):
+                others += (name for name in client.dependants_of(job.name) if name not in replaced)
         for name in others:
             yield (
                 f"{job.name} is no longer declared, but {name} runs after it; "

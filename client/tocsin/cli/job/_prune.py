@@ -140,15 +140,16 @@ def plan(
     }
     if not all_owners:
         _leave_to_owners(obsolete, labels)
+    kept = {name: job for name, job in obsolete.items() if is_paused_by_a_person(job)}
     for name, job in (stored | defined).items():
         for other in comes_after(job):
-            if other in obsolete and name not in obsolete:
+            if other in obsolete and other not in kept and name not in obsolete:
                 raise BadInput(
                     f"--prune would delete {other}, but {name} runs after it; "
                     f"define {other} in the files, or remove the dependency"
                 )
-    for job in list(filter(is_paused_by_a_person, obsolete.values())):
-        warn([kept_line(obsolete.pop(job.name))])
+    for name in kept:
+        warn([kept_line(obsolete.pop(name))])
     for name in obsolete:
         # Another team's job must not block this team's deployment.
         with contextlib.suppress(NotFound):

@@ -6,7 +6,6 @@ import functools
 import json
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -25,7 +24,6 @@ from tocsin._specs.job_apply import (
     CHUNK,
     INVALID_OR_DENIED,
     refusals,
-    result_of,
     store_all,
     validate_all,
 )
@@ -38,7 +36,7 @@ from tocsin._specs.job_documents import (
     cycles,
     read_what_is_good,
 )
-from tocsin._specs.job_mistakes import Judge, warnings_of
+from tocsin._specs.job_mistakes import Judge
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_stranded import foresee, is_edit
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, is_bare
@@ -60,7 +58,7 @@ from tocsin.cli._options import (
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules, schedule_warnings
 from tocsin.cli._workers import missing_workers
-from tocsin.cli.job import _conflicts, _outlook, _past, _prune
+from tocsin.cli.job import _conflicts, _mistakes, _outlook, _past, _prune
 from tocsin.cli.job.history import as_of_option, jobs_as_of
 from tocsin.errors import ApiError, NotAllowed, TocsinError
 from tocsin.schedule import At
@@ -198,7 +196,7 @@ def apply(
     has_variables = bool(var or var_file)
     began = datetime.now(UTC)
     with settings.client() as client:
-        with _mistakes_shown_on_error(read):
+        with _mistakes.shown_on_error(read):
             documents = placed(client, read).good
             _prune.check_namespace(documents, namespace, prune=prune, has_variables=has_variables)
             _note_folders(documents)
@@ -230,7 +228,7 @@ def _plan_of(
 ) -> _Plan:
     plan, judge = _Plan(documents), Judge(client)
     for document, answer in zip(documents, answers, strict=True):
-        plan.results.append(_judged(judge, document, answer))
+        plan.results.append(_mistakes.judged(judge, document, answer))
         if not isinstance(answer, Applied):
             continue
         plan.outlooks.add(answer)
@@ -242,34 +240,6 @@ def _plan_of(
     plan.returning = _prune.returning(client, plan.edits)
     plan.outlooks.resume(plan.returning)
     return plan
-
-
-def _judged(judge: Judge, document: Document, answer: Applied | ApiError) -> JobResult:
-    """A job's result, which a new mistake makes a refusal. Prints its other mistakes."""
-    result = result_of(document, answer)
-    if not isinstance(answer, Applied):
-        warn(warnings_of(document))
-        return result
-    verdict = judge.verdict(document, answer)
-    warn(verdict.warnings)
-    if not verdict.errors:
-        return result
-    message = "; also, ".join(verdict.errors)
-    return replace(result, reason="FIELD_INVALID", message=message, created=False, changed=False)
-
-
-@contextmanager
-def _mistakes_shown_on_error(read: Documents) -> Iterator[None]:
-    """A mistake such as a missing --var can explain an error that comes before its verdict."""
-    try:
-        yield
-    except click.ClickException:
-        _warn_of_mistakes(read)
-        raise
-
-
-def _warn_of_mistakes(read: Documents) -> None:
-    warn(text for document in read.good for text in warnings_of(document))
 
 
 def _refusals_of(plan: _Plan) -> list[Fault]:
@@ -462,7 +432,7 @@ def diff(
     read = read_jobs(settings, files, var, var_file, is_deploy=True)
     has_variables = bool(var or var_file)
     with settings.client() as client:
-        with _mistakes_shown_on_error(read):
+        with _mistakes.shown_on_error(read):
             read = placed(client, read)
             _prune.check_namespace(read.good, namespace, prune=prune, has_variables=has_variables)
             answers = list(_validated(client, read.good))
@@ -768,7 +738,7 @@ def read_files(
     )
     warn(read.warnings)
     if read.faults or not is_deploy:
-        _warn_of_mistakes(read)
+        _mistakes.warn_of_all(read)
     for name in files if read.faults else ():
         note_crontab(name, texts[source_name(name)])
     unused = {each.partition("=")[0] for each in var} - variables.used

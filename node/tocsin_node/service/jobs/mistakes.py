@@ -36,8 +36,8 @@ def warnings(spec: JobSpec, before: JobSpec | None) -> list[str]:
 
 def refuse_new(state: State, name: str, spec: JobSpec) -> None:
     """Raises RequestError for the mistakes that the stored job lacks, except during a rollback."""
-    gate = state.gates.get((ScopeKind.NAMESPACE, namespace_of(name)))
-    if gate is not None and gate.paused:
+    scopes = (ScopeKind.NAMESPACE, namespace_of(name)), (ScopeKind.QUEUE, spec.queue)
+    if any(gate.paused for gate in filter(None, map(state.gates.get, scopes))):
         return
     found, stored = _unintended(spec), state.job(name)
     if stored is not None:
