@@ -2335,7 +2335,8 @@ class CreateJobRequest(_message.Message):
     """Validate the request without changing anything. Default: false."""
     refuse_mistakes: _builtins.bool
     """Refuse a setting that is wrong nearly every time, as the command line does, unless the stored job
-    has it, the label `tocsin.intended` names it, or the namespace is paused. Default: it is a warning.
+    has it, the label `tocsin.intended` names it, or its namespace or queue is paused. Default: it
+    is a warning.
     """
     @_builtins.property
     def job(self) -> Global___Job:
@@ -2462,7 +2463,8 @@ class UpdateJobRequest(_message.Message):
     """Validate the request without changing anything. Default: false."""
     refuse_mistakes: _builtins.bool
     """Refuse a setting that is wrong nearly every time, as the command line does, unless the stored job
-    has it, the label `tocsin.intended` names it, or the namespace is paused. Default: it is a warning.
+    has it, the label `tocsin.intended` names it, or its namespace or queue is paused. Default: it
+    is a warning.
     """
     @_builtins.property
     def job(self) -> Global___Job:
@@ -3081,8 +3083,9 @@ class DeleteJobRequest(_message.Message):
     """
     removed_by: _queue_pb2.PauseCause.ValueType
     """SYNC or PRUNE, if a deploy removes the job. A job with unfinished runs or undone work is then
-    retired instead, or stays as it is if it is already paused. Archived runs are kept. If the job
-    returns with the same schedule, it repeats no `at` time, and `max_runs` counts its earlier runs.
+    retired instead. If it is paused, other than by its failures, it stays as it is. Archived runs are
+    kept. If the job returns with the same schedule, it repeats no `at` time, and `max_runs` counts its
+    earlier runs.
     """
     def __init__(
         self,

@@ -58,7 +58,7 @@ class _PauseCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PauseCause
     PAUSE_CAUSE_CREATION: _PauseCause.ValueType  # 3
     """`Job.start_paused`."""
     PAUSE_CAUSE_SYNC: _PauseCause.ValueType  # 4
-    """A sync, which could not delete the job because it had unfinished runs."""
+    """A sync, which could not delete the job because it had unfinished or undone work."""
     PAUSE_CAUSE_PRUNE: _PauseCause.ValueType  # 5
     """`tocsin job apply --prune`, for the same reason."""
     PAUSE_CAUSE_RESTORE: _PauseCause.ValueType  # 6
@@ -76,7 +76,7 @@ PAUSE_CAUSE_FAILURES: PauseCause.ValueType  # 2
 PAUSE_CAUSE_CREATION: PauseCause.ValueType  # 3
 """`Job.start_paused`."""
 PAUSE_CAUSE_SYNC: PauseCause.ValueType  # 4
-"""A sync, which could not delete the job because it had unfinished runs."""
+"""A sync, which could not delete the job because it had unfinished or undone work."""
 PAUSE_CAUSE_PRUNE: PauseCause.ValueType  # 5
 """`tocsin job apply --prune`, for the same reason."""
 PAUSE_CAUSE_RESTORE: PauseCause.ValueType  # 6
