@@ -138,10 +138,6 @@ async def _edited_timers(team: Team) -> str:
     return name
 
 
-async def _runs_to_move(team: Team) -> Fields:
-    return {"name": await _edited_timers(team), "current_definition": True}
-
-
 async def _runs_to_reconcile(team: Team) -> Fields:
     await _edited_timers(team)
     return ALL
@@ -411,7 +407,6 @@ CALLS = (
         },
     ),
     Call("JobService/CancelByKey", "1,000 keys", {"name": TIMERS, "keys": KEYS}),
-    Call("JobService/MoveRuns", "10,000 timers", _runs_to_move),
     Call("JobService/ReconcileRuns", "10,000 timers", _runs_to_reconcile),
     Call("RunService/RescheduleRun", "a timer", _timer),
     Call("RunService/CancelRuns", "1,000 names", _waiting_runs),

@@ -176,6 +176,13 @@ class Parameters:
         for name, got in self.decode(forms).items():
             _values.check_keys(forms[name], got, name)
 
+    def annotation_of(self, name: str) -> Any:
+        """A parameter's type; `Any` if it has none, or that cannot be resolved."""
+        try:
+            return self._resolve(name)
+        except ValueError:
+            return Any
+
     def _annotation(self, name: str, value: object) -> Any:
         """The type that an argument is converted to. Raises ValueError."""
         parameter = self.signature.parameters.get(name)

@@ -30,7 +30,6 @@ class SyncReport:
         next_runs: When the created and updated jobs are next due, for up to 50 of them.
         renames: For each likely rename, a line with its effects and the options that keep the old
             job. The line for a job that returns to an earlier name has no options.
-        moved: The number of waiting runs that `move_runs` moved, by job.
         losses: What goes with each job in `deleted`, and stays with each in `paused`.
     """
 
@@ -44,7 +43,6 @@ class SyncReport:
     paused: Mapping[str, int] = field(default_factory=dict)
     diff: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
-    moved: Mapping[str, int] = field(default_factory=dict)
     kept: tuple[str, ...] = ()
     renames: tuple[str, ...] = ()
     losses: Mapping[str, Losses] = field(default_factory=dict)
@@ -60,7 +58,6 @@ class SyncReport:
             for name in self.paused
             if name not in self.kept
         ]
-        lines += [f"~ {name}: waiting runs moved: {count}" for name, count in self.moved.items()]
         lines += [f"note: {note}" for note in (*self.renames, *self.notes)]
         lines += [f"warning: {warning}" for warning in self.warnings]
         kinds = ("created", "updated", "resumed", "deleted", "paused", "kept", "unchanged")

@@ -3,6 +3,7 @@
 from tests.fuzz import leader
 from tocsin_node.core import command as c
 from tocsin_node.core.model import AttemptOutcome, RunState
+from tocsin_node.core.rules.kernel.lease import ARGUMENTS_INVALID
 
 KEYS = "", "k", "l"
 
@@ -12,7 +13,8 @@ def succeeds(s, run):
 
 
 def fails(s, run):
-    return c.Complete(run.name, run.last_token, AttemptOutcome.FAILED, b"", "Boom", "why")
+    kind = ARGUMENTS_INVALID if run.last_token % 7 == 0 else "Boom"
+    return c.Complete(run.name, run.last_token, AttemptOutcome.FAILED, b"", kind, "why")
 
 
 def fails_once(s, run):

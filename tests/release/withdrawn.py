@@ -4,6 +4,8 @@
 WITHDRAWN = {"--keep-paused-times", "keep_paused_times"}
 WITHDRAWN |= {"listing_warning", "listing_warning_run"}
 WITHDRAWN |= {"--strict", "strict"}
+WITHDRAWN |= {"--move-runs", "move-runs", "move_runs", "update_runs", "RunUpdate", "moved"}
+WITHDRAWN |= {"MoveRuns", "MoveRunsRequest", "MoveRunsResponse"}
 # The new defaults of Python parameters, by method and parameter.
 NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
 NEW_DEFAULTS |= {(job, "min_parts"): "None" for job in ("tocsin:Job", "types:Job")}

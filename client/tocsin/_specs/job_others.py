@@ -70,7 +70,7 @@ class OtherJobs:
         if rest := counts.total() - sum(common.values()):
             yield f"the new code cannot run {rest} more jobs, for other reasons"
         for name in busy[:BUSY_MAX]:
-            yield from waiting.warnings(name, check_handlers=True)
+            yield from waiting.warnings(name)
         if len(busy) > BUSY_MAX:
             yield f"the waiting runs of only {BUSY_MAX} of {len(busy)} other jobs were checked"
 

@@ -1,13 +1,13 @@
 """Collects the cluster's warnings about stored definitions, and the runs that an edit strands.
 
-A stranded run has a queue or handler that nothing serves. It is either named or moved.
+A stranded run has kept a queue or handler that nothing serves. That takes a checkpoint, or a
+cluster whose upgrade is not complete.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from tocsin.diagnostics import Stall
@@ -20,52 +20,26 @@ if TYPE_CHECKING:
 NAMES_SHOWN = 3
 
 
-@dataclass
-class Review:
-    moved: dict[str, int] = field(default_factory=dict)  # run counts by job
-    warnings: list[str] = field(default_factory=list)
-    stranded: set[str] = field(default_factory=set)  # the jobs that have a warning
-
-
 def is_edit(answer: Applied) -> bool:
-    """Includes an unchanged job with stranded runs, so that an edit can be repeated with `move`."""
     return not answer.created and (answer.changed or bool(_stranded(answer.job)))
 
 
-def review_edits(
-    client: Client, answers: Iterable[Applied], *, move: bool = False, dry_run: bool = False
-) -> Review:
-    """Call it after storing jobs, with the answers from validating or storing them."""
+def review_edits(client: Client, answers: Iterable[Applied], *, dry_run: bool = False) -> list[str]:
+    """The warnings for the answers from validating or storing jobs."""
     answers = list(answers)
-    review = _of_definitions(answers)
+    warnings = grouped((each.job.name, each.job.warnings) for each in answers)
     for answer in filter(is_edit, answers):
         job = answer.job
-        if move and not dry_run:
-            if count := client.move_runs(job.name):
-                review.moved[job.name] = count
-            continue
         if not dry_run:
             with contextlib.suppress(ApiError):  # The edit is stored, so do not fail now.
                 job = client.get_job(job.name)
-        if warnings := stranded_warnings(job, move=move):
-            review.stranded.add(job.name)
-            review.warnings += warnings
-    return review
+        warnings += stranded_warnings(job)
+    return warnings
 
 
-def foresee(client: Client, answers: Sequence[Applied], *, move: bool) -> Review:
-    """What `review_edits` will warn of. Unlike a dry run, it leaves out the runs to be moved."""
-    return _of_definitions(answers) if move else review_edits(client, answers, dry_run=True)
-
-
-def _of_definitions(answers: Iterable[Applied]) -> Review:
-    return Review(warnings=grouped((each.job.name, each.job.warnings) for each in answers))
-
-
-def stranded_warnings(job: Job, *, move: bool = False) -> list[str]:
+def stranded_warnings(job: Job) -> list[str]:
     return [
-        f"{job.name}: {_runs(stall)} {stall.message}; "
-        + ("they would be moved" if move else f"to move them, run: {stall.fix}")
+        f"{job.name}: {_runs(stall)} {stall.message}; to move them, run: {stall.fix}"
         for stall in _stranded(job)
     ]
 
@@ -81,11 +55,6 @@ def grouped(warnings: Iterable[tuple[str, Iterable[str]]]) -> list[str]:
         more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
         lines.append(f"{', '.join(names[:NAMES_SHOWN])}{more}: {text}")
     return lines
-
-
-def moved_line(job: str, count: int) -> str:
-    runs = "run" if count == 1 else "runs"
-    return f"moved {count} waiting {runs} of {job} to its current definition"
 
 
 def _stranded(job: Job) -> list[Stall]:

@@ -31,7 +31,8 @@ from tocsin._specs.job_owners import (
     remove,
 )
 from tocsin._specs.job_renames import rename_hints
-from tocsin._specs.job_stranded import Review, foresee, review_edits
+from tocsin._specs.job_signatures import with_signature
+from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace
 from tocsin._specs.job_undo import removal_warnings
 from tocsin._specs.job_upstream import resolved
@@ -76,10 +77,6 @@ class _Plan:
     doubts: Sequence[str]  # warnings about the names in `after`, and mistakes that pass
     outlooks: Outlooks
 
-    def busy(self) -> list[str]:
-        """The declared jobs that have unfinished runs."""
-        return [job.name for job in self._staying() if job.active_run_count]
-
     def returning(self) -> list[str]:
         """The declared jobs that an earlier deploy has paused."""
         return [job.name for job in self._staying() if is_retired(job, *DEPLOYS)]
@@ -97,10 +94,8 @@ class _Outcome:
 class _WarningsError(SyncError):
     @property
     def outcome(self) -> str:
-        return (
-            f"{super().outcome}. If these warnings are expected, sync once without failing on "
-            "them; commands that update runs work only after that"
-        )
+        advice = "If these warnings are expected, sync once without failing on them"
+        return f"{super().outcome}. {advice}"
 
 
 def sync(
@@ -114,7 +109,6 @@ def sync(
     dry_run: bool,
     allow_empty: bool,
     force: bool = False,
-    move_runs: bool = False,
     fail_on_warning: bool = False,
     code_warnings: Sequence[str] = (),
 ) -> SyncReport:
@@ -128,13 +122,12 @@ def sync(
         force=force,
     )
     if fail_on_warning:
-        foreseen = _foreseen(client, plan, move=move_runs, handlers=handlers, queues=queues)
+        foreseen = _foreseen(client, plan, handlers=handlers, queues=queues)
         if foreseen or code_warnings:
             raise _WarningsError([*foreseen, *code_warnings, *_renames(plan)])
     outcome = _predict(plan) if dry_run else _apply(client, plan)
-    review = _review_runs(client, plan, move=move_runs, dry_run=dry_run)
-    handled = plan.declared if move_runs and dry_run else review.stranded
-    unfit = _unfit_warnings(client, plan, outcome, handled, handlers=handlers, queues=queues)
+    review = review_edits(client, plan.answers, dry_run=dry_run)
+    unfit = _unfit_warnings(client, plan, outcome, handlers=handlers, queues=queues)
     if not dry_run:
         unfit += removal_warnings(client, (plan.owned[name] for name in outcome.paused))
     report = _report(plan, outcome, review, unfit, dry_run=dry_run)
@@ -159,7 +152,7 @@ def _plan(
         replace(each, document=document)
         for each, document in zip(declarations, placed, strict=True)
     ]
-    documents = [_owned(document, app) for document in placed]
+    documents = [_owned(each, app) for each in declarations]
     documents = resolved(client, documents, doubts.append)
     errors = list(_argument_errors(declarations))
     if faults := [*duplicates(documents), *cycles(documents)]:
@@ -178,6 +171,12 @@ def _plan(
     lost = losses.of_jobs(client, obsolete, keep=True)
     if not force:
         errors += _rename_errors(client, obsolete, answers, lost)
+    waiting = WaitingRuns(client, declarations, ())
+    for document in documents:
+        if document.name in owned and owned[document.name].active_run_count:
+            unfit, warnings = waiting.of_declared(document.job, force=force)
+            errors += unfit
+            doubts += warnings
     if errors:
         raise SyncError(errors)
 
@@ -242,13 +241,12 @@ def _validate(
 
 
 def _foreseen(
-    client: Client, plan: _Plan, *, move: bool, handlers: Mapping[str, Any], queues: Collection[str]
+    client: Client, plan: _Plan, *, handlers: Mapping[str, Any], queues: Collection[str]
 ) -> list[str]:
     """The warnings that carrying out the plan would give, and the jobs that cannot be checked."""
     outcome = _predict(plan)
-    review = foresee(client, plan.answers, move=move)
-    handled = plan.declared if move else review.stranded
-    unfit = _unfit_warnings(client, plan, outcome, handled, handlers=handlers, queues=queues)
+    review = review_edits(client, plan.answers, dry_run=True)
+    unfit = _unfit_warnings(client, plan, outcome, handlers=handlers, queues=queues)
     report = _report(plan, outcome, review, unfit, dry_run=True)
     return [*report.warnings, *plan.outlooks.unchecked()]
 
@@ -275,38 +273,19 @@ def _apply(client: Client, plan: _Plan) -> _Outcome:
     return _Outcome(resumed, paused)
 
 
-def _review_runs(client: Client, plan: _Plan, *, move: bool, dry_run: bool) -> Review:
-    """Finds the runs that the edits leave behind, or moves them to their job's new definition."""
-    review = review_edits(client, plan.answers, move=move, dry_run=dry_run)
-    if dry_run or not move:
-        return review
-    # An unchanged job's runs are not stranded while an old worker still has their handler.
-    for name in plan.busy():
-        if name in plan.changed:
-            continue
-        if count := client.move_runs(name):
-            review.moved[name] = review.moved.get(name, 0) + count
-    return review
-
-
 def _unfit_warnings(
     client: Client,
     plan: _Plan,
     outcome: _Outcome,
-    handled: Collection[str],
     *,
     handlers: Mapping[str, Any],
     queues: Collection[str],
 ) -> list[str]:
-    """Warns of the waiting runs and undeclared jobs that the new code cannot run.
-
-    Args:
-        handled: jobs whose runs need no warning about their handler.
-    """
+    """Warns of the undeclared jobs that the new code cannot run, and of their waiting runs."""
     waiting = WaitingRuns(client, plan.declarations, handlers)
     warnings: list[str] = []
-    for name in (*plan.busy(), *outcome.paused):
-        warnings += waiting.warnings(name, check_handlers=name not in handled)
+    for name in outcome.paused:
+        warnings += waiting.warnings(name)
     owned = plan.owned.values()
     others = OtherJobs(plan.app, plan.declarations, owned, handlers=handlers, queues=queues)
     with partial.collecting(None):
@@ -347,7 +326,7 @@ def _renames(plan: _Plan) -> Iterator[str]:
 
 
 def _report(
-    plan: _Plan, outcome: _Outcome, review: Review, unfit: Sequence[str], *, dry_run: bool
+    plan: _Plan, outcome: _Outcome, review: Sequence[str], unfit: Sequence[str], *, dry_run: bool
 ) -> SyncReport:
     created = dict.fromkeys(name for name, answer in plan.changed.items() if answer.created)
     kept = {job.name: job for job in plan.obsolete if is_paused_by_a_person(job)}
@@ -366,7 +345,6 @@ def _report(
         paused=outcome.paused,
         losses={name: each for name, each in plan.lost.items() if name in at_stake},
         diff=tuple(line for change in plan.changes for line in change.lines()),
-        moved=review.moved,
         renames=tuple(_renames(plan)),
         notes=tuple(plan.outlooks.notes()),
         warnings=(
@@ -374,16 +352,17 @@ def _report(
             *plan.doubts,
             *plan.outlooks.warnings(),
             *map(kept_line, kept.values()),
-            *review.warnings,
+            *review,
             *unfit,
             *job_removals.schedule_warnings(plan.obsolete),
         ),
     )
 
 
-def _owned(document: Document, app: str) -> Document:
-    job = document.job
-    return replace(document, job=replace(job, labels={**job.labels, APP_LABEL: app}))
+def _owned(declaration: Declaration, app: str) -> Document:
+    document = declaration.document
+    job = replace(document.job, labels={**document.job.labels, APP_LABEL: app})
+    return replace(document, job=with_signature(job, declaration.parameters))
 
 
 def _differs(answer: Applied) -> bool:

@@ -89,7 +89,9 @@ def _of_namespace(namespace: str, found: Reconciliation) -> list[str]:
 
 
 def _starting(job: ReconciledJob) -> str:
-    how = "although the job was removed" if job.removed else "with an earlier definition"
+    if not (job.changed_count or job.held_count):
+        return "its undone work has times that its schedule lacks, and a repair will run them"
+    how = "although the job was removed" if job.removed else "as an earlier deploy left them"
     return f"{_runs(job)} will execute {how}"
 
 

@@ -6,12 +6,16 @@ import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from tocsin._advice import counted
+from tocsin._owner_labels import SIGNATURE_LABEL
 from tocsin._signature import Parameters
 from tocsin._specs.job_code import Declaration
+from tocsin._specs.job_diff import stored_job
 from tocsin._specs.job_undo import is_stopped
 from tocsin.errors import NotFound
+from tocsin.params import Param
 from tocsin.types import Job, Run
 
 if TYPE_CHECKING:
@@ -19,6 +23,9 @@ if TYPE_CHECKING:
 
 RUNS_MAX = 1_000  # checked for each job; reading the arguments of a run takes one call
 NAMES_MAX = 5  # in one warning
+
+_FIX = "change the function so that it accepts them, with a default or the old field"
+_Problems = dict[str, list[Run]]
 
 
 class WaitingRuns:
@@ -33,72 +40,127 @@ class WaitingRuns:
     ) -> None:
         self._client, self._handlers = client, handlers
         self._is_stopped = cache(partial(is_stopped, client))
-        self._declared = {each.document.name: each.document.job for each in declarations}
         self._functions = {each.document.job.handler: each.parameters for each in declarations}
 
-    def warnings(self, job: str, *, check_handlers: bool) -> Iterator[str]:
+    def of_declared(self, job: Job, *, force: bool) -> tuple[list[str], list[str]]:
+        """The errors and the warnings for a declared job. Call it before storing the job.
+
+        Only a deploy that changes what the job takes is refused, and never during a rollback.
+        """
+        if (stored := stored_job(self._client, job.name)) is None:
+            return [], []
+        runs, warnings = self._waiting(job.name)
+        problems: _Problems = {}
+        for run in self._with_payloads(runs):
+            if problem := _misfit_after_edit(self._functions[job.handler], run, stored, job):
+                problems.setdefault(problem, []).append(run)
+        is_new = _takes_other_input(stored, job) and not all(map(_was_refused, problems.values()))
+        if is_new and not (force or self._is_stopped(job.name.partition("/")[0], stored.queue)):
+            fix = f"{_FIX}, or pass --force (in Python, force=True) to list them as undone instead"
+            return list(_lines(job.name, problems, fix)), warnings
+        fix = f"they will be listed as undone, with their input; to run them, {_FIX}"
+        return [], [*warnings, *_lines(job.name, problems, fix)]
+
+    def warnings(self, job: str) -> Iterator[str]:
+        """For a job that the code does not declare, so that its runs stay as they are."""
+        runs, warnings = self._waiting(job)
+        yield from warnings
+        unfit: _Problems = {}
+        for run in self._with_payloads([run for run in runs if run.handler in self._functions]):
+            function = self._functions[run.handler]
+            if problem := _misfit(function, run.payload, dict.fromkeys(run.params)):
+                unfit.setdefault(problem, []).append(run)
+        yield from _lines(job, unfit, _FIX)
+        unserved: _Problems = {}
+        for run in runs:
+            is_served = run.handler in self._functions or run.handler in self._handlers
+            # A rollback holds and lists them.
+            if not (is_served or self._is_stopped(job.partition("/")[0], run.queue)):
+                unserved.setdefault(f"it has no handler {run.handler}", []).append(run)
+        fix = "they run while an old worker has it, and are otherwise listed as undone"
+        yield from _lines(job, unserved, fix)
+
+    def _waiting(self, job: str) -> tuple[list[Run], list[str]]:
+        """The runs to check, and a warning if there are more."""
         listed = (self._client.list_runs(job, f"state={s}") for s in ("PENDING", "RETRY_WAIT"))
         runs = list(islice(chain.from_iterable(listed), RUNS_MAX + 1))
-        if len(runs) > RUNS_MAX:
-            yield f"{job}: only {RUNS_MAX} of its waiting runs were checked against the new code"
-        problems: dict[str, list[str]] = {}
-        for run in runs[:RUNS_MAX]:
-            if run.handler in self._functions:
-                problem = self._wrong_arguments(run)
-            elif check_handlers and run.handler not in self._handlers:
-                problem = self._missing_handler(run)
-            else:
+        warning = f"{job}: only {RUNS_MAX} of its waiting runs were checked against the new code"
+        return runs[:RUNS_MAX], [warning] * (len(runs) > RUNS_MAX)
+
+    def _with_payloads(self, runs: Sequence[Run]) -> Iterator[Run]:
+        for run in runs:
+            try:
+                yield self._client.get_run(run.name)
+            except NotFound:
                 continue
-            if problem:
-                problems.setdefault(problem, []).append(run.name.rpartition("/")[2])
-        for problem, names in islice(problems.items(), NAMES_MAX):
-            shown = ", ".join(names[:NAMES_MAX]) + ", ..." * (len(names) > NAMES_MAX)
-            count = "1 waiting run" if len(names) == 1 else f"{len(names)} waiting runs"
-            yield f"{job}: the new code cannot take {count} ({shown}): {problem}"
-        if others := sum(map(len, list(problems.values())[NAMES_MAX:])):
-            yield f"{job}: the new code cannot take {others} more waiting runs, for other reasons"
 
-    def _missing_handler(self, run: Run) -> str:
-        problem = f"it has no handler {run.handler}; "
-        if run.job in self._declared:
-            return problem + f'declare the job with handler="{run.handler}", or use --move-runs'
-        if self._is_stopped(run.job.partition("/")[0], run.queue):
-            return ""  # A rollback holds and lists them.
-        return problem + "they run while an old worker has it, and are otherwise listed as undone"
 
-    def _wrong_arguments(self, run: Run) -> str:
-        try:
-            run = self._client.get_run(run.name)  # a list has no payloads
-        except NotFound:
-            return ""
-        function = self._functions[run.handler]
-        if not (problem := _misfit(function, run.payload, run.params)):
-            return ""
-        advice = "change the function so that it accepts them, with a default or the old field"
-        job = self._declared.get(run.job)
-        if job is not None and not run.attempts and _fits_with_args(function, run, job):
-            advice += (
-                ", or add the job's args to each, which keeps its time: "
-                f"tocsin job move-runs {run.job} --current"
-            )
-        return f"{problem}; {advice}"
+def _lines(job: str, problems: _Problems, fix: str) -> Iterator[str]:
+    for problem, runs in islice(problems.items(), NAMES_MAX):
+        names = [run.name.rpartition("/")[2] for run in runs[:NAMES_MAX]]
+        shown = ", ".join(names) + ", ..." * (len(runs) > NAMES_MAX)
+        count = counted(len(runs), "waiting run")
+        yield f"{job}: the new code cannot take {count} ({shown}): {problem}; {fix}"
+    if others := sum(map(len, list(problems.values())[NAMES_MAX:])):
+        yield f"{job}: the new code cannot take {others} more waiting runs, for other reasons"
+
+
+def _takes_other_input(old: Job, new: Job) -> bool:
+    if old.labels.get(SIGNATURE_LABEL) != new.labels.get(SIGNATURE_LABEL):
+        return True
+    return {each.name for each in old.params} != {each.name for each in new.params}
+
+
+def _was_refused(runs: Sequence[Run]) -> bool:
+    """Whether the old code could not take these runs either."""
+    return all(run.attempts and run.attempts[-1].error_kind == "arguments-invalid" for run in runs)
+
+
+def _misfit_after_edit(function: Parameters, run: Run, old: Job, new: Job) -> str:
+    """Why a function cannot take a run, once that has the new job's arguments and defaults."""
+    own, before, after = (_arguments(each.payload) for each in (run, old, new))
+    if own is None or before is None or after is None:
+        return _misfit(function, run.payload, dict.fromkeys(run.params))
+    given = {name: value for name, value in own.items() if before.get(name, ...) != value}
+    values = {
+        param.name: run.params[param.name]
+        for param in old.params
+        if param.name in run.params and _is_given(param, run.params[param.name])
+    }
+    if dropped := sorted(values.keys() - {param.name for param in new.params}):
+        return f"the job no longer has the parameter {dropped[0]!r}"
+    params = {
+        param.name: _plain(values.get(param.name))
+        for param in new.params
+        if param.default is not None or param.name in run.params
+    }
+    return _misfit(function, json.dumps(after | given).encode(), params)
+
+
+def _arguments(payload: bytes) -> dict[str, Any] | None:
+    try:
+        arguments = json.loads(payload or b"{}")
+    except ValueError:
+        return None
+    return arguments if isinstance(arguments, dict) else None
+
+
+def _is_given(param: Param, value: object) -> bool:
+    """Whether a run's value must have come from its trigger. A date may be the run's own day."""
+    if param.default is None:
+        return True
+    return param.type != "DATE" and value != param.default
+
+
+def _plain(value: object) -> object:
+    """A parameter's value as JSON has it; None if that is not known."""
+    return value if isinstance(value, str | int | float) else None
 
 
 def _misfit(function: Parameters, payload: bytes, params: Mapping[str, object]) -> str:
     try:
-        function.check(payload, dict.fromkeys(params), complete=True)
+        function.check(payload, params, complete=True)
         function.check_keys(payload)
     except (TypeError, ValueError) as error:
         return str(error)
     return ""
-
-
-def _fits_with_args(function: Parameters, run: Run, job: Job) -> bool:
-    try:
-        merged = json.loads(job.payload or b"{}") | json.loads(run.payload or b"{}")
-    except (TypeError, ValueError):
-        return False
-    known = (
-        each.name for each in job.params if each.default is not None or each.name in run.params
-    )
-    return not _misfit(function, json.dumps(merged).encode(), dict.fromkeys(known))

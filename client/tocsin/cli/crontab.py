@@ -207,7 +207,7 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
             in_plan = {each.message for plan in plans for each in plan.warnings}
             for step in steps:
                 if step.action in {"create", "update"}:
-                    for warning in review_edits(client, [client.apply_job(step.job)]).warnings:
+                    for warning in review_edits(client, [client.apply_job(step.job)]):
                         if not any(message in warning for message in in_plan):
                             _output.note(f"warning: {warning}")
             for step in steps:

@@ -194,7 +194,6 @@ def notification() -> None:
     help=f"Queue that the notify worker serves.  [default: {QUEUE}, or the namespace's only queue]",
 )
 @click.option("--update", is_flag=True, help="Replace the subscription if it already exists.")
-@_stranded.move_option
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @global_options
 @pass_settings
@@ -218,13 +217,11 @@ def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     """
     wanted = with_owner(_definition(name, options), USER)
     dry_run: bool = options["dry_run"]
-    if options["move_runs"] and not options["update"]:
-        raise click.UsageError("--move-runs needs --update")
     with settings.client() as client:
         applied = _store(client, wanted, options)
         stored = applied.job
         verb = "create" if applied.created else "update" if applied.changed else ""
-        _stranded.note_stranded(client, [applied], move=options["move_runs"], dry_run=dry_run)
+        _stranded.note_stranded(client, [applied], dry_run=dry_run)
         missing = "" if dry_run else missing_worker(client, stored, options=_sender_needs(stored))
         if _selects_nothing(client, stored):
             _output.note(

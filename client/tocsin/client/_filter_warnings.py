@@ -35,7 +35,7 @@ async def undeclared(pool: Router, parent: str, text: str, *, within: float) -> 
     subject = f"{jobs[0].name} declares no" if len(jobs) == 1 else "none of the jobs declares a"
     warnings = tuple(
         f"the filter matches nothing, because {subject} parameter {name!r}; to search by an "
-        "argument, add it to the job's params and run tocsin job move-runs JOB --current"
+        "argument, add it to the job's params"
         for name in sorted(names - {param.name for job in jobs for param in job.params})
     )
     for warning in warnings:

@@ -1,16 +1,13 @@
-"""The `AsyncClient` methods that find stalled work and move stranded runs."""
+"""The `AsyncClient` methods that find stalled work and reconcile runs."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from tocsin import _convert
-from tocsin._transport.retry import new_request_id, request_id_or_new
+from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
-from tocsin.client._names import to_name
 from tocsin.diagnostics import StallGroup
 from tocsin.errors import Unavailable
-from tocsin.types import Reconciliation, RunUpdate, UndoneWork
+from tocsin.types import Reconciliation, UndoneWork
 from tocsin.v1 import job_pb2
 
 UNDONE_PAGE_SIZE = 1_000
@@ -113,81 +110,14 @@ class StallCalls(ServiceCalls):
                 return [_convert.read(StallGroup, group) for group in found.groups]
         raise Unavailable("the node is still looking for stalled jobs; try again")
 
-    async def move_runs(self, name: str) -> int:
-        """Moves waiting runs that have an earlier queue or handler to the job's current definition.
-
-        Each keeps its name, its idempotency key and any payload of its trigger. As after
-        `retry_runs`, it gets a full set of attempts and no start deadline. Its checkpoint is
-        discarded. For any other change of the definition, use `update_runs`.
-
-        Returns:
-            The number of runs that were moved.
-
-        Raises:
-            NotFound: The job does not exist.
-
-        Example:
-            >>> client.move_runs("report")
-            0
-        """
-        count = 0
-        while True:
-            request = job_pb2.MoveRunsRequest(name=to_name(name), request_id=new_request_id())
-            done = await self._pool.call(lambda s: s.jobs.MoveRuns, request, within=self.timeout)
-            count += done.moved_count
-            if not done.has_more:
-                return count
-
-    async def update_runs(
-        self,
-        name: str,
-        *,
-        progress: Callable[[int], None] | None = None,
-        request_id: str | None = None,
-    ) -> RunUpdate:
-        """Gives a job's current definition to its waiting runs that have never started.
-
-        Each keeps its name, time, input and key, and its deadlines still count from its due time.
-        Defaults, calendars and `after` are decided again, which can cancel a run.
-        This is `tocsin job move-runs --current`. It continues across leader changes.
-
-        Args:
-            progress: Called with the number of runs changed so far during a long operation.
-                `Client` calls it on its background thread.
-
-        Raises:
-            NotFound: The job does not exist.
-
-        Example:
-            >>> client.update_runs("report").refused
-            {}
-        """
-        request = job_pb2.MoveRunsRequest(
-            name=to_name(name), request_id=request_id_or_new(request_id), current_definition=True
-        )
-        await self._require_fields(request)
-        while True:
-            done = await self._pool.call(lambda s: s.jobs.MoveRuns, request, within=self.timeout)
-            if not done.in_progress:
-                return RunUpdate(
-                    moved_count=done.moved_count,
-                    refused_count=done.refused_count,
-                    refused=dict(sorted(done.refused.items())),
-                    started_count=done.started_count,
-                    unwanted_count=done.unwanted_count,
-                    unwanted=dict(sorted(done.unwanted.items())),
-                )
-            if progress is not None:
-                progress(done.moved_count)
-
     async def reconcile_runs(
         self, parent: str, *, validate_only: bool = False, request_id: str | None = None
     ) -> Reconciliation:
-        """Updates the waiting runs of changed jobs, and cancels those of removed jobs.
+        """Cancels the scheduled runs that only a bad definition created.
 
-        This is `tocsin job reconcile`, the step between a rollback and a resume. Unlike
-        `update_runs`, it includes retries and snoozed runs. It cancels no timer. It holds each
-        removed job, and each job with a run that it cannot update.
+        This is `tocsin job reconcile`, a step between a rollback and the resume. Those times leave
+        no undone work. It also updates the waiting runs that have kept an earlier definition. It
+        cancels no triggered run.
 
         Args:
             parent: A namespace, or a job as `namespace/job`.

@@ -265,8 +265,6 @@ class Client:
     job_grid = _blocking(AsyncClient.job_grid)
     list_undone = _blocking(AsyncClient.list_undone)
     list_stalls = _blocking(AsyncClient.list_stalls)
-    move_runs = _blocking(AsyncClient.move_runs)
-    update_runs = _blocking(AsyncClient.update_runs)
     reconcile_runs = _blocking(AsyncClient.reconcile_runs)
     restore_job = _blocking(AsyncClient.restore_job)
     end_restore = _blocking(AsyncClient.end_restore)

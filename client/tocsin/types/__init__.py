@@ -67,7 +67,7 @@ from tocsin.types._repairs import (
     RepairStep,
 )
 from tocsin.types._history import ArchiveReach, JobChange
-from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange, RunUpdate
+from tocsin.types._batches import ItemResult, JobResult, Trigger, Backfill, WideChange
 from tocsin.types._queues import NamespacePause, RateLimit, Queue
 from tocsin.types._occurrences import (
     Fire,
@@ -149,7 +149,6 @@ __all__ = [
     "RunCause",
     "RunChanges",
     "RunState",
-    "RunUpdate",
     "Trigger",
     "TzdataApplied",
     "TzdataMember",

@@ -147,24 +147,3 @@ class WideChange:
     cancelled_key_count: int = field(default=0, repr=False)
     warnings: tuple[str, ...] = ()
     timer_count: int | None = field(default=None, compare=False, repr=False)
-
-
-@dataclass(frozen=True, kw_only=True)
-class RunUpdate:
-    """The result of `Client.update_runs`.
-
-    Attributes:
-        moved_count: The number of runs that got the current definition.
-        refused_count: The number of runs that it cannot take. They are unchanged.
-        refused: The reason for each of the first 1,000 of them, by run name.
-        started_count: The waiting runs that are unchanged because they have started before.
-        unwanted_count: The runs that were cancelled, because it would not have created them.
-        unwanted: The reason for each of the first 1,000 of them, by run name.
-    """
-
-    moved_count: int
-    refused_count: int = 0
-    refused: Mapping[str, str] = field(default_factory=dict)
-    started_count: int = 0
-    unwanted_count: int = 0
-    unwanted: Mapping[str, str] = field(default_factory=dict)

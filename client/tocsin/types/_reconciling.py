@@ -15,7 +15,7 @@ class ReconciledJob:
         removed: A sync or a prune has removed the job, so its runs are cancelled, not updated.
         changed_count: The number of runs that were updated or cancelled.
         changed: The names of up to 20 of them.
-        held_count: The number of runs that are unchanged, and for which the job is held.
+        held_count: The number of runs that are unchanged. During a pause, the job is held for them.
         held: The reason for each of the first 20 of them, by run name.
         running_count: How many of `held_count` are running. Their attempts continue.
         job_held: The job is held now. A dry run does not change that.
@@ -24,6 +24,7 @@ class ReconciledJob:
         unwanted: The reason for each of the first 20 of them, by run name.
         listed: Those of `held` that have listed their parts. Once cancelled, they need a repair
             with `relist`.
+        row_count: The rows of undone work that lost times which the current schedule lacks.
     """
 
     job: str
@@ -37,6 +38,7 @@ class ReconciledJob:
     unwanted_count: int = 0
     unwanted: Mapping[str, str] = field(default_factory=dict)
     listed: tuple[str, ...] = ()
+    row_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)

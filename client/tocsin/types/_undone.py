@@ -12,8 +12,8 @@ class UndoneWork:
 
     Attributes:
         job: The job's name.
-        kind: `failed`, `cancelled`, `skipped`, `tolerated`, `gap`, `removed`, `stuck` or
-            `retrying`. `older` counts the entries beyond a job's 1,000, `dropped` the failed
+        kind: `failed`, `cancelled`, `skipped`, `tolerated`, `gap`, `held`, `removed`, `stuck`
+            or `retrying`. `older` counts the entries beyond a job's 1,000, `dropped` the failed
             triggered runs that were evicted, and `retried` those that are being retried and have
             no row of their own.
         reason: Why, as text.

@@ -1653,7 +1653,8 @@ class UndoneWork(_message.Message):
     """The job, as `{namespace}/{job}`."""
     kind: _builtins.str
     """`failed`, `cancelled`, `skipped` (or missed or replaced by a policy), `tolerated` (listed parts of a
-    successful run), `gap` (the job was deleted), `removed` (a waiting run of a retired job, which
+    successful run), `gap` (the job was deleted), `held` (a waiting run that cannot take its
+    job's definition), `removed` (a waiting run of a retired job, which
     nothing will start), `stuck` or `retrying`. `older` counts the entries
     beyond a job's 1,000, `dropped` the failed triggered runs that were evicted, and `retried` those
     that are being retried and have no row of their own.
@@ -1738,135 +1739,6 @@ class UndoneWork(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___UndoneWork: _TypeAlias = UndoneWork  # noqa: Y015
-
-@_typing.final
-class MoveRunsRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    REQUEST_ID_FIELD_NUMBER: _builtins.int
-    CURRENT_DEFINITION_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
-    request_id: _builtins.str
-    """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. A repeated request also counts the runs that
-    its earlier tries moved.
-    """
-    current_definition: _builtins.bool
-    """Instead, give the current definition to every waiting run that was never assigned to a worker,
-    whatever has changed. Each keeps its time, input and key, and its deadlines still count from its
-    due time.
-    """
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-        request_id: _builtins.str = ...,
-        current_definition: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_definition", b"current_definition", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___MoveRunsRequest: _TypeAlias = MoveRunsRequest  # noqa: Y015
-
-@_typing.final
-class MoveRunsResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    @_typing.final
-    class RefusedEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.str
-        value: _builtins.str
-        def __init__(
-            self,
-            *,
-            key: _builtins.str = ...,
-            value: _builtins.str = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-    @_typing.final
-    class UnwantedEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.str
-        value: _builtins.str
-        def __init__(
-            self,
-            *,
-            key: _builtins.str = ...,
-            value: _builtins.str = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-    MOVED_COUNT_FIELD_NUMBER: _builtins.int
-    HAS_MORE_FIELD_NUMBER: _builtins.int
-    IN_PROGRESS_FIELD_NUMBER: _builtins.int
-    REFUSED_COUNT_FIELD_NUMBER: _builtins.int
-    REFUSED_FIELD_NUMBER: _builtins.int
-    STARTED_COUNT_FIELD_NUMBER: _builtins.int
-    UNWANTED_COUNT_FIELD_NUMBER: _builtins.int
-    UNWANTED_FIELD_NUMBER: _builtins.int
-    moved_count: _builtins.int
-    """The runs that this request moved. Without `current_definition`, at most 2,000."""
-    has_more: _builtins.bool
-    """Call again with a new request ID to move the rest."""
-    in_progress: _builtins.bool
-    """With `current_definition`: the leader is still working. Repeat the request with the same ID until
-    this is false, which also continues the work after a leader change. The fields below are then set.
-    """
-    refused_count: _builtins.int
-    """The runs that the current definition cannot take. They are unchanged."""
-    started_count: _builtins.int
-    """The waiting runs that keep an earlier definition because they or their parents have started."""
-    unwanted_count: _builtins.int
-    """The runs that were cancelled, because the current definition would not have created them."""
-    @_builtins.property
-    def refused(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """The reason for each of the first 1,000 of them, by run name."""
-
-    @_builtins.property
-    def unwanted(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """The reason for each of the first 1,000 of them, by run name. A repeated request leaves out those
-        of its earlier tries.
-        """
-
-    def __init__(
-        self,
-        *,
-        moved_count: _builtins.int = ...,
-        has_more: _builtins.bool = ...,
-        in_progress: _builtins.bool = ...,
-        refused_count: _builtins.int = ...,
-        refused: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
-        started_count: _builtins.int = ...,
-        unwanted_count: _builtins.int = ...,
-        unwanted: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_more", b"has_more", "in_progress", b"in_progress", "moved_count", b"moved_count", "refused", b"refused", "refused_count", b"refused_count", "started_count", b"started_count", "unwanted", b"unwanted", "unwanted_count", b"unwanted_count"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___MoveRunsResponse: _TypeAlias = MoveRunsResponse  # noqa: Y015
 
 @_typing.final
 class ReconcileRunsRequest(_message.Message):
@@ -1999,6 +1871,7 @@ class ReconciledJob(_message.Message):
     UNWANTED_COUNT_FIELD_NUMBER: _builtins.int
     UNWANTED_FIELD_NUMBER: _builtins.int
     LISTED_FIELD_NUMBER: _builtins.int
+    ROW_COUNT_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     removed: _builtins.bool
@@ -2006,7 +1879,7 @@ class ReconciledJob(_message.Message):
     changed_count: _builtins.int
     """The number of runs that were updated or cancelled."""
     held_count: _builtins.int
-    """The number of runs that are unchanged, and for which the job is held."""
+    """The number of runs that are unchanged. During a pause, the job is held for them."""
     running_count: _builtins.int
     """How many of `held_count` are running. Their attempts continue."""
     job_held: _builtins.bool
@@ -2015,6 +1888,8 @@ class ReconciledJob(_message.Message):
     """How many of `changed_count` were cancelled, because the current definition would not have
     created them.
     """
+    row_count: _builtins.int
+    """The rows of undone work that lost times which the job's current schedule lacks."""
     @_builtins.property
     def changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of up to 20 of them. A repeated request leaves out those of its earlier tries."""
@@ -2045,10 +1920,11 @@ class ReconciledJob(_message.Message):
         unwanted_count: _builtins.int = ...,
         unwanted: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         listed: _abc.Iterable[_builtins.str] | None = ...,
+        row_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "changed_count", b"changed_count", "held", b"held", "held_count", b"held_count", "job", b"job", "job_held", b"job_held", "listed", b"listed", "removed", b"removed", "running_count", b"running_count", "unwanted", b"unwanted", "unwanted_count", b"unwanted_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "changed_count", b"changed_count", "held", b"held", "held_count", b"held_count", "job", b"job", "job_held", b"job_held", "listed", b"listed", "removed", b"removed", "row_count", b"row_count", "running_count", b"running_count", "unwanted", b"unwanted", "unwanted_count", b"unwanted_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -181,11 +181,6 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.ListUndoneRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.ListUndoneResponse.FromString,
                 _registered_method=True)
-        self.MoveRuns = channel.unary_unary(
-                '/tocsin.v1.JobService/MoveRuns',
-                request_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
-                response_deserializer=tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.FromString,
-                _registered_method=True)
         self.ReconcileRuns = channel.unary_unary(
                 '/tocsin.v1.JobService/ReconcileRuns',
                 request_serializer=tocsin_dot_v1_dot_job__pb2.ReconcileRunsRequest.SerializeToString,
@@ -434,19 +429,10 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def MoveRuns(self, request, context):
-        """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
-        is restarted as by RetryRuns with `current_definition`. For any other change of the definition,
-        see `MoveRunsRequest.current_definition`.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def ReconcileRuns(self, request, context):
-        """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
-        for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
-        holds the removed jobs, and any job with a run that it cannot update.
+        """After a rollback, and before the resume, cancels the scheduled runs that only the bad definition
+        created, and takes such times off the list of undone work. It also updates the waiting runs that
+        have kept an earlier definition. During a pause, it holds each job with a run that it cannot update.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -616,11 +602,6 @@ def add_JobServiceServicer_to_server(servicer, server):
                     servicer.ListUndone,
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.ListUndoneRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.ListUndoneResponse.SerializeToString,
-            ),
-            'MoveRuns': grpc.unary_unary_rpc_method_handler(
-                    servicer.MoveRuns,
-                    request_deserializer=tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.FromString,
-                    response_serializer=tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.SerializeToString,
             ),
             'ReconcileRuns': grpc.unary_unary_rpc_method_handler(
                     servicer.ReconcileRuns,
@@ -1423,33 +1404,6 @@ class JobService(object):
             '/tocsin.v1.JobService/ListUndone',
             tocsin_dot_v1_dot_job__pb2.ListUndoneRequest.SerializeToString,
             tocsin_dot_v1_dot_job__pb2.ListUndoneResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def MoveRuns(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/tocsin.v1.JobService/MoveRuns',
-            tocsin_dot_v1_dot_job__pb2.MoveRunsRequest.SerializeToString,
-            tocsin_dot_v1_dot_job__pb2.MoveRunsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -135,15 +135,10 @@ class JobServiceStub:
     cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
     dismissed.
     """
-    MoveRuns: _grpc.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]
-    """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
-    is restarted as by RetryRuns with `current_definition`. For any other change of the definition,
-    see `MoveRunsRequest.current_definition`.
-    """
     ReconcileRuns: _grpc.UnaryUnaryMultiCallable[_job_pb2.ReconcileRunsRequest, _job_pb2.ReconcileRunsResponse]
-    """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
-    for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
-    holds the removed jobs, and any job with a run that it cannot update.
+    """After a rollback, and before the resume, cancels the scheduled runs that only the bad definition
+    created, and takes such times off the list of undone work. It also updates the waiting runs that
+    have kept an earlier definition. During a pause, it holds each job with a run that it cannot update.
     """
     DismissFailures: _grpc.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
@@ -262,15 +257,10 @@ class JobServiceAsyncStub(JobServiceStub):
     cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
     dismissed.
     """
-    MoveRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.MoveRunsRequest, _job_pb2.MoveRunsResponse]  # type: ignore[assignment]
-    """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
-    is restarted as by RetryRuns with `current_definition`. For any other change of the definition,
-    see `MoveRunsRequest.current_definition`.
-    """
     ReconcileRuns: _aio.UnaryUnaryMultiCallable[_job_pb2.ReconcileRunsRequest, _job_pb2.ReconcileRunsResponse]  # type: ignore[assignment]
-    """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
-    for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
-    holds the removed jobs, and any job with a run that it cannot update.
+    """After a rollback, and before the resume, cancels the scheduled runs that only the bad definition
+    created, and takes such times off the list of undone work. It also updates the waiting runs that
+    have kept an earlier definition. During a pause, it holds each job with a run that it cannot update.
     """
     DismissFailures: _aio.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]  # type: ignore[assignment]
     """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
@@ -562,25 +552,14 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
-    def MoveRuns(
-        self,
-        request: _job_pb2.MoveRunsRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_job_pb2.MoveRunsResponse, _abc.Awaitable[_job_pb2.MoveRunsResponse]]:
-        """Moves a job's waiting runs that have an earlier queue or handler to its current definition. Each
-        is restarted as by RetryRuns with `current_definition`. For any other change of the definition,
-        see `MoveRunsRequest.current_definition`.
-        """
-
-    @_abc_1.abstractmethod
     def ReconcileRuns(
         self,
         request: _job_pb2.ReconcileRunsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.ReconcileRunsResponse, _abc.Awaitable[_job_pb2.ReconcileRunsResponse]]:
-        """After a rollback, gives the waiting runs of changed jobs the current definition, even if they wait
-        for a retry, and cancels those of jobs that a sync or a prune has removed, except for timers. It
-        holds the removed jobs, and any job with a run that it cannot update.
+        """After a rollback, and before the resume, cancels the scheduled runs that only the bad definition
+        created, and takes such times off the list of undone work. It also updates the waiting runs that
+        have kept an earlier definition. During a pause, it holds each job with a run that it cannot update.
         """
 
     @_abc_1.abstractmethod

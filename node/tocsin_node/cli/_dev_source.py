@@ -97,7 +97,7 @@ class Source:
                 click.echo(f"{'created' if result.created else 'updated'} {document.name}")
         if self._delete_removed(client, documents):
             warn(_orphans(client, documents))
-        warn(review_edits(client, (each for each in answers if isinstance(each, Applied))).warnings)
+        warn(review_edits(client, (each for each in answers if isinstance(each, Applied))))
         note_schedules(client, (document.job for document, result in results if result.changed))
         note_past((document for document, result in results if result.created), began)
         click.echo(_output.safe(f"loaded {self.path}"))

@@ -54,6 +54,7 @@ class Kind(enum.StrEnum):
     RETRYING = "retrying"
     DROPPED = "dropped"
     RETRIED = "retried"
+    HELD = "held"  # a waiting run that cannot take its job's definition
     REMOVED = "removed"  # a waiting run of a retired job, which nothing will start
 
 

@@ -161,7 +161,6 @@ _ROWS = (
         p.viewer(p.of_parent),
         Scope.SPANS,
     ),
-    Method("JobService/MoveRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/ReconcileRuns", Effect.WRITE, Route.LEADER, p.operator(p.of_parent)),
     Method("JobService/DismissFailures", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/SkipHandled", Effect.WRITE, Route.LEADER, p.ADMIN, subject=p.of_parent),

@@ -31,11 +31,7 @@ _COMMANDS = {
     "history": ("tocsin.cli.job.history", "Show who changed a job, when and how."),
     "backfill": ("tocsin.cli.job.backfill", "Run missed or skipped occurrences."),
     "repair": ("tocsin.cli.job.repair", "Run a job's failed and missed times again."),
-    "move-runs": (
-        "tocsin.cli.job.move_runs:move_runs",
-        "Move waiting runs to a job's current definition.",
-    ),
-    "reconcile": ("tocsin.cli.job.reconcile", "Update or cancel waiting runs after a rollback."),
+    "reconcile": ("tocsin.cli.job.reconcile", "Cancel the runs that only a bad deploy created."),
     "dismiss": ("tocsin.cli.job.dismiss", "Stop listing failures that will not be repaired."),
 }
 
@@ -45,7 +41,7 @@ _GROUPS = {
     "Deploy from files or code": ("validate", "diff", "apply", "export", "sync"),
     "Inspect and control": ("list", "get", "trigger", "pause", "resume"),
     "Look back": ("occurrences", "explain", "audit", "grid", "graph", "history"),
-    "Recover work": ("repair", "dismiss", "backfill", "reconcile", "move-runs"),
+    "Recover work": ("repair", "dismiss", "backfill", "reconcile"),
 }
 
 

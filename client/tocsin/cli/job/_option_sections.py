@@ -43,7 +43,7 @@ _SECTIONS = {
         --notify-on --notify-job --notify-label --notify-all-namespaces --notify-after-failures
         --notify-summary --notify-include-labels --notify-include-output --notify-only-with-output
     """,
-    "Pauses and waiting runs": "--paused --move-runs",
+    "Pauses": "--paused",
     "Global options": "--config --endpoints --credentials --output --utc --timeout --help",
 }
 

@@ -49,12 +49,11 @@ from tocsin.types import (
 @click.option("--update", is_flag=True, help="Replace the job's definition if it already exists.")
 @click.option("--dry-run", is_flag=True, help="Validate without storing anything.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask if the time of --at is long past.")
-@_stranded.move_option
 @global_options
 @pass_settings
 @usage_errors()
 @flag_errors()
-def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any) -> None:
+def create(settings: Settings, /, *, name: str, **options: Any) -> None:
     """Create a job that runs a command, an HTTP request or a handler.
 
     A job without a schedule runs only when triggered. --update replaces the whole definition, so
@@ -69,8 +68,6 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
           --body '{"at": "{{nominal_time}}"}' --header Content-Type=application/json
       tocsin job create once --at 'tomorrow 09:00' --command 'date >> /tmp/out' --update
     """
-    if move_runs and not options["update"]:
-        raise click.UsageError("--move-runs needs --update")
     definition = build_job(name, options)
     if definition.notify is not None:
         definition = with_owner(definition, USER)
@@ -99,7 +96,7 @@ def create(settings: Settings, /, *, name: str, move_runs: bool, **options: Any)
         else:
             stored = client.create_job(definition, validate_only=dry_run, refuse_mistakes=True)
             applied, verb = Applied(job=stored, created=True, changed=True), "create"
-        _stranded.note_stranded(client, [applied], move=move_runs, dry_run=dry_run)
+        _stranded.note_stranded(client, [applied], dry_run=dry_run)
         note_schedules(client, [stored])
         missing = "" if dry_run else missing_worker(client, stored)
     done = f"would {verb}" if dry_run else f"{verb}d"

@@ -38,7 +38,7 @@ from tocsin._specs.job_documents import (
 )
 from tocsin._specs.job_mistakes import Judge
 from tocsin._specs.job_outlook import Outlooks
-from tocsin._specs.job_stranded import foresee, is_edit
+from tocsin._specs.job_stranded import is_edit, review_edits
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, is_bare
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_variables import Variables
@@ -135,7 +135,6 @@ def files_option(function: Function) -> Function:
     help="Delete jobs that are not in the files. Needs --namespace or --label.",
 )
 @_prune.scope_options
-@_stranded.move_option
 @_outlook.fail_on_warning_option
 @click.option(
     "-y", "--yes", is_flag=True, help="Prune, or run a job whose time is long past, without asking."
@@ -161,7 +160,6 @@ def apply(
     force: bool,
     yes: bool,
     fail_on_warning: bool,
-    move_runs: bool,
 ) -> None:
     """Create or update jobs from YAML or JSON files. Only --prune affects other jobs.
 
@@ -205,12 +203,12 @@ def apply(
             plan.obsolete = _prune.plan(client, documents, namespace, labels, all_owners=all_owners)
             _refuse_removals(client, plan, allow_empty=allow_empty, force=force)
         if fail_on_warning and _all_ok(plan.results):
-            warn(_foreseen(client, plan, move=move_runs))
+            warn(_foreseen(client, plan))
             _outlook.enforce_none(plan.outlooks)
         warnings = _plan_warnings(client, plan)
         if dry_run or _all_ok(plan.results):
             outcome = _apply_plan(client, plan, dry_run=dry_run, yes=yes)
-            _follow_up(client, plan, outcome, warnings, dry_run=dry_run, move=move_runs)
+            _follow_up(client, plan, outcome, warnings, dry_run=dry_run)
         else:
             outcome = _Outcome(plan.results, is_abandoned=True)
     _show_outcome(settings, outcome, plan.outlooks, dry_run=dry_run, prune=prune)
@@ -272,14 +270,14 @@ def _plan_warnings(client: Client, plan: _Plan) -> list[str]:
     return warnings
 
 
-def _foreseen(client: Client, plan: _Plan, *, move: bool) -> list[str]:
+def _foreseen(client: Client, plan: _Plan) -> list[str]:
     """The warnings that storing the jobs would print, apart from those of their outlooks."""
     pairs = list(zip(plan.documents, plan.results, strict=True))
     changed = (document.job for document, result in pairs if result.changed)
     created = [document for document, result in pairs if result.created]
     return [
         *schedule_warnings(client, changed),
-        *foresee(client, plan.edits, move=move).warnings,
+        *review_edits(client, plan.edits, dry_run=True),
         *_plan_warnings(client, plan),
         *_late_handovers(created, datetime.now(UTC)),
     ]
@@ -311,7 +309,6 @@ def _follow_up(
     warnings: list[str],
     *,
     dry_run: bool,
-    move: bool,
 ) -> None:
     """Resumes the jobs that return after a prune, reviews stranded runs, and prints warnings."""
     pairs = zip(plan.documents, outcome.results, strict=True)
@@ -326,7 +323,7 @@ def _follow_up(
         outcome.verbs[name] = "resume"
     _outlook.note_next_runs(plan.outlooks.next_runs(client, changed, dry_run=dry_run))
     _outlook.note_caveats(plan.outlooks)
-    _stranded.note_stranded(client, edits, move=move, dry_run=dry_run)
+    _stranded.note_stranded(client, edits, dry_run=dry_run)
     warn(warnings)
     queued = ((each.job, plan.queues[each.name]) for each in changed)
     for missing in missing_workers(client, queued):
@@ -457,9 +454,9 @@ def diff(
             retired = ": retired" if verbs[job.name] == "retire" else ""
             lines.append(f"- {job.name}{retired}{_prune.caveat(job, lost)}")
         if fail_on_warning:
-            warn(_foreseen(client, plan, move=False))
+            warn(_foreseen(client, plan))
         else:
-            _stranded.note_stranded(client, edits, move=False, dry_run=True)
+            _stranded.note_stranded(client, edits, dry_run=True)
             warn(_plan_warnings(client, plan))
     if settings.output in ("json", "yaml"):
         _output.show_list(

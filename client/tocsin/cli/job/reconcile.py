@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import click
 
+from tocsin._advice import counted
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace, suggesting_namespace
@@ -19,14 +20,14 @@ from tocsin.types import ReconciledJob, Reconciliation
 @global_options
 @pass_settings
 def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
-    """Update the waiting runs of changed jobs, and cancel the times of removed jobs.
+    """Cancel the runs that only a bad deploy created.
 
-    Run it after a rollback, before you resume. It includes timers, retries and snoozed runs. Each
-    keeps its name, idempotency key, time and own arguments. It takes the current defaults, and is
-    cancelled if the calendars or `after` would not have created it. The command is safe to repeat.
+    Run it when a rollback tells you to, before you resume. It cancels the runs that the current
+    schedule or `after` would not have created, and the scheduled runs of removed jobs. Those times
+    leave no undone work. It cancels no triggered run, and is safe to repeat.
 
-    A removed job is held with its timers and triggered runs. A changed job is held too if one of
-    its runs is running or cannot be updated, and the exit code is then 1.
+    It also updates the waiting runs that have kept an earlier definition, as all do during an
+    upgrade. If it cannot, it names the run and exits with 1. During a pause, it then holds the job.
 
     It also names the runs that keep a list of parts. Check those if the deploy changed the code or
     data of a listing.
@@ -75,7 +76,7 @@ def _print(found: Reconciliation, *, dry_run: bool) -> None:
     if more := found.job_count - len(found.jobs):
         click.echo(f"and {more:,} more jobs")
     if not found.job_count:
-        click.echo("no unfinished run belongs to a removed job or has an earlier definition")
+        click.echo("no unfinished run is left from an earlier deploy")
     for line in _kept_lists(found):
         click.echo(line)
 
@@ -92,17 +93,22 @@ def _kept_lists(found: Reconciliation) -> Iterator[str]:
 
 
 def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
-    update, cancel, hold = "updated", "cancelled", "held"
+    update, cancel, remove = "updated", "cancelled", "removed"
     if dry_run:
-        update, cancel, hold = "would update", "would cancel", "would hold"
+        update, cancel, remove = "would update", "would cancel", "would remove"
     parts = ["removed"] if job.removed else []
     cancelled_count = job.changed_count if job.removed else job.unwanted_count
     if updated_count := job.changed_count - cancelled_count:
         parts.append(f"{update} {_runs(updated_count)}")
     if cancelled_count:
         parts.append(f"{cancel} {_runs(cancelled_count)}")
-    if job.held_count:
-        parts.append(f"{hold} the job, for {_runs(job.held_count)}")
+    if job.row_count:
+        rows = counted(job.row_count, "row")
+        parts.append(f"{remove} times that its schedule lacks from {rows} of undone work")
+    if job.held_count and job.job_held and not dry_run:
+        parts.append(f"held the job, for {_runs(job.held_count)}")
+    elif job.held_count:
+        parts.append(f"cannot change {_runs(job.held_count)}")
     return "; ".join(parts)
 
 
@@ -114,9 +120,9 @@ def _advice(job: ReconciledJob) -> Iterator[str]:
                 f"tocsin run cancel --job {job.job} --filter '*' --yes"
             )
         return
-    if job.held_count:
+    if job.held_count and job.job_held:
         wait = "let the running attempts end, or " if job.running_count else ""
-        yield f"{wait}cancel them: tocsin run cancel {' '.join(job.held)}"
+        yield f"{wait}cancel those that you do not need: tocsin run cancel {' '.join(job.held)}"
         yield f"then check again: tocsin job reconcile {job.job}"
     if job.job_held:
         yield f"the job stays held until you run: tocsin job resume {job.job}"

@@ -14,7 +14,7 @@ from tocsin._loading import load_worker
 from tocsin._losses import losses_json
 from tocsin._specs.job_outlook import NEXT_RUNS_MAX
 from tocsin._specs.job_words import dumped
-from tocsin.cli import _output, _stranded
+from tocsin.cli import _output
 from tocsin.cli._json import instant_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli.job import _outlook, _past, _prune
@@ -30,8 +30,11 @@ if TYPE_CHECKING:
 @click.option("--dry-run", is_flag=True, help="Validate and show the difference; change nothing.")
 @click.option("--no-prune", is_flag=True, help="Keep the jobs that are no longer declared.")
 @_prune.allow_empty_option
-@_prune.force_option
-@_stranded.move_option
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Accept what looks like a rename, and code that cannot take the input of waiting runs.",
+)
 @_outlook.fail_on_warning_option
 @click.option("-y", "--yes", is_flag=True, help="Do not ask about a job whose time is long past.")
 @global_options
@@ -45,7 +48,6 @@ def sync(
     no_prune: bool,
     allow_empty: bool,
     force: bool,
-    move_runs: bool,
     fail_on_warning: bool,
     yes: bool,
 ) -> None:
@@ -75,7 +77,6 @@ def sync(
                 dry_run=dry_run,
                 allow_empty=allow_empty,
                 force=force,
-                move_runs=move_runs,
                 fail_on_warning=fail_on_warning,
             )
         except SyncError as error:
@@ -94,7 +95,6 @@ def sync(
             "paused": dict(report.paused),
             "losses": {name: losses_json(report.losses[name]) for name in report.deleted},
             "atStake": {name: losses_json(report.losses[name]) for name in report.paused},
-            "moved": dict(report.moved),
             "diff": list(report.diff),
             "renames": list(report.renames),
             "warnings": list(report.warnings),

@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     metavar="OPTION[.NAME]",
     help="Reset an option, such as jitter, or remove one entry, such as env.DEBUG.  [repeatable]",
 )
-@_stranded.move_option
 @click.option("--dry-run", is_flag=True, help="Show the difference without storing anything.")
 @global_options
 @pass_settings
@@ -61,7 +60,6 @@ def update(
     name: str,
     unset: Sequence[str],
     dry_run: bool,
-    move_runs: bool,
     **options: Any,
 ) -> None:
     """Change only the given settings of a job, and show the difference.
@@ -85,7 +83,6 @@ def update(
             old,
             upstreams.of_job(patch.apply(old)),
             dry_run=dry_run,
-            move=move_runs,
         )
     for warning in (*interval_warnings(options), *option_warnings(options["params"])):
         _output.note(f"warning: {warning}")
@@ -93,10 +90,9 @@ def update(
 
 @click.command()
 @click.argument("name", shell_complete=_complete.jobs)
-@_stranded.move_option
 @global_options
 @pass_settings
-def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
+def edit(settings: Settings, /, *, name: str) -> None:
     """Open a job as YAML in $VISUAL or $EDITOR, then store it and show the difference.
 
     If the result is invalid, or the job has changed meanwhile, your text is kept in a file.
@@ -124,7 +120,6 @@ def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
                 old,
                 replace(document.job, etag=old.etag),
                 dry_run=False,
-                move=move_runs,
             )
         stored = True
     except InvalidArgument as error:
@@ -138,9 +133,7 @@ def edit(settings: Settings, /, *, name: str, move_runs: bool) -> None:
             )
 
 
-def _store(
-    settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool, move: bool
-) -> None:
+def _store(settings: Settings, client: Client, old: Job, new: Job, *, dry_run: bool) -> None:
     applied = client.apply_job(new, validate_only=dry_run, refuse_mistakes=True)
 
     def show() -> None:
@@ -155,4 +148,4 @@ def _store(
     outlooks = Outlooks([applied])
     note_schedules(client, [applied.job], outlooks.stopped())
     _outlook.note_caveats(outlooks)
-    _stranded.note_stranded(client, [applied], move=move, dry_run=dry_run)
+    _stranded.note_stranded(client, [applied], dry_run=dry_run)

@@ -144,7 +144,6 @@ class Application:
         dry_run: bool = False,
         allow_empty: bool = False,
         force: bool = False,
-        move_runs: bool = False,
         fail_on_warning: bool = False,
     ) -> SyncReport:
         """Makes the application's stored jobs match those declared with `job`. Call it at deploy.
@@ -152,8 +151,9 @@ class Application:
         All jobs are validated first. A sync changes only jobs that carry this application's label,
         and does not resume a job that a person paused. If a job is no longer declared but has
         unfinished or undone work, it is retired, and the cluster deletes it once that work is done.
-        An undeclared job that a person paused is kept. The report names likely renames, and waiting
-        runs that the new code cannot execute (up to 1,000 runs are checked for each job).
+        An undeclared job that a person paused is kept. Waiting runs take their job's new
+        definition. A sync is refused if a changed function cannot take their input (up to 1,000
+        runs are checked for each job).
 
         Args:
             client: Default: a client with the worker's endpoints and credentials.
@@ -161,10 +161,7 @@ class Application:
             dry_run: Validate and report, but change nothing.
             allow_empty: Let the sync remove all of the application's jobs from a namespace.
             force: Retire a job with waiting work although the sync creates another, which looks
-                like a rename.
-            move_runs: Move waiting runs to their job's current queue and handler, as
-                `Client.move_runs` does. Otherwise a warning names the runs whose old queue or
-                handler no worker serves.
+                like a rename. Also deploy a function that cannot take the input of waiting runs.
             fail_on_warning: Change nothing and raise `SyncError` if there is any warning, such as
                 that a job is paused. Later releases can add warnings.
 
@@ -206,7 +203,6 @@ class Application:
                 dry_run=dry_run,
                 allow_empty=allow_empty,
                 force=force,
-                move_runs=move_runs,
             )
 
     async def sync_async(
@@ -217,7 +213,6 @@ class Application:
         dry_run: bool = False,
         allow_empty: bool = False,
         force: bool = False,
-        move_runs: bool = False,
         fail_on_warning: bool = False,
     ) -> SyncReport:
         """Like `sync`, without blocking the event loop."""
@@ -232,7 +227,6 @@ class Application:
             dry_run=dry_run,
             allow_empty=allow_empty,
             force=force,
-            move_runs=move_runs,
             fail_on_warning=fail_on_warning,
         )
 

@@ -190,6 +190,8 @@ class ReconcileRuns(Command, frozen=True, tag=248):
     hold: bool  # also hold the job
     unwanted: Annotated[tuple[str, ...], Since(12)] = ()  # as in `UpdateRuns`
     version: Annotated[int, Since(12)] = 0
+    # What stays of each entry of undone work that has times which the job at `version` lacks.
+    rows: Annotated[tuple[Remainder, ...], Since(13)] = ()
 
 
 class FollowEdit(Command, frozen=True, tag=252):

@@ -90,7 +90,7 @@ STUCK_FIX = "restart the workers that tocsin worker list shows as stuck"
 STRANDED = Kind(
     "stranded",
     "runs on queue {subject} were stranded by an edit",
-    "tocsin job move-runs {job}",
+    "tocsin job reconcile {job}",
 )
 UPSTREAM_FAILED = Kind(
     "upstream_failed",

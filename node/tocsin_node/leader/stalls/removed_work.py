@@ -1,10 +1,14 @@
-"""Finds the waiting runs of a retired job that nothing will start, for the list of undone work."""
+"""Finds the waiting runs that nothing will start after a deploy, for the list of undone work.
+
+Those are the runs of a retired job, and the runs that cannot take their job's definition.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from tocsin_node.core.model import Job, Run, utc_text
+from tocsin_node.core.rules.by_request import edits
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Kind
@@ -33,12 +37,15 @@ class RemovedWork:
         run = self._state.runs.get(name)
         if run is None or run.end_index or run.cancel_requested:
             return False
+        if run.stage.misfit:
+            return True
         return self.is_abandoned(job) and holds.has_waiting_work(self._state, run)
 
     def rows(self, job: Job) -> Iterator[Row]:
         """Yields a row for each such run. There can be very many, and the state may change."""
         state = self._state
         if not self.is_abandoned(job):
+            yield from self._held_rows(job)
             return
         retired_ms = state.pauses[job.name].retired_ms
         for name in [*state.active.get(job.name, ()), *state.pending.get(job.name, ())]:
@@ -58,3 +65,20 @@ class RemovedWork:
             quiet=is_later,
             fix=advice.for_removed_run(run.job),
         )
+
+    def _held_rows(self, job: Job) -> Iterator[Row]:
+        state = self._state
+        for name in list(state.misfits.get(job.name, ())):
+            run = state.runs.get(name)
+            if run is None or not self.has(job, name):
+                continue
+            yield Row(
+                job.name,
+                Kind.HELD,
+                run.due_time_ms if run.due_time_ms <= self._now_ms else run.create_time_ms,
+                edits.MISFITS[run.stage.misfit],
+                run.origin.period,
+                name,
+                quiet=run.due_time_ms > self._now_ms,
+                fix=edits.MISFIT_FIX,
+            )

@@ -212,7 +212,7 @@ class JobPlanner:
         if row.is_earlier:
             why = f"it is from before the upgrade to 0.9.0; {advice.for_row(self._state, row)}"
             return Step(row, Action.LEAVE, why)
-        if row.kind is Kind.REMOVED:
+        if row.kind in (Kind.REMOVED, Kind.HELD):
             return Step(row, Action.LEAVE if row.quiet else Action.REFUSE, row.fix)
         if row.kind is Kind.RETRIED:
             return self._waiting(row, self._first_counted_retry())

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 
+from tocsin_node.core import schemas
 from tocsin_node.core.model import CONCURRENT, JobSpec, Overlap
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.store.counters import PARAM_PLACEHOLDER, PLACEHOLDER, key_scope
@@ -20,19 +21,16 @@ def warnings(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> 
             f"with overlap {spec.overlap} it runs one run at a time, whatever their concurrency "
             "keys; to run keys side by side, set overlap to in_order or allow"
         )
-    if before is None or _rule(before) == _rule(spec):
+    if before is None or _rule(before) == _rule(spec) or state.schema >= schemas.RUNS_FOLLOW_EDITS:
         return
     if PLACEHOLDER not in before.concurrency_key and PLACEHOLDER not in spec.concurrency_key:
         return
     names = chain(state.active.get(name, ()), state.pending.get(name, ()))
-    runs = [state.runs[each] for each in islice(names, RUNS_READ)]
-    own = (run for run in runs if not offboarding.is_withheld(state, run))
-    if count := sum(_rule(run.template) != _rule(spec) for run in own):
-        more = " or more" if len(runs) == RUNS_READ else ""
-        who = "1 unfinished run keeps" if count == 1 else f"{count}{more} unfinished runs keep"
+    runs = (state.runs[each] for each in islice(names, RUNS_READ))
+    if any(not offboarding.is_withheld(state, run) for run in runs):
         yield (
-            f"{who} an earlier concurrency key or overlap policy, so new runs can overtake them or "
-            "run beside them; if that would do harm, trigger no run until they have ended"
+            "until the upgrade is complete, unfinished runs keep their concurrency key, so new "
+            "runs can overtake them; if that would do harm, trigger no run until they have ended"
         )
 
 
@@ -55,12 +53,6 @@ def of_shared_prefix(
             f"of {own}, so the lowest, {min(limit, own)}, applies to both; for separate limits, "
             "use another prefix"
         )
-
-
-def changes_line(old: JobSpec, new: JobSpec) -> bool:
-    """Whether an edit gives an `in_order` job another key, which its waiting runs may not take."""
-    stays_in_order = old.overlap is new.overlap is Overlap.IN_ORDER
-    return stays_in_order and old.concurrency_key != new.concurrency_key
 
 
 def _rule(spec: JobSpec) -> tuple[str, bool]:

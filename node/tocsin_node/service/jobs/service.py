@@ -71,7 +71,6 @@ class JobService:
 
         self.ListStalls = stalls.ListStalls
         self.ListUndone = stalls.undone.ListUndone
-        self.MoveRuns = stalls.MoveRuns
         self.ReconcileRuns = self._copied(stalls.reconciling.ReconcileRuns)
         self.DismissFailures = Dismissals(replica, slices, stalls.serving).DismissFailures
         self.RepairUndone = UndoneRepairs(replica, slices, stalls.serving, reads.names).RepairUndone

@@ -16,7 +16,15 @@ REPAIR = "JobService/RepairUndone"
 DISMISS = "JobService/DismissFailures"
 
 _UNFINISHED = (Kind.STUCK, Kind.RETRYING)
-_LEFT_BY_REPAIR = (Kind.GAP, Kind.RETRYING, Kind.DROPPED, Kind.OLDER, Kind.RETRIED, Kind.REMOVED)
+_LEFT_BY_REPAIR = (
+    Kind.GAP,
+    Kind.RETRYING,
+    Kind.DROPPED,
+    Kind.OLDER,
+    Kind.RETRIED,
+    Kind.REMOVED,
+    Kind.HELD,
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,6 +74,23 @@ def handled(state: State, job: str, ranges: Iterable[Range]) -> None:
             _remove(state, job, span(kept.from_ms, kept.to_ms, 1), (), keeps_earlier=False)
 
 
+def withdraw_times(state: State, job: str, remainders: Iterable[Remainder]) -> None:
+    """Removes times that only a bad definition had. Each remainder names one entry's period."""
+    pieces = {each.period: each.pieces for each in remainders}
+    first_ms = min(period.from_ms for period in pieces)
+    last_ms = max(period.to_ms for period in pieces)
+    left: list[Entry] = []
+    for entry in folding.opened(undone.all_entries(state, job), span(first_ms, last_ms, 1)):
+        period = entry.period
+        if period is None or period not in pieces or not undone.is_of_series(entry, ""):
+            left.append(entry)
+        elif entry.lacks_run:
+            left += (narrowed(entry, piece) for piece in pieces[period])
+        else:
+            unrepaired.mark(state, job, period.from_ms, period.to_ms, is_dismissed=True)
+    undone.put(state, job, left)
+
+
 def _remove(
     state: State, job: str, period: Period, remainders: Iterable[Remainder], *, keeps_earlier: bool
 ) -> None:

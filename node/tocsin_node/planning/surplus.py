@@ -1,0 +1,179 @@
+"""Finds the scheduled work that only a bad definition created, for `job reconcile`.
+
+Cancelling that work leaves no row, so the search is narrow. A definition counts as bad only if it
+was replaced during the pause that is still in force, and only the times that it decided count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice, takewhile
+from typing import NamedTuple
+
+from tocsin_node.core.model import (
+    SECOND_MS,
+    Cause,
+    Job,
+    JobSpec,
+    Period,
+    Run,
+    ScopeKind,
+    namespace_of,
+)
+from tocsin_node.core.model.periods import single, span
+from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.undone_work import folding, undone
+from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import Entry, Kind, Remainder
+from tocsin_node.planning import windows
+from tocsin_node.planning.outdated import OFF_SCHEDULE
+from tocsin_node.schedule import BadSchedule
+
+TOO_MANY = "the job has had more runs than max_runs now allows"
+_SAME_DAY_MS = 23 * 3_600 * SECOND_MS  # a daily job's times that are closer stand for one day
+_ON_SCHEDULE = Cause.SCHEDULE, Cause.MISFIRE
+
+
+class _Version(NamedTuple):
+    spec: JobSpec
+    after_ms: int  # it decided the times in (after_ms, until_ms]
+    until_ms: int
+    end_index: int  # of the edit that replaced it
+
+
+def pause_index(state: State, job: Job) -> int | None:
+    """The log index since which nothing of a job starts; None if its runs can start."""
+    scopes = (ScopeKind.NAMESPACE, namespace_of(job.name)), (ScopeKind.QUEUE, job.template.queue)
+    gates = filter(None, map(state.gates.get, scopes))
+    indexes = [gate.version for gate in gates if gate.paused]
+    if holds.is_holding(state, job.name):
+        indexes.append(state.pauses[job.name].hold_index)
+    return min(indexes, default=None)
+
+
+class Surplus:
+    """Judges one job's work by `spec`: its definition, or one that is about to replace that."""
+
+    def __init__(self, state: State, job: Job, spec: JobSpec) -> None:
+        self._state, self._job, self._spec = state, job, spec
+        self._bad: list[_Version] = []
+        self._beyond_limit: set[str] = set()
+        if (since_index := pause_index(state, job)) is None:
+            return
+        if spec is not job.template or job.version > since_index:
+            self._bad = _bad_versions(state, job, spec, since_index)
+            self._beyond_limit = set(_beyond_max_runs(state, job, spec))
+
+    def reason(self, run: Run) -> str:
+        """Why the definition would not have created a scheduled run; "" if it would have."""
+        period = run.origin.period
+        if period is None or run.cause not in _ON_SCHEDULE or run.hand_retry_count:
+            return ""
+        if self._is_surplus(period):
+            return OFF_SCHEDULE
+        return TOO_MANY if run.name in self._beyond_limit else ""
+
+    def rows(self) -> Iterator[Remainder]:
+        """Yields what stays of each entry of undone work that has such times."""
+        if not self._bad:
+            return
+        entries = undone.entries(self._state, self._job.name)
+        room = undone.ENTRIES_MAX - len(entries)
+        window = span(self._bad[-1].after_ms + 1, self._bad[0].until_ms, 1)
+        for entry in folding.opened(entries, window):
+            period = entry.period
+            if period is None or entry.latest_only or not undone.is_of_series(entry, ""):
+                continue
+            if entry.kind is Kind.GAP or self._version_of(period) is None:
+                continue
+            if self._is_surplus(period):
+                yield Remainder(period, ())
+            elif entry.lacks_run and (pieces := self._wanted_pieces(entry, period, room)):
+                room -= len(pieces) - 1
+                yield Remainder(period, pieces)
+
+    def _version_of(self, period: Period) -> _Version | None:
+        """The bad version that decided the last time of a period, if bad ones decided them all."""
+        if not self._bad or period.from_ms <= self._bad[-1].after_ms:
+            return None
+        found = (each for each in self._bad if each.after_ms < period.to_ms <= each.until_ms)
+        return next(found, None)
+
+    def _is_surplus(self, period: Period) -> bool:
+        if (bad := self._version_of(period)) is None:
+            return False
+        with suppress(BadSchedule):
+            is_wanted = any(self._times(self._spec, period.from_ms, period.to_ms))
+            return not (is_wanted or self._has_only_moved(bad.spec, period.to_ms))
+        return False
+
+    def _has_only_moved(self, bad: JobSpec, time_ms: int) -> bool:
+        """Whether a time is a dated job's only one for a day that the job still needs."""
+        if not any(param.today_zone is not None for param in self._spec.params):
+            return False
+        day = time_ms - _SAME_DAY_MS, time_ms + _SAME_DAY_MS
+        is_alone = len(list(islice(self._times(bad, *day), 2))) == 1
+        return is_alone and any(self._times(self._spec, *day))
+
+    def _wanted_pieces(self, entry: Entry, period: Period, room: int) -> tuple[Period, ...]:
+        """The times of an entry that both schedules have. Empty if the entry stays as it is."""
+        bad = self._version_of(period)
+        if bad is None or period.from_ms == period.to_ms:
+            return ()
+        try:
+            times = self._times(self._spec, period.from_ms, period.to_ms)
+            wanted = list(islice(times, max(0, room) + 1))
+            table = windows.timetable(self._job, bad.spec)
+            shared = [each for each in wanted if any(table.between(each - 1, each))]
+        except BadSchedule:
+            return ()
+        if len(wanted) > room or len(shared) < len(wanted):
+            return ()  # The list has no room for them, or its times stand in for others.
+        if entry.is_exact and len(shared) == period.count:
+            return ()
+        return tuple(single(time_ms) for time_ms in shared if entry.has(time_ms))
+
+    def _times(self, spec: JobSpec, from_ms: int, to_ms: int) -> Iterator[int]:
+        if spec.schedules:
+            yield from windows.timetable(self._job, spec).between(from_ms - 1, to_ms)
+
+
+def _bad_versions(state: State, job: Job, spec: JobSpec, since_index: int) -> list[_Version]:
+    """The newest versions with another schedule than `spec`, newest first."""
+    versions = list(_versions(state, job))
+    written = spec.written_schedules
+    while versions and versions[0].spec.written_schedules == written:
+        del versions[0]
+    if not versions or versions[0].end_index <= since_index:
+        return []
+    others = list(takewhile(lambda each: each.spec.written_schedules != written, versions))
+    if len(others) < len(versions):
+        return others  # The job has gone back to the schedule from before all of them.
+    last = others[0].spec.written_schedules
+    return list(takewhile(lambda each: each.spec.written_schedules == last, others))
+
+
+def _versions(state: State, job: Job) -> Iterator[_Version]:
+    """A job's versions, newest first. The current one is taken to end now."""
+    until_ms = max(job.mark_time_ms, state.time_ms)
+    yield _Version(job.template, job.version_mark_time_ms, until_ms, state.index + 1)
+    end_index = job.version
+    for each in reversed(state.ledger[job.name].spans):
+        spec = state.definition(job.name, each.version)
+        yield _Version(spec, each.from_ms, each.until_ms, end_index)
+        end_index = each.version
+
+
+def _beyond_max_runs(state: State, job: Job, spec: JobSpec) -> Iterator[str]:
+    """The newest waiting runs, as far as their times exceed `max_runs`."""
+    excess_count = job.run_count - spec.max_runs if spec.max_runs else 0
+    if excess_count <= 0:
+        return
+    waiting = map(state.runs.__getitem__, state.untriggered.get(job.name, ()))
+    scheduled = (run for run in waiting if run.cause in _ON_SCHEDULE)
+    for run in sorted(scheduled, key=lambda run: -(run.nominal_time_ms or 0)):
+        excess_count -= max(1, run.covers_count)
+        if excess_count < 0:
+            return
+        yield run.name
