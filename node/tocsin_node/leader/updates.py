@@ -119,7 +119,10 @@ class Updates(LeaderLoop):
             return None
         names = tuple(run.name for run in runs)
         excluded = tuple(run.name for run in runs if outdated.is_newly_excluded(state, run, job))
-        return FollowEdit(name, job.version, update.version, names, excluded, reached_ms, is_last)
+        delays = ((run.name, outdated.new_delay_ms(state, run, job)) for run in runs)
+        delayed = tuple((run, until_ms) for run, until_ms in delays if until_ms)
+        seen = job.version, update.version
+        return FollowEdit(name, *seen, names, excluded, reached_ms, is_last, delayed)
 
     async def _scan(self, job: str, version: int, time_slice: TimeSlice) -> _Progress:
         state = self._replica.state

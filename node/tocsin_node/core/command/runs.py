@@ -206,6 +206,7 @@ class FollowEdit(Command, frozen=True, tag=252):
     unwanted: tuple[str, ...] = ()  # those of `names` whose times a calendar now excludes
     reached_ms: int | None = None  # the new `Update.reached_ms`
     last: bool = False  # no other run is stale
+    delays: tuple[tuple[str, int], ...] = ()  # those that a calendar now delays, and until when
 
 
 class SweepRuns(Command, frozen=True, tag=25):

@@ -52,10 +52,13 @@ def follow_edit(state: State, command: FollowEdit) -> Result:
     if update is None or (job.version, update.version) != (command.version, command.update):
         return checks.stale(job)
     updating.cancel_unwanted(state, job, command)
+    delays = dict(command.delays)
     for name in command.names:
         run = state.runs.get(name)
         if run is not None and run.job == job.name and is_due_to_follow(state, run):
             _decide(state, job, update, run)
+            if name in delays and name in state.waiting:
+                _delay(state, state.runs[name], delays[name])
     if command.last:
         del state.updates[job.name]
     else:
@@ -67,6 +70,11 @@ def follow_edit(state: State, command: FollowEdit) -> Result:
 def is_due_to_follow(state: State, run: Run) -> bool:
     """Whether a stale run is unfinished, or holds its key."""
     return is_stale(state.updates, run) and (not checks.ended(run) or run.stage.holds_key)
+
+
+def _delay(state: State, run: Run, until_ms: int) -> None:
+    if until_ms > run.ready_time_ms:
+        put_run(state, changed(run, ready_time_ms=until_ms, deadline_from_ms=until_ms))
 
 
 def _decide(state: State, job: Job, update: Update, run: Run) -> None:
@@ -192,7 +200,7 @@ def _take(state: State, job: Job, update: Update, run: Run) -> None:
     if _is_bound_by_checkpoint(state, run, job.spec):
         run = changed(run, checkpoint=b"")
     if old.start_deadline_ms != new.start_deadline_ms or run.stage.misfit:
-        run = changed(run, deadline_from_ms=update.time_ms)
+        run = changed(run, deadline_from_ms=max(update.time_ms, run.stage.deadline_from_ms))
     if new.start_deadline_ms is None:
         start_deadlines.close_ranges(state, run)
     if old.needs != new.needs and run.cause in SCHEDULED_CAUSES:
