@@ -203,7 +203,7 @@ class Returning:
                 yield old
 
     def _lost_links(self) -> Iterator[str]:
-        """A prune removes `after` from a job that it cannot delete yet."""
+        """A prune removes `after` from a job that it can neither delete nor retire."""
         for old in (each.job for each in self._saved.jobs if each.job.after):
             if (job := self.live.get(old.name)) and not job.after:
                 links = (each for each in old.after if isinstance(each, After))
