@@ -149,6 +149,7 @@ def test_the_sync_reports_a_transaction_above_the_job(run):
         django.setup()
         from django.db import transaction
         from tocsin.django import worker
+        from tocsin.errors import SyncError
 
         @transaction.atomic
         @worker.job
@@ -156,7 +157,10 @@ def test_the_sync_reports_a_transaction_above_the_job(run):
 
         async def main():
             async with Cluster.embedded() as cluster:
-                print(*(await worker.sync_async(cluster.client)).warnings)
+                try:
+                    await worker.sync_async(cluster.client)
+                except SyncError as error:
+                    print(*error.refusals)
 
         asyncio.run(main())
     """)

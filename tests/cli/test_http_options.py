@@ -155,15 +155,15 @@ def test_later_settings_can_be_applied_updated_and_unset(cluster):
 
 
 @pytest.mark.parametrize("option", ["--header X={{secret.key}}", "--body {{secret.key}}"])
-def test_a_secret_outside_a_url_gets_a_warning(cluster, option):
-    def warnings(line):
+def test_a_secret_outside_a_url_is_refused(cluster, option):
+    def warnings(line, exit_code=0):
         settings = Settings(open_client=lambda _: cluster.sync_client())
         result = CliRunner().invoke(cli, line, obj=settings)
-        assert result.exit_code == 0, result.output
+        assert result.exit_code == exit_code, result.output
         return result.stderr
 
     name = option.split()[0].strip("-")
-    assert "--secret-header" in warnings(f"job create {name} --url {URL} {option}")
+    assert "--secret-header" in warnings(f"job create {name} --url {URL} {option}", 2)
     assert "secret" not in warnings(f"job update {name} --unset {name} --secret-header X=key")
 
 

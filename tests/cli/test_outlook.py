@@ -208,6 +208,14 @@ def test_a_cluster_without_outlooks_fails_on_warnings(tocsin, client):
     assert "cannot say whether it will run" in done.stderr
 
 
+async def test_the_guide_shows_how_to_state_an_intent(team):
+    for region in "eu", "us":
+        await team.create(f"shop/import-{region}")
+    *_, job = blocks("docs/guide/deploy-checks.md")
+    team.tocsin("job apply -f -", job.text.partition("labels:")[0], 1)
+    team.tocsin("job apply -f - --fail-on-warning", job.text)
+
+
 async def test_the_guide_shows_what_a_refused_deploy_prints(team, tmp_path, monkeypatch):
     command, output, _ = (each.text for each in blocks("docs/guide/deploy-checks.md"))
     monkeypatch.chdir(tmp_path)
