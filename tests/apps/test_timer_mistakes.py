@@ -47,11 +47,10 @@ def test_a_handler_prefix_selects_runs_as_it_does_jobs(client, job):
     assert [each.name for each in client.list_runs(filter="handler=shop.*")] == [run.name]
 
 
-def test_a_rename_warns_that_keys_stay_with_the_old_job(client, job):
+def test_a_rename_that_would_leave_keys_with_the_old_job_is_refused(client, job):
     job.using(client, key="k", delay="1d").trigger(1)
-    (warning,) = declaring(send_reminder)[0].sync(client, dry_run=True).warnings
-    assert "no other job can move or cancel" in warning
-    assert 'name="default/remind", handler="shop.remind"' in warning
+    with pytest.raises(SyncError, match=r'name="default/remind", handler="shop\.remind"'):
+        declaring(send_reminder)[0].sync(client)
     worker, renamed = declaring(send_reminder, name="default/remind", handler="shop.remind")
     assert worker.sync(client).warnings == ()
     assert renamed.using(client).cancel("k") == 1

@@ -108,7 +108,7 @@ def test_a_prune_with_a_second_namespace_is_refused(onboard, tmp_path, role, cod
 
 def test_an_admin_can_still_move_a_job_to_default_by_dropping_its_namespace(onboard):
     team = onboard("moving")
-    prune = "job apply -f - --prune --label set=moving -y"
+    prune = "job apply -f - --prune --label set=moving --allow-empty -y"
     for name in "moving/export", "export":
         job = {"job": name, "command": "true", "queue": "moving" if "/" in name else "default"}
         team.tocsin(prune, who="admin", stdin=json.dumps([job | {"labels": {"set": "moving"}}]))

@@ -163,7 +163,8 @@ def test_a_job_that_a_prune_keeps(team):
     team.deploy("old")
     team.trigger("old", "--delay 1h")
     team.tocsin(f"job pause --schedule-only {team.name}/old")
-    team.follow(team.deploy(options=f"--prune --namespace {team.name} --yes"), "job delete")
+    printed = team.deploy(options=f"--prune --namespace {team.name} --yes")
+    team.follow(printed.replace("--cancel-running", "--cancel-running --yes"), "job delete")
     assert team.tocsin("job list -o name").stdout.split() == [f"{team.name}/a"]
 
 
@@ -193,16 +194,14 @@ def test_a_job_that_reconcile_holds(team):
     assert team.calls == [("a", "fails"), ("a", "new")]
 
 
-@pytest.mark.parametrize("source", ["reconcile", "prune"])
-def test_a_timer_that_reconcile_holds(team, source):
+def test_a_timer_of_a_job_that_a_rollback_removed(team):
     prune = f"--prune --namespace {team.name} --yes"
     team.deploy("old")
     team.trigger("old", "--delay 1h")
-    team.deploy(code=1, options=prune)
-    printed = team.tocsin(f"job reconcile {team.name}/").stdout
-    if source == "prune":
-        printed = team.deploy(code=1, options=prune)
-    team.follow(printed, "run cancel")
+    team.tocsin(f"namespace pause {team.name}")
+    team.deploy(options=prune)
+    listed = team.tocsin(f"job list {team.name}/ --undone").stderr
+    team.tocsin(listed.rpartition(" with tocsin ")[2])
     team.deploy(options=prune)
     assert team.tocsin("job list -o name").stdout.split() == [f"{team.name}/a"]
 

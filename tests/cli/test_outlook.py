@@ -150,7 +150,7 @@ async def test_a_job_that_is_meant_to_be_idle_passes(team, keys):
 async def test_a_pause_that_the_deploy_ends_passes(team):
     deploy(team, **HOURLY)
     await team.client.trigger("a", delay="24h")
-    deploy(team, "apply --prune --namespace default --yes", 1, job="b")
+    deploy(team, "apply --prune --namespace default --yes --force", job="b")
     deploy(team, "apply --fail-on-warning", **HOURLY)
     await team.cluster.advance(HOUR_S)
     assert team.started == ["a"]

@@ -42,11 +42,22 @@ def delete_all(site):
 @pytest.mark.parametrize(
     ("command", "code"), [("apply --yes", 0), ("apply --dry-run", 0), ("diff", 9)]
 )
-def test_a_prune_warns_if_its_files_define_nothing_in_the_namespace(site, command, code):
-    for file, count in (WRONG_FILE, 1), ("job: alpha/b\nhandler: work\n", 0):
-        site.job("alpha/a")
-        done = site(f"job {command} {PRUNE}", code, file)
-        assert done.stderr.count("define no job in namespace alpha") == count
+def test_a_prune_is_refused_if_its_files_define_nothing_in_the_namespace(site, command, code):
+    site.job("alpha/a")
+    refused = site(f"job {command} {PRUNE} --force", 2, WRONG_FILE)
+    assert "define no job in namespace alpha" in refused.stderr
+    assert [job.name for job in site.client.list_jobs()] == ["alpha/a"]
+    site(f"job {command} {PRUNE} --allow-empty", code, WRONG_FILE)
+
+
+def test_a_prune_that_looks_like_a_rename_is_refused_while_work_waits(site):
+    site.job("alpha/a")
+    site.client.trigger("alpha/a", at=at(9))
+    renamed = "job: alpha/b\nhandler: work\n"
+    for command in "apply --yes", "diff":
+        assert "keep the name: job: alpha/a" in site(f"job {command} {PRUNE}", 2, renamed).stderr
+    site(f"job apply {PRUNE} --yes --force", stdin=renamed)
+    assert site.client.get_job("alpha/a").retired
 
 
 def test_jobs_come_back_as_they_were_and_repeat_nothing(site, tmp_path):
@@ -67,7 +78,7 @@ def test_jobs_come_back_as_they_were_and_repeat_nothing(site, tmp_path):
     client.pause_job("alpha/paused", "ann: broken", hold=False)
     site.advance(at(1, 10))
     restore = back_up(site, tmp_path)
-    site(f"job apply {PRUNE} --yes", stdin=WRONG_FILE)
+    site(f"job apply {PRUNE} --yes --allow-empty", stdin=WRONG_FILE)
     client.delete_job("alpha/paused")
     client.delete_calendar("alpha/off")
     site.advance(at(3, 10))
@@ -128,12 +139,12 @@ def test_a_job_that_exists_is_not_overwritten(site, tmp_path):
         site.client.trigger("alpha/busy", at=at(9), key=key)
     restore = back_up(site, tmp_path)
     site.client.cancel_by_key("alpha/busy", "cancelled")
-    site(f"job apply {PRUNE} --yes", 1, WRONG_FILE)
+    site(f"job apply {PRUNE} --yes --allow-empty", stdin=WRONG_FILE)
     site.job("alpha/a", description="newer")
-    index, done = site.state.index, site.json(restore)
+    index = site.state.index
+    site(restore)
     site(f"{restore} --timers")
     assert site.state.index == index
-    site(done["warnings"][-1].partition("run: tocsin ")[2])
     site(f"{restore} --resume")
     busy = site.client.get_job("alpha/busy")
     assert (busy.paused, busy.after[0].job, busy.active_run_count) == (False, "alpha/a", 1)

@@ -90,7 +90,6 @@ async def test_create_and_update_warn(team, options, warning):
         ("--namespace shop --prune", {}, "outside the namespace shop"),
         ("", {"cron": "0 6 1 * MON"}, "either"),
         ("--var UNUSED=1", {}, "no job uses --var UNUSED"),
-        ("--namespace default --prune", {"job": "shop/a"}, "define no job in namespace default"),
     ],
 )
 async def test_only_the_stricter_level_fails_on_these(team, options, keys, warning):
@@ -135,10 +134,10 @@ async def test_a_renamed_timer_function_fails_the_stricter_level_of_a_sync(team)
     await team.client.trigger("remind", delay="24h", key="booking-1")
     renamed = application("send_reminder")
     with pytest.raises(SyncError, match="cannot take 1 waiting run") as refused:
-        renamed.sync(client, fail_on_warning=True)
+        renamed.sync(client, force=True, fail_on_warning=True)
     assert not refused.value.partial
     assert [(job.name, job.paused) for job in client.list_jobs()] == [("default/remind", False)]
-    assert renamed.sync(client).paused == {"default/remind": 1}
+    assert renamed.sync(client, force=True).paused == {"default/remind": 1}
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,10 @@ ALLOW = {"overlap": "allow"}
 
 async def roll_back(shop, stop="namespace pause shop --team"):
     """Leaves a waiting run of a removed job, and one of a changed job."""
-    shop.deploy("bad", report={"cron": HOURLY}, purge={"cron": HOURLY})
+    shop.deploy("bad", report={"cron": HOURLY}, purge={"cron": HOURLY, "latest_only": False})
     shop.tocsin(stop)
     await shop.cluster.advance("1h")
-    return shop.deploy("good", code=1, report={"cron": HOURLY})
+    return shop.deploy("good", report={"cron": HOURLY})
 
 
 @pytest.mark.parametrize("scope", ["namespace {} shop --team", "queue {} default"])
@@ -47,7 +47,8 @@ async def test_a_plain_resume_names_the_runs_and_starts_them(shop, scope):
 async def test_a_script_reads_the_plan_as_json(shop):
     shop.deploy("bad", other={}, remind={})
     timer = await shop.client.trigger("shop/remind", delay="1h")
-    shop.deploy("good", code=1, other={})
+    shop.stop()
+    shop.deploy("good", other={})
     plan = json.loads(shop.tocsin("job reconcile shop/ --dry-run -o json"))
     (job,) = plan["jobs"]
     assert (plan["dryRun"], plan["jobCount"], job["job"]) == (True, 1, "shop/remind")
@@ -92,7 +93,7 @@ async def test_the_parts_of_a_started_run_are_updated_or_cancelled(shop):
     for job in "report", "purge":
         await shop.client.trigger(f"shop/{job}", args={"who": "ann"})
     await shop.cluster.advance(1)
-    shop.deploy("good", code=1, report={"parts": 3})
+    shop.deploy("good", report={"parts": 3})
     assert "report: would update 4 runs\n" in shop.tocsin("job reconcile shop/ --dry-run")
     assert "report: updated 4 runs\n" in shop.tocsin("job reconcile shop/")
     await shop.resume()
@@ -104,7 +105,8 @@ async def test_the_timers_of_a_removed_job_wait_for_its_corrected_definition(sho
     timer = await shop.client.trigger("shop/remind", args={"who": "ann"}, delay=5)
     shop.stop()
     await shop.cluster.advance(10)
-    assert timer.name in shop.follow(shop.deploy("good", code=1, other={}), "job reconcile")
+    shop.deploy("good", other={})
+    assert timer.name in shop.tocsin("job reconcile shop/")
     assert "shop/remind: stays held" in await shop.resume()
     assert shop.seen() == []
     shop.deploy("fixed", other={}, remind={})

@@ -20,7 +20,7 @@ async def test_no_repair_is_advised_for_a_job_that_was_rolled_back_twice(shop, v
     await shop.cluster.advance("3h")
     shop.deploy("bad", other={}, purge=purge)
     await shop.client.trigger("shop/purge", delay="1d")
-    shop.deploy("good", code=1, other={})
+    shop.deploy("good", other={})
     output = shop.tocsin(view)
     assert "3 times" in output
     assert "--gap" not in output
@@ -36,24 +36,11 @@ async def test_a_repair_leaves_out_a_removed_job_that_was_idle_at_the_reconcile(
     shop.deploy("bad", other=other, purge=purge)
     await shop.cluster.advance("30m5s")
     shop.stop()
-    shop.deploy("good", code=1, other=other)
+    shop.deploy("good", other=other)
     await shop.cluster.advance(60)
     shop.tocsin("job reconcile shop/")
     await shop.resume()
     assert "purge" not in shop.tocsin(f"{REPAIR} --dry-run", code=0 if other else 2)
-
-
-async def test_a_prune_does_not_advise_waiting_for_held_timers(shop):
-    shop.deploy("bad", other={}, purge={})
-    await shop.client.trigger("shop/purge", delay="1h")
-    shop.deploy("good", code=1, other={})
-    shop.tocsin("job reconcile shop/")
-    await shop.cluster.advance("2h")
-    output = shop.deploy("good", code=1, other={})
-    assert "once they have ended" not in output
-    shop.follow(output, "run cancel")
-    assert "deleted" in shop.deploy("good", other={})
-    assert shop.seen() == []
 
 
 async def test_a_rollback_that_fails_on_warnings_says_how_to_deploy_during_the_pause(shop):

@@ -98,7 +98,8 @@ def test_prune_needs_a_scope_and_consent(run, client):
     assert names(client) == ["a/old", "b/mine", "b/other"]
     rows = json.loads(run(f"{prune} --namespace a --yes -o json").stdout)
     assert {row["name"]: row["deleted"] for row in rows} == {"a/new": False, "a/old": True}
-    run(f"{prune} --label t=x --yes")
+    run(f"{prune} --label t=x --yes", code=2)
+    run(f"{prune} --label t=x --yes --allow-empty")
     assert names(client) == ["a/new", "b/other"]
 
 
@@ -111,7 +112,8 @@ def test_prune_keeps_jobs_when_in_doubt(run, client):
     run(f"{prune} d", {"d/a.yaml": jobs("a/new"), "d/sub/b.yaml": jobs("a/old")}, 2)
     assert names(client) == ["a/old"]
     client.trigger("a/old")
-    assert "JOB_HAS_ACTIVE_RUNS" in run(f"{prune} d/a.yaml", code=1).stdout
+    run(f"{prune} d/a.yaml", code=2)
+    assert "retired" in run(f"{prune} d/a.yaml --force").stdout
     assert client.get_job("a/old").active_run_count == 1
     assert names(client) == ["a/new", "a/old"]
 

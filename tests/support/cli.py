@@ -262,6 +262,9 @@ class FakeClient:
     def count_losses(self, jobs=(), *, runs=(), **_: Any) -> dict[str, types.Losses]:
         return dict.fromkeys([*jobs, *runs], types.Losses())
 
+    def _remove_job(self, name: str, cause: object, etag: int) -> None:
+        self.delete_job(name, etag=etag)
+
     def delete_job(self, name: str, **options: bool) -> None:
         self._note("delete_job", name, **options)
         self.jobs.pop(self._full(name))
