@@ -405,7 +405,6 @@ async def test_what_is_refused_at_once_does_not_enter_the_log(
     [
         ("EndSessions", {"who": "somebody"}),
         ("PauseJob", {"name": "a/job"}),
-        ("MoveRuns", {"name": "a/job"}),
         ("ReconcileRuns", {"parent": "a"}),
         ("RepairUndone", {"parent": "a"}),
         ("DismissFailures", {"name": "a/job"}),

@@ -13,6 +13,7 @@ from tocsin import Job, RunState, Worker
 from tocsin._specs import job_waiting
 from tocsin.cli import worker_run
 from tocsin.cli._options import Settings
+from tocsin.errors import SyncError
 
 # ruff: noqa: F811
 
@@ -32,21 +33,13 @@ def delayed_call(client, count=1):
     return run
 
 
-async def test_a_sync_names_the_runs_that_lack_an_argument_and_the_advice_saves_them(
-    cluster, client
-):
+async def test_waiting_runs_get_the_new_arguments_of_their_job(cluster, client):
     run = delayed_call(client)
 
     def remind(order_id: int, channel: str):
         return [order_id, channel]
 
     worker, _ = declaring(remind, args={"channel": "mail"})
-    for dry_run, is_edit in (True, True), (False, True), (False, False):
-        *of_edit, warning = worker.sync(client, dry_run=dry_run).warnings
-        assert ["keeps an earlier definition" in each for each in of_edit] == [True] * is_edit
-        assert "1 waiting run (manual-order-0): missing a required argument: 'channel'" in warning
-    for command in warning.rpartition(": ")[2].replace("RUN", run.name).split(" && "):
-        assert tocsin(client, command.removeprefix("tocsin ")).exit_code == 0
     assert worker.sync(client).warnings == ()
     await cluster.serve(worker)
     await cluster.advance("59m")
@@ -68,34 +61,48 @@ def with_another_type(order_id: date): ...
         (with_another_type, "argument 'order_id'"),
     ],
 )
-def test_a_new_signature_is_checked_although_the_job_is_unchanged(client, function, problem):
+def test_a_function_that_cannot_take_a_waiting_run_is_refused(client, function, problem):
     delayed_call(client)
-    report = declaring(function, name="remind", handler="shop.remind")[0].sync(client)
-    assert report.unchanged == ("default/remind",)
-    assert [problem in each for each in report.warnings] == ([True] if problem else [])
-    assert "--current" not in str(report)
+    worker, _ = declaring(function, name="remind", handler="shop.remind")
+    if problem:
+        with pytest.raises(SyncError, match=rf"1 waiting run \(manual-order-0\).*{problem}"):
+            worker.sync(client)
+    forced = worker.sync(client, force=bool(problem))
+    assert forced.updated == ("default/remind",)
+    for report in forced, worker.sync(client):  # A sync that changes nothing is never refused.
+        assert [problem in each for each in report.warnings] == ([True] if problem else [])
+
+
+async def test_a_rollback_lists_the_runs_that_its_function_cannot_take(cluster, client):
+    run = delayed_call(client)
+    client.pause_queue("default", kind="NAMESPACE")
+    worker, _ = declaring(with_another_name, name="remind", handler="shop.remind")
+    assert any("listed as undone" in each for each in worker.sync(client).warnings)
+    client.resume_queue("default", kind="NAMESPACE")
+    await cluster.serve(worker)
+    await cluster.advance("70m")
+    assert [row.run for row in client.list_undone()] == [run.name]
+    assert client.get_run(run.name).payload == run.payload
 
 
 def test_a_sync_says_when_it_has_not_checked_every_run(client, monkeypatch):
     monkeypatch.setattr(job_waiting, "RUNS_MAX", 6)
     delayed_call(client, count=7)
     worker, _ = declaring(with_another_name, name="remind", handler="shop.remind")
-    limit, runs = worker.sync(client).warnings
+    limit, runs = worker.sync(client, force=True).warnings
     assert "only 6 of its waiting runs" in limit
     assert "6 waiting runs (" in runs
     assert runs.count("manual-") == job_waiting.NAMES_MAX
 
 
-async def test_a_handler_that_only_old_workers_have_is_reported(cluster, client):
+async def test_waiting_runs_leave_a_handler_that_only_old_workers_have(cluster, client):
     run = delayed_call(client)
     old = Worker()
     old.add_handler("shop.remind", lambda ctx, order_id: None)
     await cluster.serve(old)
     worker, _ = declaring(with_a_default, name="remind")
-    (warning,) = worker.sync(client).warnings
-    assert "(manual-order-0): it has no handler shop.remind" in warning
-    assert 'handler="shop.remind"' in warning
-    assert worker.sync(client, move_runs=True).warnings == ()
+    assert worker.sync(client).warnings == ()
+    await cluster.advance(1)
     assert client.get_run(run.name).handler == "shop.with_a_default"
 
 

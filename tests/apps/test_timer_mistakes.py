@@ -24,7 +24,7 @@ def job(client):
 
 def test_a_function_in_place_of_a_name_is_explained(client, job):
     for call in (
-        *(client.get_job, client.pause_job, client.delete_job, client.update_runs),
+        *(client.get_job, client.pause_job, client.delete_job),
         lambda job: client.get_by_key(job, "k"),
         lambda job: client.cancel_by_key(job, "k"),
         lambda job: list(client.list_runs(job)),

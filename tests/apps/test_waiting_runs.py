@@ -1,17 +1,13 @@
 """Timers through deploys and failures: updating them, ending a backoff, and counting them."""
 
-import asyncio
-import json
 from datetime import timedelta
 
 import pytest
 
 from tests.apps.test_deploys import declaring
 from tests.apps.test_job_sync import client, cluster, tocsin  # noqa: F401
-from tests.support.async_waiting import until
 from tocsin import FailedPrecondition, InvalidArgument, RunState
-from tocsin.testing import Cluster
-from tocsin_node.service.stalls import updates
+from tocsin.errors import SyncError
 
 # ruff: noqa: F811
 
@@ -27,26 +23,18 @@ def deploy(client, **options):
     return worker, job.using(client), worker.sync(client)
 
 
-def follow(client, advice):
-    done = tocsin(client, advice.rpartition(": tocsin ")[2])
-    assert done.exit_code == 0, done.output
-    return done
-
-
-async def test_the_advice_of_a_sync_turns_the_arguments_of_timers_into_parameters(cluster, client):
+async def test_a_sync_turns_the_arguments_of_timers_into_parameters(cluster, client):
     _, old, _ = deploy(client)
     client.trigger_many(old.using(delay="1h", key=f"b{n}").prepare(f"c{n}", n) for n in range(60))
     before = old.get("b7")
     worker, new, report = deploy(
         client, params=["customer", "booking"], max_attempts=9, keep_runs=60
     )
-    (advice,) = report.warnings
-    assert "cancel" not in advice
-    assert "moved 60 waiting runs" in follow(client, advice).stdout
+    assert report.warnings == ()
+    await cluster.advance(1)
     (found,) = client.list_runs(new.name, "param.customer=c7")
     assert (found.name, found.due_time, found.key) == (before.name, before.due_time, "b7")
     assert (found.max_attempts, found.outdated) == (9, False)
-    assert client.update_runs("remind").moved_count == 0
     moved = old.get("b8").name
     assert new.using(delay="2h", key="b8").trigger("c8", 8).name == moved
     await cluster.serve(worker)
@@ -76,52 +64,53 @@ def test_an_argument_must_be_a_valid_value_of_its_parameter(client, args, params
         client.trigger("remind", args=args, params=params)
 
 
-def test_runs_that_the_definition_cannot_take_are_named_and_unchanged(client):
-    _, old, _ = deploy(client)
+async def test_runs_that_the_definition_cannot_take_are_held_and_listed(cluster, client):
+    worker, old, _ = deploy(client)
     good, bad = (old.using(delay="1h").trigger("c", number).name for number in (1, 99))
     before = client.get_run(bad)
-    deploy(client, params={"booking": {"choices": [1, 2]}})
-    done = tocsin(client, "job move-runs remind --current -o json")
-    shown = json.loads(done.stdout)
-    assert (done.exit_code, shown["movedCount"], shown["refusedCount"]) == (1, 1, 1)
-    assert list(shown["refused"]) == [bad]
-    assert client.get_run(bad) == before
+    narrow = {"booking": {"type": "integer", "choices": [1, 2]}}
+    (warning,) = deploy(client, params=narrow)[2].warnings
+    assert "cannot take 1 waiting run" in warning
+    assert bad in warning
+    await cluster.serve(worker)
+    await cluster.advance(1)
     assert client.get_run(good).params == {"booking": "1"}
+    assert [(row.run, row.kind, row.quiet) for row in client.list_undone()] == [(bad, "held", True)]
+    await cluster.advance("2h")
+    assert [(row.run, row.quiet) for row in client.list_undone()] == [(bad, False)]
+    (stall,) = client.get_job("remind").stalls
+    assert (stall.runs, "deploy a definition" in stall.fix) == ((bad,), True)
+    assert (client.get_run(bad).payload, client.get_run(bad).attempts) == (before.payload, ())
+    assert tocsin(client, "job repair remind --yes --no-wait").exit_code == 10
+    assert tocsin(client, f"job dismiss remind --run {bad} --yes").exit_code == 0
+    assert (list(client.list_undone()), client.get_run(bad).state) == ([], "CANCELLED")
 
 
-def test_an_update_drops_no_value_of_a_trigger(client):
+def test_a_sync_drops_no_value_of_a_trigger(client):
     _, old, _ = deploy(client, params=["booking"])
-    run = old.using(delay="1h").trigger("c", 1)
-    deploy(client)
-    assert "booking" in client.update_runs("remind").refused[run.name]
+    old.using(delay="1h").trigger("c", 1)
+    with pytest.raises(SyncError, match="no longer has the parameter 'booking'"):
+        deploy(client)
 
 
-def test_a_new_command_reaches_timers_unless_their_trigger_copied_the_old_one(client):
+async def test_a_new_command_reaches_timers_unless_their_trigger_gave_its_own(cluster, client):
     tocsin(client, "job create a --command old")
     plain, varied = (client.trigger("a", delay="1h", env=env).name for env in ({}, {"A": "b"}))
     own = client.trigger("a", payload=client.get_job("a").payload, delay="1h").name
-    assert "move-runs default/a --current" in tocsin(client, "job update a --command new").stderr
-    assert list(client.update_runs("a").refused) == [own]
+    tocsin(client, "job update a --command new")
+    await cluster.advance(1)
     assert all(b"new" in client.get_run(name).payload for name in (plain, varied))
+    assert b"old" in client.get_run(own).payload
 
 
-async def test_an_updated_run_keeps_its_start_deadline_and_never_lapses_at_once(cluster, client):
+async def test_an_updated_run_never_lapses_at_once(cluster, client):
     _, job, _ = deploy(client, start_deadline="1h")
     due, later = job.trigger("c", 1).name, job.using(delay="20m").trigger("c", 2).name
     await cluster.advance("10m")
     deploy(client, start_deadline="5m")
-    assert list(client.update_runs("remind").refused) == [due]
-    await cluster.advance("16m")
-    assert [client.get_run(name).state for name in (due, later)] == ["PENDING", "CANCELLED"]
-
-
-async def test_a_repeated_update_changes_nothing_more(client):
-    _, job, _ = deploy(client)
-    run = job.using(delay="1h").trigger("c", 1)
-    for attempts in 5, 6:
-        deploy(client, max_attempts=attempts)
-        assert client.update_runs("remind", request_id="once").moved_count == 1
-        assert client.get_run(run.name).max_attempts == 5
+    for wait, states in ("4m", ["PENDING"] * 2), ("2m", ["CANCELLED", "PENDING"]):
+        await cluster.advance(wait)
+        assert [client.get_run(name).state for name in (due, later)] == states
 
 
 async def held_up(cluster, client):
@@ -148,9 +137,8 @@ async def test_a_trigger_that_holds_up_others_is_explained(cluster, client):
         assert "overlap: allow" in reason
         assert f"tocsin run reschedule {bad} --now" in reason
     deploy(client, overlap="allow")
-    assert "move-runs default/remind --current" in client.get_run(other).state_reason
-    update = client.update_runs("remind")
-    assert (update.moved_count, update.started_count, update.refused_count) == (1, 1, 0)
+    await cluster.advance(1)
+    assert client.get_run(other).state is RunState.SUCCEEDED
 
 
 async def test_a_held_up_run_is_explained_behind_many_timers(cluster, client, monkeypatch):
@@ -177,31 +165,3 @@ async def test_timers_are_counted_apart_until_they_are_due(cluster, client):
             assert f"2 ({count} for later" in tocsin(client, command).stdout
         await cluster.advance("61m")
     assert "LATER" not in tocsin(client, "job list").stdout
-
-
-async def test_an_update_reports_progress_and_survives_its_leader(monkeypatch):
-    propose, batches, seen = updates.Update._propose, [], []
-
-    async def stuck_at_the_second(self, names, *, last):
-        batches.append(names)
-        if len(batches) == 2:
-            await asyncio.Event().wait()
-        await propose(self, names, last=last)
-
-    monkeypatch.setattr(updates, "BATCH_RUNS", 3)
-    monkeypatch.setattr(updates.Update, "_propose", stuck_at_the_second)
-    async with Cluster.embedded(nodes=3) as cluster:
-        with cluster.sync_client() as client:
-            _, job, _ = deploy(client)
-            runs = [job.using(delay="1h").trigger("c", number) for number in range(8)]
-            deploy(client, params={"booking": {"choices": list(range(1, 8))}})
-        work = asyncio.create_task(cluster.client.update_runs("remind", progress=seen.append))
-        await until(lambda: len(batches) == 2)
-        await cluster.advance("3s")
-        await until(lambda: seen)
-        assert seen[0] == 2
-        await cluster.kill_leader()
-        await cluster.advance("10s")
-        done = await work
-    assert (done.moved_count, done.refused_count, list(done.refused)) == (7, 1, [runs[0].name])
-    assert max(map(len, batches)) == 3

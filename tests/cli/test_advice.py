@@ -132,18 +132,13 @@ def test_a_team_with_several_queues_is_offered_one(onboard):
     site.tocsin(f"notification create several/ops --destination team {option}")
 
 
-def test_stranded_alerts_are_named_until_they_are_moved(onboard):
+def test_waiting_alerts_follow_their_subscription_to_another_queue(onboard):
     site = onboard("moved")
     site.tocsin("access grant moved --queue notifications --yes", who="admin")
     site.tocsin("notification create moved/ops -- true")
     alert = site.tocsin("job trigger moved/ops").stdout.strip()
     updated = site.tocsin("notification create moved/ops --update --queue moved -- true")
     site.start(advised(updated.stderr, "worker"))
-    tested = site.tocsin("notification test moved/ops --wait-timeout 50s")
-    fix = advised(tested.stderr, "job move-runs")
-    assert fix in site.tocsin("notification get moved/ops").stdout
-    assert "stranded" in site.tocsin("notification list moved").stderr
-    site.tocsin(fix)
     site.tocsin(f"run wait {alert} --timeout 50s")
     assert "stranded" not in site.tocsin("notification test moved/ops").output
 

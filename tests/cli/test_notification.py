@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from tests.support.waiting import until
 from tocsin import Client, EventKind, InvalidArgument, Job, Notify
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
@@ -216,16 +217,15 @@ def test_the_default_events_are_listed_in_full(tocsin: Tocsin) -> None:
     assert "overdue, recovered, unblocked" in tocsin("job", "get", "ops").stdout
 
 
-def test_an_update_names_stranded_notifications_and_moves_them(
-    tocsin: Tocsin, client: Client
-) -> None:
+def test_waiting_notifications_follow_an_update(tocsin: Tocsin, client: Client) -> None:
     create = ("notification", "create", "ops", "--webhook", URL)
     tocsin(*create, "--queue", "old")
     run = client.trigger("ops", request_id="first")
+    corrected = URL + "/corrected"
     for options in (["--dry-run"], []):
-        assert "1 run (manual-first) stranded" in tocsin(*create, "--update", *options).stderr
-    assert "moved 1 waiting run" in tocsin(*create, "--update", "--move-runs").stderr
-    assert client.get_run(run.name).queue == "notifications"
+        assert "stranded" not in tocsin(*create[:-1], corrected, "--update", *options).stderr
+    until(lambda: client.get_run(run.name).queue == "notifications")
+    assert corrected.encode() in client.get_run(run.name).payload
 
 
 def test_a_group_of_events_can_be_extended(tocsin: Tocsin, client: Client) -> None:

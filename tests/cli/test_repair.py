@@ -75,17 +75,13 @@ def test_it_prints_its_plan_and_reports_until_nothing_more_can_run(tocsin):
     assert tocsin("job repair b --to 2027-03-02").exit_code == 2
 
 
-def test_an_edit_counts_the_waiting_runs_that_keep_the_old_definition(tocsin):
+def test_an_edit_reaches_the_waiting_runs_of_a_backfill(tocsin):
     tocsin.job("a", 25, 26, 27)
     tocsin.client.pause_queue("default")
     tocsin("job backfill a --again --from 2027-02-25 --through 2027-02-27")
     tocsin.advance(1)
     assert tocsin.job("a", 25, 26, 27, description="runs as before").warnings == ()
-    (warning,) = tocsin.job("a").warnings
-    assert warning.startswith("3 waiting runs keep an earlier definition")
-    assert tocsin.client.move_runs("a") == 0
-
-    assert tocsin(warning.rpartition("tocsin ")[2]).exit_code == 0
+    assert tocsin.job("a").warnings == ()
     tocsin.client.resume_queue("default")
     tocsin.advance(5)
     assert [run.state.name for run in tocsin.client.list_runs("default/a")] == ["SUCCEEDED"] * 3

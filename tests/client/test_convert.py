@@ -35,7 +35,6 @@ BUILT_BY_HAND = {
     *(access.AccessPolicy, access.IssuedToken, types.Applied, types.Backup, types.ExportPage),
     *(types.ItemResult, types.JobResult, types.Need, types.RunChanges, types.Trigger),
     types.WideChange,
-    types.RunUpdate,
     types.Dismissed,
     types.Reconciliation,
     types.UndoneWork,

@@ -128,7 +128,7 @@ def test_a_run_with_an_older_policy_is_not_said_to_wait_for_its_key(m):
     m.grant(trigger(m, "another"))
     text = explain.from_state(Causes(m.state), m.state.runs[old], m.now_ms, bool)
     assert "take turns" not in text
-    assert f"tocsin job move-runs {NAME} --current" in text
+    assert f"tocsin job reconcile {NAME}" in text
 
 
 def test_a_retry_and_the_parent_that_it_passed_do_not_wait_for_each_other():

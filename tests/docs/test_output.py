@@ -99,9 +99,6 @@ async def test_jobs(guide):
     guide.run_line("job create remind")
     guide.run_line("job trigger remind")
     guide.check("run get")
-    guide.tocsin("job trigger remind --delay 2d")
-    guide.tocsin("job update remind --max-attempts 9")
-    guide.check("job move-runs remind")
 
 
 async def test_applications(guide, monkeypatch):

@@ -14,10 +14,7 @@ from tocsin_node.embedded import cluster as embedded
 # ruff: noqa: F811
 
 pytestmark = pytest.mark.slow
-UNDO = {
-    "reconcile": "job reconcile shop/",
-    "move-runs": "job move-runs shop/remind --current",
-}
+RECONCILE = "job reconcile shop/"
 OFF = {"exclude": "shop/off"}
 EVERY_TIME = {"cron": HOURLY, "overlap": "queue_all"}
 
@@ -41,27 +38,17 @@ async def fail(shop, job="remind", **options):
 # -- defaults
 
 
-@pytest.mark.parametrize("verb", UNDO)
 @pytest.mark.parametrize("key", [None, "key"])
-async def test_a_timer_takes_the_current_default_and_keeps_a_value_it_was_given(shop, verb, key):
+async def test_a_timer_takes_the_current_default_and_keeps_a_value_it_was_given(shop, key):
     shop.deploy("bad", remind=who("everyone"))
     timers = [
         await shop.client.trigger("shop/remind", params=params, delay="1h", key=key and f"k{at}")
         for at, params in enumerate([{}, {"who": "everyone"}, {"who": "ann"}])
     ]
     shop.deploy("good", remind=who("nobody"))
-    shop.tocsin(UNDO[verb])
     await shop.cluster.advance("1h")
     got = {call.context.idempotency_key: call.who for call in shop.calls}
     assert [got[each.idempotency_key] for each in timers] == ["nobody", "everyone", "ann"]
-
-
-async def test_a_timer_keeps_its_default_until_someone_asks(shop):
-    shop.deploy("old", remind=who("ann"))
-    await shop.client.trigger("shop/remind", delay="1h")
-    shop.deploy("new", remind=who("bob"))
-    await shop.cluster.advance("1h")
-    assert shop.seen() == [("remind", "old", "ann")]
 
 
 @pytest.mark.parametrize("command", ["run retry {} --current", "job repair shop/ --no-wait"])
@@ -89,19 +76,18 @@ async def test_a_default_of_today_keeps_the_day_of_the_run(shop):
 async def test_a_timer_that_only_had_a_default_is_held_if_the_parameter_is_required(shop):
     shop.deploy("bad", remind=who("everyone"))
     timer = await shop.client.trigger("shop/remind", delay="1h")
-    shop.deploy("good", remind={"params": {"who": {"type": "string"}}})
-    assert f"{timer.name}: its input does not fit" in shop.tocsin("job reconcile shop/", code=1)
+    output = shop.deploy("good", remind={"params": {"who": {"type": "string"}}})
+    assert f"{timer.name}, its input does not fit" in output
     await shop.cluster.advance("2h")
     assert shop.seen() == []
 
 
-@pytest.mark.parametrize("verb", UNDO)
-async def test_a_command_is_replaced_and_keeps_the_variables_of_its_trigger(shop, verb):
+async def test_a_command_is_replaced_and_keeps_the_variables_of_its_trigger(shop):
     job = "job {} shop/remind --command {} --env A={} --env B=same"
     shop.tocsin(job.format("create", "bad", "bad"))
     timer = await shop.client.trigger("shop/remind", env={"B": "same", "C": "own"}, delay="1h")
     shop.tocsin(job.format("update", "good", "good").replace("B=same", "B=other"))
-    shop.tocsin(UNDO[verb])
+    await shop.cluster.advance(1)
     payload = json.loads((await shop.client.get_run(timer.name)).payload)
     assert (payload["command"], payload["env"]) == ("good", {"A": "good", "B": "same", "C": "own"})
 
@@ -109,9 +95,8 @@ async def test_a_command_is_replaced_and_keeps_the_variables_of_its_trigger(shop
 # -- calendars
 
 
-@pytest.mark.parametrize("verb", UNDO)
 @pytest.mark.parametrize("edit", ["job", "calendar"])
-async def test_a_run_for_an_excluded_time_is_cancelled_and_is_no_undone_work(shop, verb, edit):
+async def test_a_run_for_an_excluded_time_is_cancelled_and_is_no_undone_work(shop, edit):
     others = {"mail": {"after": "shop/remind:any"}, "sum": EVERY_TIME | {"needs": "shop/remind"}}
     await exclude_hours(shop, 1 if edit == "job" else 9)
     shop.deploy("good", remind=EVERY_TIME | ({} if edit == "job" else OFF), **others)
@@ -119,9 +104,9 @@ async def test_a_run_for_an_excluded_time_is_cancelled_and_is_no_undone_work(sho
     await shop.cluster.advance("2h")
     await exclude_hours(shop, 1)
     shop.deploy("good", remind=EVERY_TIME | OFF, **others)
-    output = shop.tocsin(UNDO[verb])
-    assert "shop/remind/20270101T010000Z" in output
-    assert "calendars exclude its time" in output
+    if edit == "calendar":
+        output = shop.tocsin(RECONCILE)
+        assert "shop/remind/20270101T010000Z: the job's calendars exclude its time" in output
     await shop.resume()
     assert "nothing to repair" in shop.tocsin("job repair shop/ --relist")
     shop.tocsin("job repair shop/remind --from 2027-01-01 --no-wait")
@@ -130,15 +115,13 @@ async def test_a_run_for_an_excluded_time_is_cancelled_and_is_no_undone_work(sho
     assert [call.job for call in shop.calls].count("mail") == 1
 
 
-@pytest.mark.parametrize("verb", UNDO)
-async def test_no_run_waits_for_the_excluded_times_that_a_cancelled_run_covered(shop, verb):
+async def test_no_run_waits_for_the_excluded_times_that_a_cancelled_run_covered(shop):
     hourly, total = {"cron": HOURLY}, EVERY_TIME | {"needs": "shop/remind"}
     await exclude_hours(shop, "1-3")
     shop.deploy("bad", remind=hourly, sum=total)
     shop.stop()
     await shop.cluster.advance("3h")
     shop.deploy("good", remind=hourly | OFF, sum=total)
-    shop.tocsin(UNDO[verb])
     await shop.resume()
     shop.tocsin("job repair shop/remind --from 2027-01-01 --no-wait")
     await shop.cluster.advance("1h")
@@ -151,32 +134,25 @@ async def test_the_started_parts_of_an_excluded_time_are_cancelled(shop):
     shop.stop()
     await shop.cluster.advance("1h")
     shop.deploy("good", remind={"cron": HOURLY, "parts": 3, **OFF})
-    assert "shop/remind: would cancel 1 run\n" in shop.tocsin("job reconcile shop/ --dry-run")
-    assert "shop/remind: cancelled 1 run\n" in shop.tocsin("job reconcile shop/")
     await shop.resume()
     assert shop.seen() == []
 
 
 @pytest.mark.parametrize(
-    ("good", "hours", "reason"),
-    [
-        (OFF, "1", "exclude some of its times"),
-        (OFF | {"on_excluded": "next"}, "1-3", "delay its time until 2027-01-01T04:00:00Z"),
-    ],
+    ("good", "hours", "count"), [(OFF, "1", 1), (OFF | {"on_excluded": "next"}, "1-3", 0)]
 )
-async def test_only_reconcile_holds_a_run_that_the_calendars_cannot_decide(
-    shop, good, hours, reason
+async def test_a_run_stays_if_the_calendars_need_or_delay_one_of_its_times(
+    shop, good, hours, count
 ):
     await exclude_hours(shop, hours)
     shop.deploy("bad", remind={"cron": HOURLY})
     shop.stop()
     await shop.cluster.advance("2h")
     shop.deploy("good", remind={"cron": HOURLY} | good)
-    assert reason in shop.tocsin(UNDO["move-runs"], code=1)
-    assert not (await shop.client.get_job("shop/remind")).paused
-    assert reason in shop.tocsin(UNDO["reconcile"], code=1)
     await shop.resume()
-    assert shop.seen() == []
+    assert shop.seen() == [("remind", "good", "")] * count
+    await shop.cluster.advance("90m")
+    assert shop.calls[0].context.covers_from.hour == 1
 
 
 @pytest.mark.parametrize("is_evicted", [False, True])
@@ -211,25 +187,25 @@ async def end_two_runs(shop, after):
     return jobs, succeeded.name
 
 
-@pytest.mark.parametrize("verb", UNDO)
 @pytest.mark.parametrize(("good", "count"), [({"after": "shop/load"}, 1), ({}, 0)])
-async def test_a_run_that_the_current_after_would_not_start_is_cancelled(shop, verb, good, count):
+async def test_a_run_that_the_current_after_would_not_start_is_cancelled(shop, good, count):
     jobs, succeeded = await end_two_runs(shop, "shop/load:any")
-    shop.deploy("good", remind=good, **jobs)
-    assert "no longer follows" in shop.tocsin(UNDO[verb])
-    await shop.cluster.advance(60)
+    shop.stop()
+    assert "no longer follows" in shop.follow(shop.deploy("good", remind=good, **jobs))
+    await shop.resume()
     assert [call.context.upstream_run for call in shop.calls] == [succeeded] * count
     assert not list(await shop.client.list_undone("shop/remind"))
 
 
-@pytest.mark.parametrize("verb", UNDO)
-async def test_a_run_is_named_and_kept_if_another_job_has_replaced_its_upstream(shop, verb):
-    jobs, _ = await end_two_runs(shop, "shop/load")
+async def test_a_run_is_kept_if_another_job_has_replaced_its_upstream(shop):
+    jobs, succeeded = await end_two_runs(shop, "shop/load")
+    shop.stop()
     shop.deploy("good", remind={"after": "shop/other"}, **jobs)
-    assert "no longer follows" in shop.tocsin(UNDO[verb], code=1)
-    await shop.cluster.advance(60)
-    assert shop.seen() == []
-    assert [run.state for run in await shop.cluster.runs("shop/remind")] == ["PENDING"]
+    shop.tocsin(RECONCILE)
+    await shop.resume()
+    assert [(call.version, call.context.upstream_run) for call in shop.calls] == [
+        ("good", succeeded)
+    ]
 
 
 # -- runs from before the upgrade
@@ -243,27 +219,23 @@ def held_schema(monkeypatch):
         yield
 
 
-async def test_only_reconcile_names_a_value_that_may_be_an_earlier_default(held_schema, shop):
+async def test_a_value_that_may_be_an_earlier_default_is_kept(held_schema, shop):
     shop.deploy("bad", remind=who("everyone"))
     # Before schema 12, a trigger stored each default as if it had been given.
-    doubtful = await shop.client.trigger("shop/remind", params={"who": "everyone"}, delay="1h")
+    await shop.client.trigger("shop/remind", params={"who": "everyone"}, delay="1h")
     await shop.client.trigger("shop/remind", params={"who": "ann"}, delay="1h")
     await shop.client.finalize_upgrade()
     shop.deploy("good", remind=who("nobody"))
-    (job,) = (await shop.client.reconcile_runs("shop")).jobs
-    assert (list(job.held), job.changed_count) == ([doubtful.name], 1)
-    shop.tocsin(UNDO["move-runs"])
-    shop.tocsin("job resume shop/remind")
     await shop.cluster.advance("1h")
     assert shop.seen() == [("remind", "good", "ann"), ("remind", "good", "everyone")]
 
 
-async def test_only_reconcile_names_a_run_whose_upstream_end_is_unknown(held_schema, shop):
+async def test_a_run_whose_upstream_end_is_unknown_is_kept(held_schema, shop):
     jobs, _ = await end_two_runs(shop, "shop/load:any")
     await shop.client.finalize_upgrade()
     shop.deploy("good", remind={"after": "shop/load"}, **jobs)
-    assert "held the job, for 2 runs" in shop.tocsin(UNDO["reconcile"], code=1)
-    assert "moved 2" in shop.tocsin(UNDO["move-runs"])
+    await shop.cluster.advance(60)
+    assert shop.seen() == [("remind", "good", "")] * 2
 
 
 @pytest.mark.parametrize("keep_runs", [1, 9])
@@ -274,7 +246,7 @@ async def test_a_repair_of_a_delayed_time_is_repeated_after_the_delay(shop, keep
     shop.stop()
     await shop.cluster.advance("2h")
     shop.deploy("good", remind=job | OFF | {"on_excluded": "next"})
-    shop.follow(shop.tocsin("job reconcile shop/", code=1), "run cancel")
+    shop.tocsin("run cancel --job shop/remind --filter state=PENDING --yes")
     await shop.resume()
     await shop.cluster.advance("2h")
     assert "starting now" not in shop.tocsin("job resume shop/remind")

@@ -55,13 +55,13 @@ async def test_a_gap(shop, command):
 
 @pytest.mark.parametrize("scope", ["job {} shop/a", "namespace {} shop", "queue {} default"])
 async def test_a_resume_with_outdated_runs(shop, scope):
-    shop.deploy("bad", a={})
-    await shop.client.trigger("shop/a", delay="1h")
+    shop.deploy("bad", a={"cron": "* * * * *", "queue": "default", "handler": "unserved"})
+    await shop.cluster.advance("2m")
     shop.tocsin(scope.format("pause"))
     shop.deploy("good", a={})
     code, result, errors = read(shop, scope.format("resume"))
     assert (code, result["name"]) == (0, scope.split()[-1])
-    assert "with an earlier definition" in errors
+    assert "as an earlier deploy left them" in errors
 
 
 async def test_a_run_whose_worker_cannot_list_its_parts_yet(shop):

@@ -110,11 +110,10 @@ async def test_the_stricter_level_passes_a_clean_deploy_and_fails_on_a_pause(tea
     assert "will not run" in deploy(team, "apply --fail-on-warning", 1, every="2h").stderr
 
 
-async def test_stranded_runs_fail_the_stricter_level_unless_they_are_moved(team):
+async def test_a_new_queue_passes_the_stricter_level_and_takes_the_waiting_runs(team):
     deploy(team, queue="old")
     await team.run("a")
-    assert "move-runs" in deploy(team, "apply --fail-on-warning", 1).stderr
-    assert "warning" not in deploy(team, "apply --fail-on-warning --move-runs").stderr
+    assert "warning" not in deploy(team, "apply --fail-on-warning").stderr
     await team.cluster.advance(5)
     assert team.started == ["a"]
 
@@ -161,7 +160,4 @@ async def test_a_sync_that_moves_its_runs_passes_the_stricter_level(team):
     application("remind", handler="old").sync(client)
     await team.run("remind")
     renamed = application("remind", handler="work")
-    with pytest.raises(SyncError, match="move"):
-        renamed.sync(client, fail_on_warning=True)
-    report = renamed.sync(client, fail_on_warning=True, move_runs=True)
-    assert (report.moved, report.warnings) == ({"default/remind": 1}, ())
+    assert renamed.sync(client, fail_on_warning=True).warnings == ()

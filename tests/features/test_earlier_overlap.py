@@ -1,4 +1,4 @@
-"""A run keeps its overlap policy, so newer runs that overlap each other can keep it waiting."""
+"""A retry keeps its overlap policy, so newer runs that overlap each other can keep it waiting."""
 
 from datetime import timedelta
 
@@ -80,10 +80,11 @@ async def assert_advice_gets_it_done(team, run, within="1m"):
     assert await team.nights.listed() == []
 
 
-async def test_the_alert_for_an_overtaken_timer_says_how_to_start_it(team):
-    run = await team.client.trigger(JOB, delay="25m")
+async def test_a_timer_takes_the_new_policy_and_is_not_overtaken(team):
+    await team.client.trigger(JOB, delay="25m")
     await team.define("allow")
-    await assert_advice_gets_it_done(team, run)
+    await team.nights.to("01T02:30")
+    assert (len(team.triggered), team.incidents) == (team.parts or 1, [])
 
 
 async def retry_after_the_edit(team):
@@ -108,14 +109,12 @@ async def test_the_advice_starts_no_job_that_follows_a_cancellation(team):
     assert team.followed.count(run.name) == 2, "its failure, and its success"
 
 
-async def test_the_advice_for_a_snoozed_run_starts_no_follower_either(nights):
+async def test_the_update_of_a_snoozed_run_starts_no_follower_either(nights):
     team = Team(nights, parts=0)
     await team.start()
     await team.add_follower()
     await nights.to("01T00:42")
-    output = nights.tocsin(f"job update {JOB} --max-attempts 5")
-    [warning] = [line for line in output.splitlines() if "a snoozed run" in line]
-    team.follow(warning)
+    nights.tocsin(f"job update {JOB} --max-attempts 5")
     await nights.to("01T00:56")
     assert team.followed == [f"{JOB}/20270101T004000Z"]
 
@@ -136,30 +135,21 @@ async def test_no_command_is_advised_for_a_time_that_the_job_now_excludes(team, 
     assert "tocsin " not in incident.fix
 
 
-async def test_the_alert_says_how_to_start_a_timer_after_an_edit_to_each_host(nights):
-    team = Team(nights, parts=0)
-    await team.start()
-    run = await team.client.trigger(JOB, delay="25m")
-    await team.define("queue_all", each_host=True)
-    await assert_advice_gets_it_done(team, run, within="16m")  # It still waits for its host.
-
-
-async def test_no_command_is_advised_that_would_refuse_the_run(team):
+async def test_no_command_is_advised_for_a_run_that_cannot_take_the_definition(team):
     await team.define("queue_all", params={"region": {"default": "eu"}})
     await team.client.trigger(JOB, delay="25m", params={"region": "us"})
     await team.define("allow")
     await team.nights.to("01T02:30")
     [incident] = team.incidents
-    assert "cannot take their definition" in incident.fix
+    assert "cannot take the job's current definition" in incident.message
     assert "tocsin " not in incident.fix
-    await team.client.pause_job(JOB, hold=False)
+    await team.define("allow", params={"region": {"default": "eu"}})
     await team.nights.to("01T03:00")
     assert len(team.triggered) == (team.parts or 1)
 
 
 async def test_a_newer_run_that_hangs_is_still_blamed(team):
     team.takes = timedelta(days=1)
-    await team.client.trigger(JOB, delay="25m")
-    await team.define("allow")
+    await retry_after_the_edit(team)
     await team.nights.to("01T06:00")
     assert team.incidents[-1].blocked_by.startswith(f"{JOB}/20270101T004000Z")

@@ -193,17 +193,15 @@ async def test_a_trigger_during_a_hold_waits_for_the_held_runs_of_another_job(ba
     assert bank.numbers("acme") == [0, 1, 2]
 
 
-async def test_an_edit_warns_and_moved_runs_take_their_order_from_their_triggers(bank):
+async def test_after_an_edit_waiting_runs_take_their_order_from_their_triggers(bank):
     await bank.start(overlap="allow", concurrency_key="")
     await bank.send("acme", *range(20), delay="1m")
-    (warning,) = [each for each in (await bank.define()).job.warnings if "overtake" in each]
-    assert warning.startswith("20 unfinished runs keep an earlier concurrency key")
-    await bank.client.update_runs(JOB)
+    assert (await bank.define()).job.warnings == ()
     await bank.c.advance(HOUR)
     assert (bank.numbers("acme"), bank.most) == (list(range(20)), {"acme": 1})
 
 
-async def test_a_new_default_does_not_take_a_run_out_of_its_line(bank):
+async def test_a_new_default_takes_only_the_runs_that_had_the_old_one(bank):
     def default(account):
         return {**PARAMS, "account": {"default": account}}
 
@@ -214,11 +212,10 @@ async def test_a_new_default_does_not_take_a_run_out_of_its_line(bank):
     await bank.send("acme", 2)
     await bank.c.advance(5 * SECOND)
     await bank.define(params=default("globex"))
-    await bank.client.update_runs(JOB)
     await bank.c.advance(5 * SECOND)
-    assert (bank.numbers("acme"), bank.numbers("globex")) == ([0], [])
+    assert (bank.numbers("acme"), bank.numbers("globex")) == ([0], [1])
     await bank.c.advance(HOUR)
-    assert bank.numbers("acme") == [0, 0, 1, 2]
+    assert bank.numbers("acme") == [0, 0, 2]
 
 
 async def test_a_raised_limit_applies_to_the_waiting_runs_of_each_key(bank):

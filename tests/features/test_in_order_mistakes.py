@@ -9,7 +9,7 @@ from tests.features.test_later import HOUR, NOW
 from tocsin import InvalidArgument, Permanent, Trigger, Worker
 from tocsin.errors import Snooze
 from tocsin.testing import Cluster
-from tocsin_node.core.command import MoveRuns, ReconcileRuns, UpdateRuns
+from tocsin_node.core.command import FollowEdit
 from tocsin_node.replica import Replica
 
 NEW_KEY = "acct-{{param.account}}"
@@ -22,8 +22,7 @@ async def bank():
 
 
 @pytest.mark.parametrize("first_is", ["retrying", "running"])
-@pytest.mark.parametrize("command", ["update_runs", "move_runs", "reconcile_runs"])
-async def test_a_move_to_another_key_does_not_divide_a_line(bank, first_is, command):
+async def test_a_move_to_another_key_does_not_divide_a_line(bank, first_is):
     await bank.start()
     if first_is == "retrying":
         bank.errors["acme", 0] = [ConnectionError()]
@@ -31,35 +30,20 @@ async def test_a_move_to_another_key_does_not_divide_a_line(bank, first_is, comm
         bank.seconds = 30
     await bank.send("acme", 0, 1, 2)
     await bank.c.advance(5 * SECOND)
-    # Nobody serves this queue, so a moved run would let those behind it pass.
-    await bank.define(concurrency_key=NEW_KEY, queue="other" if command == "move_runs" else "")
-    await getattr(bank.client, command)(JOB)
-    await bank.client.resume_job(JOB)
+    await bank.define(concurrency_key=NEW_KEY)
     await bank.c.advance(5 * MINUTE)
     assert bank.numbers("acme") == [0] * (first_is == "retrying") + [0, 1, 2]
     assert bank.most == {"acme": 1}
 
 
-async def test_an_edit_of_the_key_advises_no_move_and_a_move_names_what_it_leaves(bank):
-    await bank.start()
-    line = await bank.send("acme", 0, 1, delay="1m")
-    await bank.send("globex", 0, delay="1m")
-    (warning,) = (await bank.define(concurrency_key=NEW_KEY)).job.warnings
-    assert "move-runs" not in warning
-    done = await bank.client.update_runs(JOB)
-    assert (done.moved_count, set(done.refused)) == (1, {run.name for run in line})
-
-
-async def test_a_retry_with_another_key_waits_until_the_old_line_is_empty(bank):
+async def test_a_retry_with_another_key_joins_its_line_there(bank):
     await bank.start()
     bank.errors["acme", 0] = [ConnectionError()]
     _, second = await bank.send("acme", 0, 1)
     await bank.c.advance(5 * SECOND)
     await bank.client.cancel_runs([second.name])
     await bank.define(concurrency_key=NEW_KEY)
-    (refused,) = await bank.client.retry_runs([second.name], current_definition=True, check=False)
-    await bank.c.advance(5 * MINUTE)
-    assert (bank.numbers("acme"), refused.reason) == ([0, 0], "KEY_CHANGED")
+    await bank.c.advance(SECOND)
     await bank.client.retry_runs([second.name], current_definition=True)
     await bank.c.advance(MINUTE)
     assert bank.numbers("acme") == [0, 0, 1]
@@ -78,30 +62,24 @@ async def test_a_repair_restarts_a_stuck_run_in_its_old_line(bank):
     assert (bank.numbers("acme"), bank.most) == ([0, 0, 1], {"acme": 1})
 
 
-@pytest.mark.parametrize("command", ["update_runs", "move_runs", "reconcile_runs"])
-async def test_runs_that_join_a_line_in_several_batches_join_in_order(bank, command, monkeypatch):
-    monkeypatch.setattr("tocsin_node.service.stalls.service.SLICE_RUNS", 1)
-    monkeypatch.setattr("tocsin_node.service.stalls.updates.BATCH_RUNS", 1)
-    monkeypatch.setattr("tocsin_node.service.stalls.reconciling.BATCH_RUNS", 1)
-    execute = Replica.execute
+async def test_runs_that_join_a_line_in_several_batches_join_in_order(bank, monkeypatch):
+    monkeypatch.setattr("tocsin_node.leader.updates.STEP_RUNS", 1)
+    execute_many = Replica.execute_many
 
-    async def slowly(replica, change, **options):
-        if isinstance(change, MoveRuns | ReconcileRuns | UpdateRuns):
+    async def slowly(replica, batch, **options):
+        if isinstance(batch[0], FollowEdit):
             await asyncio.sleep(0.1)
-        return await execute(replica, change, **options)
+        return await execute_many(replica, batch, **options)
 
-    monkeypatch.setattr(Replica, "execute", slowly)
+    monkeypatch.setattr(Replica, "execute_many", slowly)
     await bank.start(overlap="allow", concurrency_key="", queue="unserved")
     for number in reversed(range(8)):
         await bank.send("acme", number, delay=(number + 1) * MINUTE)
     await bank.c.advance(10 * MINUTE)
     await bank.define()
-    moving = asyncio.ensure_future(getattr(bank.client, command)(JOB))
-    while not moving.done():
-        await bank.c.advance(SECOND)
-    await moving
+    await bank.send("acme", 8)
     await bank.c.advance(MINUTE)
-    assert bank.numbers("acme") == list(range(8))
+    assert bank.numbers("acme") == list(range(9))
 
 
 async def test_a_trigger_key_without_a_time_is_refused(bank):
@@ -177,31 +155,11 @@ def test_a_job_with_a_key_is_pointed_to_concurrency_key():
         Worker(app="bank").job(key=KEY)(lambda account: None)
 
 
-async def test_the_advice_for_a_snoozed_run_keeps_its_place(bank):
+async def test_a_snoozed_run_keeps_its_place_through_an_edit(bank):
     await bank.start()
     bank.errors["acme", 0] = [Snooze("1m")]
     await bank.send("acme", 0, 1)
     await bank.c.advance(5 * SECOND)
-    warnings = (await bank.define(attempt_timeout="7m")).job.warnings
-    (advice,) = [each for each in warnings if "snoozed" in each]
-    assert advice.endswith(f"run: tocsin job reconcile {JOB}")
-    await bank.client.reconcile_runs(JOB)
+    assert (await bank.define(attempt_timeout="7m")).job.warnings == ()
     await bank.c.advance(5 * MINUTE)
     assert bank.numbers("acme") == [0, 0, 1]
-
-
-async def test_a_held_line_takes_a_new_key_if_all_its_runs_are_cancelled_and_retried(bank):
-    await bank.start()
-    bank.errors["acme", 0] = [ConnectionError()]
-    names = [run.name for run in await bank.send("acme", 0, 1, 2)]
-    await bank.c.advance(5 * SECOND)
-    await bank.client.pause_job(JOB, hold=True)
-    await bank.define(concurrency_key=NEW_KEY)
-    await bank.client.cancel_runs(names)
-    for name in reversed(names):
-        (result,) = await bank.client.retry_runs([name], current_definition=True)
-        assert result.ok
-        await bank.c.advance(5 * SECOND)
-    await bank.client.resume_job(JOB)
-    await bank.c.advance(MINUTE)
-    assert bank.numbers("acme") == [0, 0, 1, 2]

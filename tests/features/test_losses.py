@@ -120,7 +120,6 @@ SPARING = {
     "job resume": ["job pause red/busy --hold", "job resume red/busy --skip"],
     "job backfill": ["job backfill red/busy --cancel"],
     "job dismiss": ["job dismiss red/busy"],
-    "job move-runs": ["job update red/busy --priority 9", "job move-runs red/busy --current"],
     "job reconcile": ["job update red/busy --priority 9", "job reconcile red/"],
     "queue delete": ["queue pause default", "queue delete default"],
     "namespace delete": ["namespace pause red", "namespace delete red"],
@@ -173,7 +172,7 @@ DESTRUCTIVE_RPCS = {
     ),
 }
 # The commands of `SPARING` and `job trigger` call these.
-SPARING_RPCS = """ResumeJob CancelBackfill DismissFailures MoveRuns DeleteQueue DeleteCalendar
+SPARING_RPCS = """ResumeJob CancelBackfill DismissFailures DeleteQueue DeleteCalendar
     TriggerJob TriggerJobLater TriggerJobs StreamTriggers ReconcileRuns"""
 HARMLESS_RPCS = """CreateJob UpdateJob ApplyJobs PauseJob BackfillJob RepairJob RetryRuns
     RescheduleRun Session RemoveHost DrainWorker UpdateQueue PauseQueue ResumeQueue CreateCalendar

@@ -40,7 +40,6 @@ def test_moved_parts_get_the_argument_or_stay_where_they_are(choices, expected):
         site.client.trigger("export", args={"region": "eu"})
         site.advance(5)
         site.job("export", params=[Param("region", default="us", choices=choices)], **ONCE)
-        site.client.move_runs("export")
         assert regions(site) == expected
 
 

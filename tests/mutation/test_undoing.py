@@ -8,7 +8,7 @@ from tests.product_sim.swarm import undoing
 from tests.product_sim.swarm.bad_deploys import twins
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.admission import params
-from tocsin_node.core.rules.by_request import reconciling, relisting, updating
+from tocsin_node.core.rules.by_request import following, reconciling, relisting, updating
 from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.planning import outdated
 
@@ -39,9 +39,9 @@ def _by_twins(check, *fields):
 MUTATIONS = (
     Mutation(
         "retries and snoozed runs keep the bad definition",
-        reconciling.is_affected,
-        "if checks.ended(run) or",
-        "if checks.ended(run) or run.state is RunState.RETRY_WAIT or",
+        following.is_due_to_follow,
+        "    return is_stale",
+        "    return not run.attempts and is_stale",
         noticed_by=_by("Undone", _undoes_a_deploy),
     ),
     Mutation(

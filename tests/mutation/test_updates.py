@@ -8,10 +8,15 @@ from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.simulation import play
 from tests.product_sim.test_updates import with_updates
 from tests.scheduler_sim.simulation import Violation
-from tocsin_node.core.rules.by_request import reschedule, updating
+from tocsin_node.core.rules.by_request import following, reschedule, updating
 
 MUTATIONS = (
-    Mutation("nothing is updated", updating.update_runs, "update(state, run, job)", "pass"),
+    Mutation(
+        "nothing is updated",
+        following._decide,
+        "_take(state, job, update, run)",
+        "_keep(state, job, update, run, 0)",
+    ),
     Mutation(
         "an update makes a timer ready",
         updating.update,

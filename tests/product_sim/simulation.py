@@ -195,6 +195,8 @@ class Simulation(simulation.Simulation):
             for name in sorted(self.history.paused_subscriptions):
                 self.act(_resume, name)
             for life in self.history.jobs.values():
+                if held := [run.name for run in life.unfinished.values() if run.shown.stage.misfit]:
+                    self.act(_cancel, held)
                 if life.hold_index:
                     self.act(_resume, life.name)
                 elif not life.paused and not life.overdue(self.history.now_ms - 1_000):
@@ -228,6 +230,11 @@ async def _onboard(sim, _):
         served = {queue for host in site.hosts_of(team) for queue in site.HOSTS[host]}
         roles = [f"worker:{queue}" for queue in sorted(served)]
         sim.tokens[team] = (await admin.create_token(f"{team}-worker", roles)).secret
+
+
+async def _cancel(sim, names):
+    """Gives up the runs that cannot take their job's definition."""
+    await sim.users["admin"].cancel_runs(names)
 
 
 async def _resume(sim, job):

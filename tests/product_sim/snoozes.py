@@ -61,7 +61,7 @@ class Snoozes(Check):
             self._leased[run] = run.shown
         if (before := self._snoozed.pop(run, None)) and run.shown.stage.snoozes:
             assert self.history.time_ms >= before.ready_time_ms, f"{run} woke early"
-            is_reconciled = run.shown.version != before.version  # undo.md: that discards it.
+            is_reconciled = run.shown.version != before.version  # A rollback discards it.
             assert run.shown.checkpoint or is_reconciled, f"{run} lost its checkpoint"
 
     def hastened(self, run, before):

@@ -114,8 +114,11 @@ async def retry_all(sim, job):
     await sim.client.retry_matching("*", job, current_definition=sim.rng.random() < 0.6)
 
 
-async def move_runs(sim, job):
-    await sim.client.move_runs(job)
+async def cancel_misfits(sim, job):
+    """Gives up the runs that cannot take their job's definition, as an operator would."""
+    held = [row.run for row in await sim.client.list_undone(job) if row.kind == "held"]
+    if held:
+        await sim.client.cancel_runs(held, check=False)
 
 
 async def cancel(sim, job):
@@ -195,7 +198,7 @@ async def drain_worker(sim, job):
 
 ACTIONS = (
     *(edit, trigger, trigger_many) * 2,
-    *(trigger_later, retry, retry_all, move_runs, cancel, cancel_all),
+    *(trigger_later, retry, retry_all, cancel_misfits, cancel, cancel_all),
     *(hold_job, pause_queue_until, rerun),
     *(pause_job, pause_queue, limit_queue, recreate, drain_worker),
 )

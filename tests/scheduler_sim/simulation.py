@@ -214,6 +214,8 @@ class Simulation:
             for pause in list(self.history.state.pauses.values()):
                 if not pause.until_ms:
                     self.act(actions.resume_job, pause.job)
+            for job in list(self.history.state.misfits):
+                self.act(actions.cancel_misfits, job)
 
     def close(self):
         """Unwinds all tasks, so that none is left to the garbage collector."""

@@ -9,9 +9,8 @@ import pytest
 
 from tocsin import After, AfterCondition, Every, Job, Permanent, RunState, Worker
 from tocsin.testing import Cluster
-from tocsin.v1 import job_pb2
 from tocsin_node.leader.stalls import diagnosis
-from tocsin_node.service.stalls import service, survey
+from tocsin_node.service.stalls import survey
 
 
 @pytest.fixture
@@ -99,7 +98,7 @@ async def test_a_failed_or_deleted_upstream_is_reported_down_the_chain(cluster):
 
 
 @pytest.mark.parametrize("old", [{"handler": "send"}, {"queue": "old"}])
-async def test_an_edit_names_the_run_that_it_strands_and_the_run_can_be_moved(cluster, old):
+async def test_an_edit_takes_its_waiting_run_to_the_new_queue_or_handler(cluster, old):
     client = cluster.client
     await serve(cluster, "send_v2")
     job = Job(name="a/digest", handler="send_v2", schedules=[Every("2s")])
@@ -110,11 +109,8 @@ async def test_an_edit_names_the_run_that_it_strands_and_the_run_can_be_moved(cl
     # The new deadline has long passed for the waiting run, which must not be lost to it.
     job = replace(job, start_deadline=timedelta(seconds=1))
     for validate_only in (True, False):
-        (stall,) = (await client.apply_job(job, validate_only=validate_only)).job.stalls
-        assert (stall.kind, stall.runs) == ("stranded", (run.name,))
-    await cluster.advance("4s")
-    assert await stalls(client) == {"a/digest": [("stranded", run.queue)]}
-    assert [await client.move_runs("a/digest") for _ in range(2)] == [1, 0]
+        stalled = (await client.apply_job(job, validate_only=validate_only)).job.stalls
+        assert "stranded" not in [stall.kind for stall in stalled]
     await cluster.advance("1s")
     moved = await client.get_run(run.name)
     assert (moved.state, moved.handler) == (RunState.SUCCEEDED, "send_v2")
@@ -125,30 +121,15 @@ async def test_an_edit_names_the_run_that_it_strands_and_the_run_can_be_moved(cl
 
 
 async def test_many_runs_are_moved_and_keep_a_later_due_time(cluster, monkeypatch):
-    monkeypatch.setattr(service, "MOVES_MAX", 4)
-    monkeypatch.setattr(service, "SLICE_RUNS", 3)
+    monkeypatch.setattr("tocsin_node.leader.updates.STEP_RUNS", 3)
     client = cluster.client
     await client.create_job(Job(name="a/j", handler="old"))
     later = await client.trigger("a/j", delay="1h")
     await asyncio.gather(*(client.trigger("a/j") for _ in range(9)))
-    stall, early = (await client.apply_job(Job(name="a/j", handler="new"))).job.stalls
-    assert (early.kind, early.run_count) == ("no_worker", 0)
-    assert stall.run_count == await client.move_runs("a/j") == 10
+    await client.apply_job(Job(name="a/j", handler="new"))
     await serve(cluster, "new")
     await cluster.advance("1m")
     assert [run.name for run in await cluster.runs("a/j") if not run.end_time] == [later.name]
-
-
-async def test_a_repeated_move_reports_the_same_count(cluster, monkeypatch):
-    monkeypatch.setattr(service, "SLICE_RUNS", 2)
-    client = cluster.client
-    await client.create_job(Job(name="a/j", handler="old"))
-    await asyncio.gather(*(client.trigger("a/j") for _ in range(5)))
-    await client.apply_job(Job(name="a/j", handler="new"))
-    request = job_pb2.MoveRunsRequest(name="a/j", request_id="once")
-    for _ in range(2):
-        answer = await client._pool.call(lambda stubs: stubs.jobs.MoveRuns, request, within=10)
-        assert answer.moved_count == 5
 
 
 async def test_the_survey_examines_only_jobs_that_may_be_stalled(cluster, monkeypatch):

@@ -1,6 +1,5 @@
 """The job list's filter for blocked jobs, and the overview's fix for stranded runs."""
 
-import json
 import re
 
 import aiohttp
@@ -19,18 +18,14 @@ async def test_the_filter_finds_blocked_jobs_beyond_the_first_page(monkeypatch):
         assert re.findall(r'class="name" href="/jobs/([^"]+)', page) == ["default/z"]
 
 
-async def test_the_overview_offers_to_move_stranded_runs(monkeypatch):
+async def test_an_edit_of_the_queue_strands_no_run(monkeypatch):
     async with dashboard(monkeypatch, "2025-03-01T12:00:00Z") as (cluster, url):
         pages = Pages(cluster, url)
         await pages.create("a", queue="old")
         await pages.run("a")
         await pages.create("a", queue="new")
         await cluster.advance("5m")
-        page = await pages.page("/")
-        assert "<code>tocsin job move-runs default/a</code>" in page
-        (body,) = re.findall(r"""data-rpc="JobService/MoveRuns" data-body='([^']+)""", page)
-        assert await cluster.client.move_runs(**json.loads(body)) == 1
-        await cluster.advance("1m")
+        assert [run.queue for run in await cluster.runs("a")] == ["new"]
         assert "Stranded" not in await pages.page("/")
 
 

@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.api import DEADLINE_S
+from tests.support.async_waiting import until
 from tests.support.web_cluster import web_cluster, working
 from tests.support.web_steps import ended, page, tocsin, web  # noqa: F401
 from tocsin import Cron, Job, Param, Worker
@@ -29,16 +30,15 @@ async def waiting_run(web):
         "job apply -f -",
     ],
 )
-async def test_an_edit_names_stranded_runs_and_moves_them(web, edit):
+async def test_an_edit_takes_the_waiting_runs_along(web, edit):
     run = await waiting_run(web)
     stdin = "job: red/digest\nhandler: new\nqueue: red\n"
-    for options in (" --dry-run", " --dry-run --move-runs", ""):
-        assert "1 run (manual-first) stranded" in await tocsin(web, edit + options, stdin=stdin)
-    assert "moved 1 waiting run" in await tocsin(web, f"{edit} --move-runs", stdin=stdin)
+    for options in " --dry-run", "":
+        assert "stranded" not in await tocsin(web, edit + options, stdin=stdin)
     assert (await ended(web, run)).state == "SUCCEEDED"
 
 
-async def test_a_sync_names_stranded_runs_and_moves_them(web):
+async def test_a_sync_takes_the_waiting_runs_along(web):
     def declaring(handler):
         worker = Worker(app="shop", queues=["red"])
         worker.job("red/digest", handler=handler, queue="red")(lambda: None)
@@ -46,22 +46,22 @@ async def test_a_sync_names_stranded_runs_and_moves_them(web):
 
     await declaring("old").sync_async(web.client)
     run = await web.client.trigger("red/digest", request_id="first")
-    assert "1 run (manual-first) stranded" in str(await declaring("new").sync_async(web.client))
-    report = await declaring("new").sync_async(web.client, move_runs=True)
-    assert report.moved == {"red/digest": 1}
-    assert (await web.client.get_run(run.name)).handler == "new"
+    assert "stranded" not in str(await declaring("new").sync_async(web.client))
+
+    async def has_followed():
+        return (await web.client.get_run(run.name)).handler == "new"
+
+    await until(has_followed)
 
 
-async def test_the_editor_names_stranded_runs_and_dependants(web):
-    run = await waiting_run(web)
+async def test_the_editor_strands_no_run_and_names_dependants(web):
+    await waiting_run(web)
     form = {"job": "red/digest", "queue": "red", "what": "handler", "handler": "new"}
     form["etag"] = str((await web.client.get_job("red/digest")).etag)
     review = await page(web, "/editor/review", form)
-    assert "1 waiting run would be stranded" in review
-    assert run.name in review
+    assert "stranded" not in review
     await web.client.update_job("red/digest", handler="new", after=["red/extract"])
     assert "red/digest would no longer be triggered" in await page(web, "/jobs/red/extract/edit")
-    assert "moved 1 waiting run" in await tocsin(web, "job move-runs red/digest")
 
 
 async def test_blocked_work_appears_in_every_command_and_page(web):
@@ -83,9 +83,6 @@ async def test_blocked_work_appears_in_every_command_and_page(web):
         for text in (*lists, *own, await page(web, f"/jobs/{job}")):
             assert cause in text.lower()
     assert causes["red/digest"] in (await page(web, "/queues")).lower()
-    assert "JobService/MoveRuns" not in await page(web, "/jobs/red/digest")
-    await web.client.update_job("red/digest", handler="new")
-    assert "JobService/MoveRuns" in await page(web, "/jobs/red/digest")
 
 
 async def test_a_team_is_shown_its_workers_and_the_role_that_output_needs(web):

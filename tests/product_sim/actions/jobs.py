@@ -63,9 +63,8 @@ async def edit(sim, job):
 
 
 @uses("other_queue")
-async def edit_and_move_runs(sim, job):
+async def replace_one(sim, job):
     await _store(sim, [job])
-    await sim.user_of(job).move_runs(job)
 
 
 @uses("after", "needs")
@@ -77,4 +76,4 @@ async def recreate(sim, job):
     await _store(sim, [job])
 
 
-ACTIONS = (replace_several, edit, edit, edit_and_move_runs, recreate)
+ACTIONS = (replace_several, edit, edit, replace_one, recreate)

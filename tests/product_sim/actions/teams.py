@@ -23,7 +23,7 @@ async def use_the_other_team_s_job(sim, job):
     method, argument = sim.rng.choice(
         (
             *((method, job) for method in ("trigger", "pause_job", "resume_job", "delete_job")),
-            *(("move_runs", job), ("cancel_backfill", job), ("trigger_many", [job])),
+            *(("reconcile_runs", job), ("cancel_backfill", job), ("trigger_many", [job])),
             *(("cancel_runs", runs), ("retry_runs", runs)),
             *(("cancel_matching", "*"), ("retry_matching", "*")),
             ("apply_job", definitions.new(sim, job)),

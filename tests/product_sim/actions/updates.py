@@ -10,7 +10,8 @@ async def edit_and_update_runs(sim, job):
     if sim.rng.random() < 0.6:
         await trigger(sim, job, delay=sim.rng.choice((0.05, 1, 6)))
     await edit(sim, job)
-    await sim.user_of(job).update_runs(job)
+    if sim.history.schema < 13:
+        await sim.user_of(job).reconcile_runs(job)
 
 
 async def end_backoffs(sim, _):

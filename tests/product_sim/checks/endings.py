@@ -6,7 +6,7 @@ from tests.product_sim.checks.executions import part_names, period_of
 from tests.product_sim.checks.repairs import dismissed_parts, verbs_for
 from tests.product_sim.checks.requests import names_job
 from tests.product_sim.checks.timers import cancels
-from tests.product_sim.definitions import is_left_out
+from tests.product_sim.definitions import is_left_out, nominal_times
 from tests.product_sim.model import ms
 from tocsin.errors import TimedOut
 
@@ -190,13 +190,18 @@ class Cancellations(Check):
 
     def _is_unwanted(self, run, before):
         """undo.md, "What is decided again"."""
-        if before.lease or not self.history.asked(run.name, "reconcile_runs", "update_runs"):
+        is_asked = self.history.asked(run.name, "reconcile_runs")
+        if before.lease or not (is_asked or self.history.schema >= 13):
             return False
-        old, new = run.definition, run.life.definition
+        earlier, new = run.life.definitions[:-1], run.life.definition
         if run.cause == "AFTER":
-            return not set(old.after) <= set(new.after)
+            return is_asked and any(not set(old.after) <= set(new.after) for old in earlier)
         if run.cause == "EVENT":
-            return old.notify != new.notify
+            return is_asked and any(old.notify != new.notify for old in earlier)
+        if is_asked and run.cause in ("SCHEDULE", "MISFIRE"):
+            is_beyond_limit = 0 < new.max_runs < run.life.run_count
+            if is_beyond_limit or not any(nominal_times(new, each - 1, each) for each in run.times):
+                return True
         return bool(run.times) and all(is_left_out(new, time_ms) for time_ms in run.times)
 
     def _is_backfill_over(self, run, before):

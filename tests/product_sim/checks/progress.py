@@ -56,7 +56,11 @@ class Progress(Check):
 
     def _is_ready(self, run):
         is_due = run.shown.due_time_ms <= self.history.now_ms
-        return is_due and not (run.is_held or run.shown.awaits_needs)
+        return is_due and not (run.is_held or run.shown.awaits_needs or self._has_misfit(run.life))
+
+    def _has_misfit(self, life):
+        """jobs.md: such a run is held and listed, and a started one keeps its job's turn."""
+        return any(run.shown.stage.misfit for run in life.unfinished.values())
 
     def evicted(self, run):
         assert run.name not in run.life.unfinished, f"{run} was removed before it ended"

@@ -128,7 +128,7 @@ class Reschedules(Check):
 
 
 class Retries(Check):
-    """jobs.md, "Runs and retries" and "Runs that are already waiting"."""
+    """jobs.md, "Runs and retries"."""
 
     def __init__(self, sim):
         super().__init__(sim)
@@ -136,10 +136,10 @@ class Retries(Check):
 
     def retried(self, run, before, previous_definition):
         assert str(before.state) != "SUCCEEDED", f"{run} had succeeded, and runs again"
-        for request in self.history.asked(run.name, "retry_runs", "retry_matching", "move_runs"):
+        for request in self.history.asked(run.name, "retry_runs", "retry_matching"):
             if (request, run.name) in self._done or not _concerns(request, run, before):
                 continue
-            is_current = request.method == "move_runs" or request.current_definition
+            is_current = request.current_definition
             if request.method == "retry_runs" and run.name not in request.names:
                 is_current = False  # A downstream run keeps its definition.
             if run.definition is (run.life.definition if is_current else previous_definition):
@@ -159,8 +159,6 @@ class Retries(Check):
 
 
 def _concerns(request, run, before):
-    if request.method == "move_runs":
-        return request.name == run.life.name and not before.end_index
     if request.method == "retry_matching":
         return names_job(request, run.life.name)
     return run.name in request.names or (request.downstream and "upstream-unmet" in before.reason)

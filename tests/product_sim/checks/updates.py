@@ -1,53 +1,58 @@
-"""timers.md: `job move-runs --current`, and the end of a backoff."""
+"""jobs.md: waiting runs follow an edit. timers.md: the end of a backoff."""
 
 from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.schedules import same_work
 
 
 class Updates(Check):
-    def sent(self, request):
-        if request.method == "update_runs" and (life := self.history.jobs.get(request.name)):
-            request.outdated = {
-                run: (run.shown.version, run.shown.hand_retry_count)
-                for run in life.unfinished.values()
-                if run.definition is not life.definition and not run.parent
-            }
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._covered = {}  # the runs that must follow an edit, each with its log index
+
+    def defined(self, life):
+        before = life.definitions[-2:][0]
+        if self.history.schema >= 13 and not same_work(before, life.definition):
+            self._covered.update(dict.fromkeys(life.unfinished.values(), self.history.index))
+
+    def ended(self, run):
+        self._covered.pop(run, None)
+
+    replaced = ended
+
+    def retried(self, run, before, previous_definition):
+        self._covered.pop(run, None)
+
+    def assigned(self, run):
+        if self._covered.get(run, self.history.index) < self.history.index:
+            assert self._may_keep_definition(run), f"{run} started with an earlier definition"
+
+    def _may_keep_definition(self, run):
+        """Its work has begun, and the job's definition could repeat it. Or it was withheld."""
+        if run.shown.checkpoint or self.sim.withdraws_grants:
+            return True
+        root, job = run.root, run.life.definition
+        is_split_otherwise = any(
+            (each.parts, each.each_host, each.queue) != (job.parts, job.each_host, job.queue)
+            for each in run.life.definitions
+        )
+        has_begun = root.shown.attempts or root.children
+        return bool(has_begun) and is_split_otherwise and (root.is_parent or _is_split(job))
 
     def updated(self, run, before):
-        if (run.was_assigned or run.parent) and self.history.asked(run.name, "reconcile_runs"):
-            self._reconciled(run, before)
-            return
-        asked = self.history.asked(run.name, "update_runs")
-        is_asked = any(each.name == run.life.name for each in asked)
-        assert is_asked or self.history.asked(run.name, "reconcile_runs"), f"nobody updated {run}"
-        assert not run.parent, f"{run} was updated without its parent"
-        assert not run.was_assigned, f"{run} was updated after it had started"
+        self._covered.pop(run, None)
+        is_asked = self.history.asked(run.name, "reconcile_runs")
+        assert is_asked or self.history.schema >= 13, f"nobody updated {run}"
+        assert before.lease is None, f"{run} was updated while it ran"
         assert run.shown.template.description == run.definition.description, f"{run} is outdated"
         assert _kept(run.shown) == _kept(before), f"an update changed more of {run}"
-        expected = str(before.state), before.ready_time_ms
-        if run.releases >= 4 and before.stage.releases.backs_off:
-            # handlers.md, "Released runs": the first update ends its backoff.
-            expected = "PENDING", self.history.time_ms
-        assert (run.state, run.shown.ready_time_ms) == expected, f"{run} is ready at a wrong time"
-
-    def _reconciled(self, run, before):
-        """undo.md: a run that has started keeps its attempts, and the end of its backoff."""
-        assert before.lease is None, f"{run} was updated while it ran"
-        assert _kept(run.shown) == _kept(before), f"an update changed more of {run}"
         assert run.shown.attempt_count == before.attempt_count, f"{run} has other attempts"
-        if run.releases < 4:
-            assert run.shown.ready_time_ms == before.ready_time_ms, f"{run} has a wrong time"
-
-    def answered(self, request):
-        """Each run that still waits with its old definition is named, unless it has started."""
-        for run, then in getattr(request, "outdated", {}).items() if request.reply else ():
-            is_same = (run.shown.version, run.shown.hand_retry_count) == then
-            if (
-                is_same
-                and not self.sim.hid_during(run, request)
-                and run.state == "PENDING"
-                and not (run.shown.last_token or run.life.deleted)
-            ):
-                assert run.name in request.reply.refused, f"an update overlooked {run}"
+        expected_ms = before.ready_time_ms
+        if before.is_often_released:
+            expected_ms = self.history.time_ms  # handlers.md: an update ends that backoff.
+        elif run.times and before.template.needs != run.shown.template.needs:
+            assert run.shown.ready_time_ms <= max(expected_ms, self.history.time_ms)
+            return
+        assert run.shown.ready_time_ms == expected_ms, f"{run} is ready at a wrong time"
 
     def hastened(self, run, before):
         asked = self.history.asked(run.name, "reschedule_run")
@@ -61,3 +66,7 @@ class Updates(Check):
 def _kept(run):
     origin = run.origin
     return origin.due_time_ms, origin.period, origin.key, origin.key_state
+
+
+def _is_split(job):
+    return bool(job.parts or job.each_host)

@@ -4,7 +4,7 @@ import copy
 import math
 from contextlib import contextmanager
 
-from tests.product_sim.keys.model import Rule
+from tests.product_sim.keys.model import DISTURBANCE, Rule
 from tests.scheduler_sim import faults
 from tocsin import Trigger
 from tocsin.errors import FailedPrecondition, Overloaded
@@ -137,12 +137,15 @@ def reschedule(sim):
 
 def edit(sim):
     job = sim.rng.choice(JOBS)
-    sim.define(job, sim.current[job] if job == SYNC else sim.rng.choice(EDITED))
-    if sim.rng.random() < 0.5:
-        works = [work for work in sim.model.works.values() if work.job == job and work.is_open]
-        with _changing(sim, works):
-            sim.client.update_runs(job)
-            _read_rules(sim, works)
+    works = [work for work in sim.model.works.values() if work.job == job and work.is_open]
+    with _changing(sim, works):
+        sim.define(job, sim.current[job] if job == SYNC else sim.rng.choice(EDITED))
+        sim.run_for(0.2)
+        running = [work for work in works if sim.client.get_run(work.name).state == "LEASED"]
+        _read_rules(sim, works)
+    for work in running:  # It follows the edit when its attempt ends, at the latest with its lease.
+        work.rule = sim.current[job]
+        work.unsure_until += DISTURBANCE
 
 
 def hold(sim):

@@ -47,11 +47,6 @@ class NoEarlyEnd(Check):
         if call.definition.attempt_timeout:
             self._timed.append((call, now_ms))
 
-    def retried(self, run, before, previous_definition):
-        """jobs.md: `job move-runs` restarts a run, as a retry does."""
-        if self.history.asked(run.name, "move_runs"):
-            self._calls.pop(run, None)
-
     def _follow_chain(self, run):
         earlier, since_ms = self._chains.get(run.life, (run, 0))
         is_retried = any("retry" in request.method for request in self._answered_ms)

@@ -11,7 +11,7 @@ from tests.product_sim import definitions, site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.model import ms
 
-REPEATING = ("repair", "backfill", "retry_runs", "retry_matching", "move_runs", "repair_undone")
+REPEATING = ("repair", "backfill", "retry_runs", "retry_matching", "repair_undone")
 
 
 class Explained(Check):
@@ -137,7 +137,7 @@ class Explained(Check):
 
 def _selects(request, context):
     """Whether a request that names the call's job also includes its run or its times."""
-    if request.method in ("retry_matching", "move_runs"):
+    if request.method == "retry_matching":
         return True
     if request.method == "retry_runs":
         # A child's name extends its parent's, and all runs for one time share their tries.

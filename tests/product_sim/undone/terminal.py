@@ -21,7 +21,7 @@ from tocsin.client._portal import Portal
 POLLS_MAX = 8  # after which the user interrupts a command that waits
 # The commands that start or stop work. To dismiss is a person's decision, and not advice.
 _ACTING = re.compile(
-    r"tocsin (?:job (?:repair|backfill|trigger|reconcile|move-runs)"
+    r"tocsin (?:job (?:repair|backfill|trigger|reconcile)"
     r"|run (?:retry|cancel|reschedule))"
     r"(?: (?:[\w.-]+/[\w./@~-]*|--?[\w-]+|\d[\w:.+-]*|'[^'\n]*'|[\w.]+[=<>]\S+))+"
 )

@@ -3,8 +3,6 @@
 import asyncio
 import re
 
-import pytest
-
 from tests.service.access.test_earlier_runs import JOB, command, state_of
 from tests.service.access.test_returning_grants import cancel, site, slip, timer, user  # noqa: F401
 from tests.support.access import teams  # noqa: F401
@@ -50,22 +48,6 @@ async def test_an_apply_reports_an_offboarding_and_why_it_is_not_undone(site, us
         output = await apply("red: {queues: [red]}", f"--reinstate {options}")
         assert re.findall("history.*", output) == ["history reinstated"]
     assert await cancel(user) == 1
-
-
-@pytest.mark.parametrize("moves", [False, True])
-async def test_lifting_a_limit_warns_of_runs_that_keep_their_overlap(site, moves):
-    await site.root.create(JOB, overlap_policy="OVERLAP_POLICY_ALLOW", max_concurrent_runs=1)
-    for _ in range(3):
-        await site.root.trigger(JOB)
-    edit = f"job update {JOB} --overlap queue_all"
-    if moves:
-        assert "together" not in (await command(site, edit)).output
-        await command(site, f"job move-runs {JOB} --current")
-    job = {"name": JOB, "handler": "h", "queue": "red"}
-    preview = await site.root.call("UpdateJob", job=job, validate_only=True)
-    output = (await command(site, f"{edit} --unset max_concurrent")).output
-    for text in str(preview.job.warnings), output:
-        assert ("can start together" in text) is not moves
 
 
 async def test_a_restore_does_not_call_a_job_with_a_waiting_run_finished(site):

@@ -191,13 +191,13 @@ async def test_skipping_a_hold_cancels_no_earlier_run(kept):
     assert kept.state.runs[WAITING].state is RunState.PENDING
 
 
-@pytest.mark.parametrize("current", [False, True])
-async def test_only_an_admin_moves_earlier_runs(kept, current):
+async def test_only_an_admin_moves_earlier_runs(kept):
     job = {"name": JOB, "handler": "other", "queue": "red"}
     await kept.new.call("UpdateJob", job=job)
+    await until(lambda: JOB not in kept.state.updates)
     for user, count in (kept.new, 0), (kept.root, 2):
-        moved = await user.call("MoveRuns", name=JOB, current_definition=current)
-        assert moved.moved_count == count
+        found = await user.call("ReconcileRuns", parent=JOB)
+        assert sum(job.changed_count for job in found.jobs) == count
 
 
 async def test_a_repair_runs_a_failed_time_again_in_a_new_run(teams):  # noqa: F811

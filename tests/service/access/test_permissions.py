@@ -24,7 +24,7 @@ ALLOWED = {
             GetOverview GetForecast SearchJobs GetTimeline GetJobGraph GetChildGrid ExportRuns
             GetJobGrid GetDurations ListJobChanges ListJobsAsOf ListUndone""",
         TEAM[1:]: """PauseJob ResumeJob TriggerJob TriggerJobs StreamTriggers BackfillJob
-            TriggerJobLater CancelBackfill CancelRuns RetryRuns MoveRuns RescheduleRun
+            TriggerJobLater CancelBackfill CancelRuns RetryRuns RescheduleRun
             DismissFailures GetByKey CancelByKey CountLosses ReconcileRuns
             RepairJob RepairUndone""",
         TEAM[2:]: """CreateJob UpdateJob DeleteJob ApplyJobs CreateCalendar UpdateCalendar
