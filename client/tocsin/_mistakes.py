@@ -17,6 +17,7 @@ class Mistake(StrEnum):
     EMPTY_VARIABLE = "empty-variable"
     FIXED_DATE = "fixed-date"
     FIXED_PARTS = "fixed-parts"
+    LINE_ENDS = "line-ends"
     PAUSED = "paused"
     PLACEHOLDER = "placeholder"
     SHARED_KEY = "shared-key"

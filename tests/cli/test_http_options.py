@@ -164,7 +164,7 @@ def test_a_secret_outside_a_url_is_refused(cluster, option):
 
     name = option.split()[0].strip("-")
     assert "--secret-header" in warnings(f"job create {name} --url {URL} {option}", 2)
-    assert "secret" not in warnings(f"job update {name} --unset {name} --secret-header X=key")
+    assert "secret" not in warnings(f"job create {name} --url {URL} --secret-header X=key")
 
 
 def test_an_update_changes_only_the_named_settings(cluster):

@@ -134,8 +134,6 @@ async def test_a_triggers_variables_keep_the_interpreter(team):
         ("# backup.sh\n#!/bin/bash\ntrue", "/bin/bash", None),
         ("#!/bin/sh\n#!/bin/bash\ntrue", None, None),
         ("cat > a <<EOF\n#!/bin/bash\nEOF", None, None),
-        ("set -e\r\ncd /data\r\nrm -r old", "/bin/bash", "carriage return"),
-        ("#!/bin/sh\r\ncd /data\r\nrm -r old", None, "carriage return"),
         ("#!/bin/bash\r\nset -e\r\ncd /data\r\nrm -r old", None, None),
         ("import os\r\nos.sync()", "/usr/bin/python3", None),
         ("#!.venv/bin/python\nimport os\nos.sync()", None, None),
@@ -166,7 +164,6 @@ async def test_warnings_about_a_command(team, command, shell, expected):
     ("command", "corrected"),
     [
         ("# a\n#!/bin/bash -e\nfalse\ntrue", "#!/bin/bash -e\n# a\nfalse\ntrue"),
-        ("set -e\r\nfalse\r\ntrue", "set -e\nfalse\ntrue"),
     ],
 )
 async def test_a_script_that_is_corrected_as_advised_stops_at_its_failure(team, command, corrected):
@@ -174,6 +171,18 @@ async def test_a_script_that_is_corrected_as_advised_stops_at_its_failure(team, 
     assert applied(team, keys + json.dumps(command))
     team.tocsin("job delete a")
     assert not applied(team, keys + json.dumps(corrected))
+    assert await outcome(team) == "FAILED"
+
+
+@pytest.mark.parametrize(
+    ("first", "keys"),
+    [("set -e", {}), ("set -e", {"shell": "/bin/bash"}), ("#!/bin/sh\r\nset -e", {})],
+)
+async def test_windows_line_ends_are_refused_until_they_are_converted(team, first, keys):
+    command = f"{first}\r\nfalse\r\ntrue"
+    job = json.dumps({"job": "a", "max_attempts": 1, "command": command, **keys})
+    assert "carriage return" in team.tocsin("job apply -f -", job, 1).stderr
+    team.tocsin("job apply -f -", job.replace("\\r", ""))
     assert await outcome(team) == "FAILED"
 
 

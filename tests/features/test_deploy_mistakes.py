@@ -36,6 +36,7 @@ IN_FILES = [
         "V is empty",
     ),
     ("fixed-parts", WORK, f"{WORK}parts: listed", "", "one part named listed"),
+    ("line-ends", "command: x", 'command: "x\\r\\n"', "", "Windows line ends"),
     ("placeholder", "command: x", "command: x {{var.V}}", "", "is stored as text"),
     ("placeholder", WORK, WORK + "args: {'{{var.V}}': 1}", "", "not in keys"),
     ("placeholder", HTTP, HTTP + "headers: {A: '{{secret.k}}'}", "", "is sent as text"),

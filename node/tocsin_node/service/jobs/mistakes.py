@@ -20,6 +20,7 @@ PAYLOAD_BYTES_MAX = 16 * 1024  # largest HTTP payload that is parsed, on the eve
 _FIELDS = {
     Mistake.AFTER_EACH: "job.after",
     Mistake.EMPTY_COMMAND: "job.payload",
+    Mistake.LINE_ENDS: "job.payload",
     Mistake.PAUSED: "job.start_paused",
     Mistake.PLACEHOLDER: "job.payload",
     Mistake.SHARED_KEY: "job.concurrency_key",
@@ -92,6 +93,12 @@ def _of_definition(spec: JobSpec) -> Iterator[tuple[Mistake, str]]:
     members = _scripts.read(spec.payload) if spec.handler == _scripts.HANDLER else None
     if members is not None and has_only_comments(members):
         yield Mistake.EMPTY_COMMAND, f"{ONLY_COMMENTS.message}; {ONLY_COMMENTS.fix}"
+    if members is not None and _scripts.keeps_crlf(members):
+        problem = (
+            "its command has Windows line ends, and the shell takes each carriage return for part "
+            "of a word; convert them to Unix line ends"
+        )
+        yield Mistake.LINE_ENDS, problem
 
 
 def _sends_placeholder(payload: bytes) -> bool:

@@ -44,11 +44,6 @@ def warnings(spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
             "its #! line is a comment, because it is not the first line; move it to the top, and "
             "do not set shell"
         )
-    elif _scripts.keeps_crlf(members):
-        yield (
-            "its command has Windows line ends, and the shell takes each carriage return for part "
-            "of a word; convert them to Unix line ends"
-        )
     elif _scripts.continues_after_errors(members):
         yield (
             "its command has several lines and continues after one fails, so the run can still "
