@@ -6,6 +6,7 @@ from datetime import UTC, date, datetime
 import pytest
 
 from tocsin import Cron, InvalidArgument, Job, Param, Worker
+from tocsin.errors import SyncError
 from tocsin.testing import run_handler
 
 TODAY = Param("day", "date", default="today")
@@ -63,7 +64,7 @@ async def test_a_wrong_date_default_is_refused(team, param, message):
         )
 
 
-async def test_a_function_takes_the_day_and_a_frozen_default_is_reported(team):
+async def test_a_function_takes_the_day_and_a_frozen_default_is_refused(team):
     worker = Worker(app="shop")
 
     @worker.job(cron="@daily", misfire="latest", params={"day": "today"})
@@ -73,9 +74,14 @@ async def test_a_function_takes_the_day_and_a_frozen_default_is_reported(team):
     @worker.job(params=["day"])
     def frozen(day: date = date.today()): ...  # noqa: B008, DTZ011
 
-    (warning,) = worker.sync(team.cluster.sync_client()).warnings
-    assert "frozen" in warning
-    assert 'params={"day": "today"}' in warning
+    with pytest.raises(SyncError) as refused:
+        worker.sync(team.cluster.sync_client())
+    (refusal,) = refused.value.refusals
+    assert "frozen" in refusal
+    assert 'params={"day": "today"}' in refusal
+    team.tocsin("namespace pause default")  # A rollback may store it.
+    worker.sync(team.cluster.sync_client())
+    team.tocsin("namespace resume default")
     moment = datetime(2027, 5, 6, tzinfo=UTC)
     assert run_handler(invoice, nominal_time=moment).result == "2027-05-06"
     await team.cluster.serve(worker)

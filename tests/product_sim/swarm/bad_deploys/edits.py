@@ -90,7 +90,7 @@ EDITS = (
     Edit("fixed_delay_ms", Undo.DISMISS, {"fixed_delay": "20m"}, WHOLE, starts=(TIMERS,)),
     Edit("fixed_delay_ms", STEPS, {"fixed_delay": "20m"}, starts=(DELAY,)),
     Edit("notify", STEPS, {"notify_on": ["dead_letter", "succeeded"]}, starts=(EVENTS,)),
-    Edit("start_paused", STEPS, {"paused": True}),
+    Edit("start_paused", STEPS, {"paused": True, "labels": {"tocsin.intended": "paused"}}),
     # When its runs may start
     Edit("needs", STEPS, NEEDS, **SCHEDULED),
     Edit("needs", STEPS, {"needs": None, "needs_timeout": None}, NEEDS, **SCHEDULED),
