@@ -8,6 +8,7 @@ import pytest
 from tests.support.searches import allow_queries
 from tocsin import Cron, FailedPrecondition, InvalidArgument, Job, NotFound, Permanent, Worker
 from tocsin.client import _history, _runs
+from tocsin.errors import ResultUnavailable
 from tocsin.testing import Cluster
 from tocsin.v1 import overview_pb2
 from tocsin_node.archive import reading
@@ -116,7 +117,10 @@ async def test_the_archive_supplies_an_output_that_memory_has_erased(cluster):
     await cluster.client.create_job(job("red/b"))
     await ran(cluster, "red/b")
     await cluster.advance("2h")
-    assert (await cluster.client.get_run(name)).erased
+    erased = await cluster.client.get_run(name)
+    assert erased.erased
+    with pytest.raises(ResultUnavailable, match="erased"):
+        _ = erased.result_json
     found = await cluster.client.get_run(name, with_archived=True)
     assert (found.result_json, found.archived) == ("kept", False)
 

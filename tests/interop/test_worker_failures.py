@@ -368,11 +368,14 @@ async def test_a_refused_worker_prints_the_reason_without_a_stack(capfd):
 
 async def test_work_whose_result_cannot_be_stored_succeeds_without_it(tmp_path):
     reasons = {"circular": "is not JSON", "callable": "type function", "huge": "5000002 bytes"}
-    async with serving(tmp_path) as site:
+    async with serving(tmp_path, web=True) as site:
         for handler, reason in reasons.items():
-            attempt = await site.attempt(await site.start(handler, attempts=2))
+            attempt = await site.attempt(run := await site.start(handler, attempts=2))
             assert (attempt.outcome, attempt.error) == ("SUCCEEDED", None)
             assert reason in attempt.details.result_error
+        page = f"{site.cluster.config.node('n1').web_url}/runs/{run.name}"
+        _, shown, _ = await site.cluster.shell(f"curl -fsS {page}")
+        assert re.search(f"result was not stored: .*{reason}", shown.decode())
 
 
 async def test_secrets_are_masked_in_the_log_and_the_error(tmp_path):

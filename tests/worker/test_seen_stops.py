@@ -8,9 +8,11 @@ import time
 
 import pytest
 
+from tests.docs.pages import block
 from tests.worker.stopped_handlers import runs_a_program
-from tocsin import Worker
-from tocsin.errors import ControlFlow
+from tocsin import Context, Worker
+from tocsin.errors import ControlFlow, TimedOut
+from tocsin.testing import run_handler
 from tocsin.v1 import worker_pb2
 from tocsin.workers._blocking import call_until_stopped
 
@@ -117,6 +119,14 @@ async def test_a_success_after_a_lost_lease_is_left_to_the_leader(kit):
     stream.send(heartbeat_ack=worker_pb2.HeartbeatAck(lost=[lease]))
     report = await stream.report(RUN, 1)
     assert (report.result, report.details.signalled_by) == (b'"done"', "lost lease")
+
+
+def test_the_guides_handler_fails_only_with_work_left():
+    names = {"worker": Worker(), "Context": Context}
+    exec(block("guide/workers.md", "ctx.finished()"), names)  # noqa: S102
+    with pytest.raises(TimedOut):
+        run_handler(names["send"], addresses=["ada"], stopped=TimedOut("late"))
+    assert run_handler(names["send"], addresses=[], stopped=TimedOut("late")).result is None
 
 
 @pytest.mark.slow
