@@ -5,11 +5,19 @@ import json
 import pytest
 
 from tests.support.deploys import HOURLY, shop  # noqa: F401
+from tests.support.old_schemas import held_at
 
 # ruff: noqa: F811
 
 pytestmark = pytest.mark.slow
 ALLOW = {"overlap": "allow"}
+
+
+@pytest.fixture
+def during_upgrade():
+    """An edit then updates no run. It must come before the fixture `shop`."""
+    with held_at(12):
+        yield
 
 
 async def roll_back(shop, stop="namespace pause shop --team"):
@@ -23,7 +31,7 @@ async def roll_back(shop, stop="namespace pause shop --team"):
 @pytest.mark.parametrize("scope", ["namespace {} shop --team", "queue {} default"])
 async def test_the_step_that_a_rollback_names_keeps_the_bad_deploy_from_running(shop, scope):
     output = await roll_back(shop, scope.format("pause"))
-    assert output.count("before you resume") == 2
+    assert output.count("tocsin job reconcile") == 1
     assert "job delete" not in output
     shop.follow(output, "job reconcile")
     assert "warning" not in shop.tocsin(scope.format("resume"))
@@ -33,15 +41,14 @@ async def test_the_step_that_a_rollback_names_keeps_the_bad_deploy_from_running(
 
 
 @pytest.mark.parametrize("scope", ["namespace {} shop --team", "queue {} default"])
-async def test_a_plain_resume_names_the_runs_and_starts_them(shop, scope):
+async def test_a_plain_resume_starts_nothing_of_the_bad_deploy(shop, scope):
     await roll_back(shop, scope.format("pause"))
-    plan = shop.tocsin("job reconcile shop/ --dry-run")
-    assert plan == "shop/purge: removed; would cancel 1 run\nshop/report: would update 1 run\n"
-    output = shop.tocsin(scope.format("resume"))
-    assert "purge: 1 run (20270101T010000Z) will execute although the job was removed" in output
-    assert "report: 1 run (20270101T010000Z) will execute with an earlier definition" in output
+    assert (
+        shop.tocsin("job reconcile shop/ --dry-run") == "shop/purge: removed; would cancel 1 run\n"
+    )
+    assert "shop/purge: stays held" in shop.tocsin(scope.format("resume"))
     await shop.cluster.advance(1)
-    assert shop.seen() == [("purge", "bad", ""), ("report", "bad", "")]
+    assert shop.seen() == [("report", "good", "")]
 
 
 async def test_a_script_reads_the_plan_as_json(shop):
@@ -55,7 +62,7 @@ async def test_a_script_reads_the_plan_as_json(shop):
     assert job["held"] == {timer.name: "it is a timer of a removed job"}
 
 
-async def test_the_advice_of_a_resume_saves_the_runs_that_still_wait(shop):
+async def test_the_advice_of_a_resume_saves_the_runs_that_still_wait(during_upgrade, shop):
     shop.deploy("bad", remind={})
     await shop.client.trigger("shop/remind", delay="1h")
     shop.stop()
@@ -66,7 +73,9 @@ async def test_the_advice_of_a_resume_saves_the_runs_that_still_wait(shop):
 
 
 @pytest.mark.parametrize("overlap", ["allow", "queue_all", "per_key"])
-async def test_timers_retries_and_snoozes_keep_their_keys_arguments_and_times(shop, overlap):
+async def test_timers_retries_and_snoozes_keep_their_keys_arguments_and_times(
+    during_upgrade, shop, overlap
+):
     shop.deploy("bad", remind=ALLOW)
     keys = {}
     for who, delay in ("fails", None), ("snoozes", None), ("later", "1h"):
@@ -87,15 +96,14 @@ async def test_timers_retries_and_snoozes_keep_their_keys_arguments_and_times(sh
     assert not any(call.context.checkpoint for call in shop.calls)
 
 
-async def test_the_parts_of_a_started_run_are_updated_or_cancelled(shop):
+async def test_the_parts_of_a_started_run_are_updated_or_held(shop):
     shop.deploy("bad", report={"parts": 3}, purge={"parts": 3})
     shop.stop()
     for job in "report", "purge":
         await shop.client.trigger(f"shop/{job}", args={"who": "ann"})
     await shop.cluster.advance(1)
     shop.deploy("good", report={"parts": 3})
-    assert "report: would update 4 runs\n" in shop.tocsin("job reconcile shop/ --dry-run")
-    assert "report: updated 4 runs\n" in shop.tocsin("job reconcile shop/")
+    assert "report" not in shop.tocsin("job reconcile shop/")
     await shop.resume()
     assert shop.seen() == [("report", "good", "ann")] * 3
 
@@ -121,10 +129,11 @@ async def test_the_timers_of_a_removed_job_wait_for_its_corrected_definition(sho
         ("fails", {}, {"max_attempts": 1}, "all the attempts"),
         ("fails", {}, {"parts": 2}, "parts or hosts"),
         ("fails", {}, {"params": {"who": {"choices": ["a"], "default": "a"}}}, "does not fit"),
-        ("ann", {"cron": "* * * * * *"}, {"cron": HOURLY}, "not in the job's current schedule"),
     ],
 )
-async def test_a_run_that_cannot_be_updated_is_held_and_named(shop, who, bad, good, reason):
+async def test_a_run_that_cannot_be_updated_is_held_and_named(
+    during_upgrade, shop, who, bad, good, reason
+):
     shop.deploy("bad", remind=bad)
     await shop.client.trigger("shop/remind", args={"who": who})
     await shop.cluster.advance(1)
@@ -141,7 +150,18 @@ async def test_a_run_that_cannot_be_updated_is_held_and_named(shop, who, bad, go
     assert {call.version for call in shop.calls} == {"good"}
 
 
-async def test_an_earlier_hold_neither_exempts_such_a_run_nor_ends_by_itself(shop):
+async def test_outside_a_pause_a_running_attempt_holds_no_job(during_upgrade, shop):
+    shop.deploy("bad", remind=ALLOW)
+    await shop.client.trigger("shop/remind", args={"who": "lingers"})
+    await shop.client.trigger("shop/remind", args={"who": "ann"}, delay=10)
+    await shop.cluster.advance(1)
+    assert "run: tocsin job reconcile shop/remind" in shop.deploy("good", remind=ALLOW)
+    assert "updated 1 run; cannot change 1 run" in shop.tocsin("job reconcile shop/", code=1)
+    await shop.cluster.advance(10)
+    assert ("remind", "good", "ann") in shop.seen()
+
+
+async def test_an_earlier_hold_neither_exempts_such_a_run_nor_ends_by_itself(during_upgrade, shop):
     shop.deploy("bad", remind={})
     shop.tocsin("job pause shop/remind --hold --until 2027-01-01T00:30:30Z")
     await shop.client.trigger("shop/remind", args={"who": "fails"})
@@ -151,7 +171,7 @@ async def test_an_earlier_hold_neither_exempts_such_a_run_nor_ends_by_itself(sho
     shop.tocsin("job reconcile shop/remind", code=1)
     await shop.resume()
     assert shop.seen() == []
-    assert "with an earlier definition" in shop.tocsin("job resume shop/remind")
+    assert "as an earlier deploy left them" in shop.tocsin("job resume shop/remind")
 
 
 async def test_a_rollback_says_how_to_hold_a_removed_job_that_a_person_paused(shop):
