@@ -3,17 +3,30 @@
 A payload's `#!` line counts only with the key `shebang`. A client adds that key when it stores a
 job without `shell`, so a job that an earlier release stored keeps its meaning. The value is
 `true`, or 2 for a line that 0.6.0 misreads: its path starts with a dot, or it has a comment.
+
+A client gives any other job without `shell` the `STRICT_SHELL`. A stored payload without `shell`
+runs in the `PLAIN_SHELL`.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections.abc import Mapping
 from itertools import takewhile
 from typing import Any, TypeGuard
 
 HANDLER = "shell"
-DEFAULT_SHELL = "/bin/sh"
+PLAIN_SHELL = "/bin/sh"
+# Stops at the first failed step or pipe. A worker appends `-c COMMAND`, which makes the command
+# `$1`. Payloads store this text and workers recognize it, so it must not change.
+STRICT_SHELL = (
+    """/bin/sh -c 'test -x /bin/bash && exec /bin/bash -eo pipefail -c "$1"; """
+    """(set -o pipefail) 2>/dev/null && exec /bin/sh -eo pipefail -c "$1"; exec /bin/sh -ec "$1"'"""
+)
+# An imported command was written for the plain shell. Importers give their jobs one of these.
+CRONTAB_LABEL = "crontab"
+IMPORT_LABEL = "imported-from"  # Its value is the source, such as systemd.
 # The values of `shebang`, as payloads store them.
 LINE_IGNORED = False
 LINE_PLAIN = True
@@ -24,14 +37,21 @@ BLANKS = "\ufeff \t\r\n"  # ignored before a `#!` line
 _LINE = re.compile(rf"#![ \t]*([./\w][^\n]{{0,{LINE_CHARS_MAX}}})")
 _AFTER_COMMENTS = re.compile(r"(?:#(?!!)[^\n]*\n\s*)+(?=#!)")
 SHELLS = re.compile(r"(a|ba|da|k|mk|z)?sh")
-_ERREXIT = re.compile(r"(?<!\S)(-[a-zA-Z]*e[a-zA-Z]*|errexit)(?!\S)")
-_SET = re.compile(r"(?<![\w-])set[ \t]+[-+][-+\w \t]{1,80}")
 EXAMINED_KEYS = {"shebang", "snooze_s", "shell"}
 EXAMINED_CHARS_MAX = 16 * 1024  # of a command, for warnings
 
 
 def names_program(command: str) -> bool:
     return bool(_LINE.match(command.lstrip(BLANKS)))
+
+
+def default_shell(command: str) -> str:
+    """The `shell` to store for a command that is given none. A `#!` line decides for itself."""
+    return PLAIN_SHELL if names_program(command) else STRICT_SHELL
+
+
+def is_imported(labels: Mapping[str, str]) -> bool:
+    return CRONTAB_LABEL in labels or IMPORT_LABEL in labels
 
 
 def interpreter(command: str, shebang: int = LINE_EXTENDED) -> list[str]:
@@ -43,7 +63,7 @@ def interpreter(command: str, shebang: int = LINE_EXTENDED) -> list[str]:
         return []
     if _name(words[0]) == "env" and words[1:] and words[1].startswith("-S"):
         return line[1].strip().split(maxsplit=1)  # `env -S` has its own rules for quotes
-    if words == [DEFAULT_SHELL]:  # Workers of every release can run this, with `-c`.
+    if words == [PLAIN_SHELL]:  # Workers of every release can run this, with `-c`.
         return []
     if shebang == LINE_EXTENDED:
         return list(takewhile(lambda word: word[0] != "#", words))
@@ -84,7 +104,7 @@ def read(payload: bytes) -> dict[str, Any] | None:
         return None
     if not isinstance(found, dict) or not isinstance(found.get("command"), str):
         return None
-    shell = found.get("shell", DEFAULT_SHELL)
+    shell = found.get("shell", PLAIN_SHELL)
     return found if isinstance(shell, str) and shell.strip() else None
 
 
@@ -99,6 +119,27 @@ def wanted_shebang(members: dict[str, Any], *, is_edit: bool) -> int:
     value = members.get("shebang")
     given = LINE_EXTENDED if value == LINE_EXTENDED else value is LINE_PLAIN
     return given if interpreter(members["command"], given) else LINE_IGNORED
+
+
+def settled(payload: bytes, *, is_edit: bool) -> bytes:
+    """A payload as a client sends it: with `shebang` or `shell`, if it leaves those to the client.
+
+    Args:
+        is_edit: as for `wanted_shebang`.
+    """
+    if (members := read(payload)) is None:
+        return payload
+    wanted = wanted_shebang(members, is_edit=is_edit)
+    if wanted and wanted != members.get("shebang"):
+        members["shebang"] = wanted
+    elif not is_edit and "shell" not in members and not names_program(members["command"]):
+        members["shell"] = STRICT_SHELL
+    else:
+        return payload
+    try:
+        return encode(members)
+    except UnicodeError:
+        return payload  # The cluster warns of an invalid payload.
 
 
 def features(members: dict[str, Any]) -> tuple[str, ...]:
@@ -162,29 +203,15 @@ def keeps_crlf(members: dict[str, Any]) -> bool:
     return bool(is_shell) and not members.get("shebang") and _has_crlf(members["command"])
 
 
-def continues_after_errors(members: dict[str, Any]) -> bool:
-    """Whether a shell gets several lines, and nothing tells it to stop at one that fails."""
-    words, text = _words(members), members["command"][:EXAMINED_CHARS_MAX]
-    if not SHELLS.fullmatch(_name(program(words))):
-        return False
-    if any(map(_ERREXIT.search, (*words, *_SET.findall(text)))) or "set +e" in text:
-        return False
-    lines = [line for line in map(str.strip, text.split("\n")) if line and line[0] != "#"]
-    for line in lines[:-1]:
-        if "<<" in line:
-            break  # the following lines are text
-        if not line.endswith(("\\", "&&", "|")):
-            return True
-    return False
-
-
 def _has_crlf(text: str) -> bool:
     return text.partition("\n")[0].endswith("\r")
 
 
 def _words(members: dict[str, Any]) -> list[str]:
+    if members.get("shell") == STRICT_SHELL:
+        return ["/bin/bash", "-eo", "pipefail"]  # on nearly every host
     named = interpreter(members["command"]) if members.get("shebang") else []
-    return named or members.get("shell", DEFAULT_SHELL)[:LINE_CHARS_MAX].split() or [DEFAULT_SHELL]
+    return named or members.get("shell", PLAIN_SHELL)[:LINE_CHARS_MAX].split() or [PLAIN_SHELL]
 
 
 def _flags(words: list[str]) -> set[str]:

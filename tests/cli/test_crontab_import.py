@@ -62,22 +62,22 @@ def test_a_dry_run_changes_nothing(tocsin: Tocsin, client: FakeClient, tab: Path
     assert client.jobs == {}
 
 
-def test_refused_lines_are_named_and_the_rest_is_imported(
+def test_a_partial_import_names_refused_lines_and_stores_the_rest(
     tocsin: Tocsin, client: FakeClient, tab: Path
 ) -> None:
     tab.write_text(LINES + REFUSED)
-    result = tocsin("crontab", "import", str(tab), "--tz", "UTC")
+    result = tocsin("crontab", "import", str(tab), "--tz", "UTC", "--partial")
     assert result.exit_code == 0
     assert result.stdout.splitlines()[-1] == "2 created, 1 refused"
     assert f"{tab}:5: refused: " in result.stderr
     assert len(client.jobs) == 2
 
 
-def test_strict_imports_nothing_when_a_line_is_refused(
+def test_nothing_is_imported_when_a_line_is_refused(
     tocsin: Tocsin, client: FakeClient, tab: Path
 ) -> None:
     tab.write_text(LINES + REFUSED)
-    result = tocsin("crontab", "import", str(tab), "--tz", "UTC", "--strict")
+    result = tocsin("crontab", "import", str(tab), "--tz", "UTC")
     assert result.exit_code == 4
     assert "nothing was imported" in result.stderr
     assert client.jobs == {}
@@ -87,7 +87,8 @@ def test_what_the_cluster_refuses_is_a_refused_line(
     tocsin: Tocsin, client: FakeClient, tab: Path
 ) -> None:
     tab.write_text("0 0 * * * echo BAD\n0 1 * * * echo good\n")
-    result = tocsin("crontab", "import", str(tab), "--tz", "UTC")
+    assert (tocsin("crontab", "import", str(tab), "--tz", "UTC").exit_code, client.jobs) == (4, {})
+    result = tocsin("crontab", "import", str(tab), "--tz", "UTC", "--partial")
     assert result.stdout.splitlines()[-1] == "1 created, 1 refused"
     assert f"{tab}:1: refused: job.schedules[0]: no such zone" in result.stderr
 
@@ -140,7 +141,7 @@ def test_without_a_leader_the_plan_is_shown_and_the_exit_code_is_5(
 
 def test_stdin_and_json(tocsin: Tocsin) -> None:
     result = tocsin(
-        *["crontab", "import", "-", "--tz", "UTC", "--prefix", "ann", "-o", "json"],
+        *["crontab", "import", "-", "--tz", "UTC", "--prefix", "ann", "-o", "json", "--partial"],
         stdin=LINES + REFUSED,
     )
     shown = json.loads(result.stdout)

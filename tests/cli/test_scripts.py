@@ -117,20 +117,14 @@ async def test_a_triggers_variables_keep_the_interpreter(team):
 @pytest.mark.parametrize(
     ("command", "shell", "expected"),
     [
-        ("cd /data\nrm -r old", None, "several lines"),
-        ("#!/usr/bin/env bash\ncd /data\nrm -r old", None, "several lines"),
-        ("set -u\ngrep -e a b\nrm b", None, "several lines"),
-        ("set -e\ncd /data\nrm -r old", None, None),
-        ("set +e\ncd /data\nrm -r old", None, None),
-        ("#!/bin/bash\nset -u -o errexit\ncd /data\nrm -r old", None, None),
-        ("cd /data\nrm -r old", "/bin/bash -euo pipefail", None),
-        ("# tidy\ncd /data &&\n  rm -r \\\n  old\n", None, None),
+        ("cd /data\nrm -r old", None, None),
         ("psql -v ON_ERROR_STOP=1 <<EOF\nselect 1;\nEOF", None, None),
         ("#!/usr/bin/env python3\nimport os\nos.sync()", None, None),
         ("#!/bin/bash -e\ntrue", "/bin/bash", "#! line is ignored"),
         ("#!/bin/bash\ntrue", "/bin/sh", "#! line is ignored"),
         ("#!/usr/bin/env bash\ntrue", "/bin/bash -e", None),
-        ("# backup.sh\n\n#!/bin/bash\nset -e\n[[ -f a ]] || rm b", None, "not the first line"),
+        ("# backup.sh\n\n#!/bin/bash\n[[ -f a ]] || rm b", "/bin/sh", "not the first line"),
+        ("# count.py\n#!/usr/bin/python3\nprint(1)", None, "not the first line"),
         ("# backup.sh\n#!/bin/bash\ntrue", "/bin/bash", None),
         ("#!/bin/sh\n#!/bin/bash\ntrue", None, None),
         ("cat > a <<EOF\n#!/bin/bash\nEOF", None, None),
@@ -142,15 +136,13 @@ async def test_a_triggers_variables_keep_the_interpreter(team):
         ("#!$HOME/bin/bash\ntrue", None, "does not start with a path"),
         ('#!"/my tools/bash"\ntrue', None, "does not start with a path"),
         ("#!/bin/bash # for arrays\ntrue", "/bin/bash", None),
-        ("source live.env; echo $STAGE", None, "shell: /bin/bash"),
+        ("source live.env; echo $STAGE", None, None),
+        ("source live.env; echo $STAGE", "/bin/sh", "shell: /bin/bash"),
         ("source live.env; echo $STAGE", "/bin/bash", None),
         ("#!/bin/sh -e\n[[ -f ready ]] || exit 0", None, "#!/bin/bash"),
         ('#!/bin/bash -e\ncd "$(dirname "$0")"', None, "its own location"),
         ('#!/bin/sh\n[ "$A" ] || A=1 exec flock -n lock "$0"', None, "#!/bin/sh -e"),
         ('#!/bin/sh -e\n[ "$A" ] || A=1 exec flock -n lock "$0"', None, None),
-        ("dump shop | gzip > shop.gz", None, "pipefail"),
-        ("dump shop | gzip > shop.gz", "/bin/bash -o pipefail", None),
-        ("test -f a.gz || gzip a", None, None),
     ],
 )
 async def test_warnings_about_a_command(team, command, shell, expected):
@@ -163,7 +155,7 @@ async def test_warnings_about_a_command(team, command, shell, expected):
 @pytest.mark.parametrize(
     ("command", "corrected"),
     [
-        ("# a\n#!/bin/bash -e\nfalse\ntrue", "#!/bin/bash -e\n# a\nfalse\ntrue"),
+        ("# a\n#!/bin/bash -eu\n$UNSET\ntrue", "#!/bin/bash -eu\n# a\n$UNSET\ntrue"),
     ],
 )
 async def test_a_script_that_is_corrected_as_advised_stops_at_its_failure(team, command, corrected):
@@ -229,7 +221,12 @@ async def test_a_systemd_import_warns_of_bash_syntax(team, tmp_path):
 
 
 async def test_stored_scripts_are_listed_by_their_mistake(team):
-    commands = {"a": "source a", "b": "#!/bin/bash\ncd ${0%/*}", "c": "#!~/sh\ntrue", "d": "true"}
+    commands = {
+        "a": "#!/bin/sh\nsource a",
+        "b": "#!/bin/bash\ncd ${0%/*}",
+        "c": "#!~/sh\ntrue",
+        "d": "true",
+    }
     for name, command in commands.items():
         await team.client.apply_job(name, command=command)
     await store_as_an_older_client(team.client, name="e")

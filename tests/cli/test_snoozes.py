@@ -53,5 +53,5 @@ def test_bad_settings_are_refused(delay, code):
 
 
 def test_older_workers_get_no_such_command():
-    payload = ShellPayload("true", snooze_s=1).to_json_bytes()
+    payload = ShellPayload("true", shell="/bin/sh", snooze_s=1).to_json_bytes()
     assert features.of_payload("shell", payload) == ("shell-snooze",)

@@ -10,8 +10,8 @@ from tocsin.workers.shell_payload import HANDLER, ShellPayload, ShellPayloadErro
 
 
 def test_the_bytes_are_canonical() -> None:
-    one = ShellPayload("echo é", env={"B": "2", "A": "1"}, stdin="x\ny\n", cwd="/srv")
-    two = ShellPayload("echo é", env={"A": "1", "B": "2"}, stdin="x\ny\n", cwd="/srv")
+    one = ShellPayload("echo é", "/bin/sh", env={"B": "2", "A": "1"}, stdin="x\ny\n", cwd="/srv")
+    two = ShellPayload("echo é", "/bin/sh", env={"A": "1", "B": "2"}, stdin="x\ny\n", cwd="/srv")
     expected = (
         '{"command":"echo é","cwd":"/srv","env":{"A":"1","B":"2"},"shell":"/bin/sh",'
         '"stdin":"x\\ny\\n"}'

@@ -93,7 +93,7 @@ def test_crontab_page(page):
     page.finish()
     imported = job_names()
     assert imported
-    run("cat examples/crontab.user2 | tocsin crontab import - --dry-run")
+    run("cat examples/crontab.user2 | tocsin crontab import - --partial --dry-run")
     run("tocsin crontab import examples/crontab.user")
     assert job_names() == imported
 

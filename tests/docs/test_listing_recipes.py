@@ -60,7 +60,7 @@ BROKEN_REPLIES = {
 
 
 def test_every_recipe_has_a_test():
-    assert (len(PSQL), len(CURL)) == (3, 1)
+    assert (len(PSQL), len(CURL)) == (2, 1)
     assert sorted(PSQL + CURL) == sorted(COMMANDS)
     others = set((ROOT / "docs").rglob("*.md")) - {ROOT / "docs/guide/for-each.md"}
     recipe = re.compile(r"parts_(?:command|url): |--parts-(?:command|url) (?![A-Z]+`)")
@@ -101,7 +101,7 @@ def run_psql(postgres, tmp_path):
 @pytest.mark.parametrize("command", PSQL)
 async def test_a_psql_recipe_lists_every_row(run_psql, command):
     done = await run_psql(command, f"n AS id, {SINCE}")
-    assert [name.removeprefix("shop-") for name in done.parts] == IDS
+    assert list(done.parts) == IDS
 
 
 @pytest.mark.parametrize("fault", BROKEN_VIEWS)
@@ -111,6 +111,14 @@ async def test_a_psql_recipe_fails_with_its_query(run_psql, command, fault):
     done = await run_psql(command, BROKEN_VIEWS[fault], **timeout)
     assert_failed(done)
     assert "ERROR" in done.error.message
+
+
+@pytest.mark.parametrize("missing", [1, 3, 6])
+@pytest.mark.parametrize("command", PSQL)
+async def test_a_psql_recipe_fails_if_a_row_has_no_id(run_psql, command, missing):
+    done = await run_psql(command, f"nullif(n, {missing}) AS id, {SINCE}")
+    assert_failed(done)
+    assert f"item {missing} is NULL" in done.error.message
 
 
 @pytest.fixture(params=[*CURL, "parts_url"])
@@ -141,10 +149,19 @@ def run_request(request, site, tmp_path):
     return with_curl
 
 
-@pytest.mark.parametrize("ids", [[], [1, 2]])
+@pytest.mark.parametrize("ids", [[], [1, 2], ["acme", 2**53 - 1]])
 async def test_a_request_recipe_lists_every_item(run_request, ids):
     done = await run_request(ids)
     assert (done.parent.state, list(done.parts)) == ("SUCCEEDED", list(map(str, ids)))
+
+
+@pytest.mark.parametrize("first", [2**53 + 1, 1234567890123456789])
+async def test_a_request_recipe_never_rounds_an_id(run_request, request, first):
+    done = await run_request([first, first + 1])
+    if request.node.callspec.params["run_request"] == "parts_url":
+        assert list(done.parts) == [str(first), str(first + 1)]
+    else:
+        assert "an ID is too large" in done.error.message
 
 
 @pytest.mark.parametrize("fault", BROKEN_REPLIES)

@@ -14,7 +14,8 @@ FILES = {
     "units/boot.timer": "[Timer]\nOnBootSec=60\n",
     "units/boot.service": "[Service]\nExecStart=/bin/true\n",
 }
-IMPORT = "import systemd units --tz Europe/Berlin"
+WHOLE_IMPORT = "import systemd units --tz Europe/Berlin"
+IMPORT = f"{WHOLE_IMPORT} --partial"
 
 
 def test_the_files_apply_and_start_at_the_handover(run, client, tmp_path):
@@ -56,8 +57,9 @@ def test_an_edited_file_is_replaced_only_on_request(run, tmp_path):
 @pytest.mark.parametrize(
     ("options", "code"),
     [
-        ("--dry-run", 0),
-        ("--strict", 4),
+        ("--dry-run --partial", 0),
+        ("--dry-run", 4),
+        ("", 4),
         ("--start 2020-01-01T00:00Z", 2),
         ("--tz Mars/Base", 2),
         ("--namespace ../x", 2),
@@ -66,7 +68,7 @@ def test_an_edited_file_is_replaced_only_on_request(run, tmp_path):
     ],
 )
 def test_nothing_is_written(run, tmp_path, options, code):
-    run(f"{IMPORT} {options}", FILES, code)
+    run(f"{WHOLE_IMPORT} {options}", FILES, code)
     assert not (tmp_path / "imported").exists()
 
 
@@ -121,7 +123,7 @@ def test_the_handover_names_the_grant_that_the_jobs_need(run):
 
 def test_a_paused_job_is_not_shown_as_running(run):
     files = {name.replace("units", "etc/systemd/system"): text for name, text in FILES.items()}
-    done = run("import systemd etc/systemd/system --start +1h", files)
+    done = run("import systemd etc/systemd/system --partial --start +1h", files)
     assert "paused; if resumed: " in done.stdout
     assert "# before" not in done.stderr
 

@@ -46,7 +46,9 @@ def imported(tmp_path):
 
     def run(source, *options):
         text = source if isinstance(source, str | bytes) else yaml.safe_dump(source)
-        result = invoke(text, "--out", str(tmp_path), "--force", "-o", "json", *options)
+        result = invoke(
+            text, "--out", str(tmp_path), "--force", "--partial", "-o", "json", *options
+        )
         assert result.exit_code == 0, result.output
         jobs = json.loads(result.stdout)["jobs"]
         for job in jobs:
@@ -320,4 +322,4 @@ def test_damaged_manifests_raise_nothing_unexpected(seed):
         if rng.random() < 0.2:
             at = rng.randrange(len(text))
             text = text[:at] + rng.choice("{}[]:&*!\t'\"\n") + text[at + rng.randrange(9) :]
-        assert invoke(text, "--dry-run", "--tz=UTC").exit_code in (0, 2), text
+        assert invoke(text, "--dry-run", "--partial", "--tz=UTC").exit_code in (0, 2), text

@@ -24,10 +24,13 @@ UNREADABLE = {
 @pytest.mark.parametrize("kind", UNREADABLE)
 def test_an_unreadable_file_of_a_directory_is_named_and_skipped(run, tmp_path, kind):
     files = {"tree/c.yaml": TEXT, "tree/secret.yaml": UNREADABLE[kind]}
-    assert "secret.yaml" in run("import kubernetes tree --strict", files, 2).stderr
-    assert "secret.yaml" in run("import kubernetes tree/c.yaml tree/secret.yaml", code=2).stderr
+    assert "secret.yaml" in run("import kubernetes tree", files, 2).stderr
+    assert (
+        "secret.yaml"
+        in run("import kubernetes tree/c.yaml tree/secret.yaml --partial", code=2).stderr
+    )
     assert not (tmp_path / "imported").exists()
-    done = run("import kubernetes tree -o name")
+    done = run("import kubernetes tree --partial -o name")
     assert done.stdout == "default/tidy\n"
     assert "tree/secret.yaml" in done.stderr
 
@@ -41,8 +44,8 @@ def test_an_unreadable_subdirectory_and_a_broken_link_are_skipped(run, tmp_path,
     (tmp_path / "tree/private").mkdir(parents=True)
     (tmp_path / "tree/link.yaml").symlink_to("nowhere")
     monkeypatch.setattr(Path, "iterdir", entries)
-    assert "private" in run("import kubernetes tree -R --strict", {"tree/c.yaml": TEXT}, 2).stderr
-    done = run("import kubernetes tree -R -o name")
+    assert "private" in run("import kubernetes tree -R", {"tree/c.yaml": TEXT}, 2).stderr
+    done = run("import kubernetes tree -R --partial -o name")
     assert done.stdout == "default/tidy\n"
     assert "tree/private" in done.stderr
     assert "tree/link.yaml" in done.stderr
@@ -68,7 +71,7 @@ def test_a_repeated_key_has_its_last_value_and_is_reported(run, tmp_path):
 
 def test_objects_without_a_separator_are_not_taken_for_one(run):
     files = {"c.yaml": TEXT + yaml.safe_dump(cron_job("other"))}
-    (job,) = json.loads(run("import kubernetes c.yaml -o json", files).stdout)["jobs"]
+    (job,) = json.loads(run("import kubernetes c.yaml -o json", files, 4).stdout)["jobs"]
     assert (job["name"], job["verdict"]) == ("tidy", "refused")
 
 

@@ -73,7 +73,7 @@ def test_a_namespace_must_be_one_that_kubernetes_accepts(run, name):
     run(f"import kubernetes bare.yaml --kube-namespace '{name}'", BARE, 2)
     if name:
         files = {"c.yaml": manifest(cron_job(namespace=name))}
-        run("import kubernetes c.yaml --strict", files, 4)
+        run("import kubernetes c.yaml", files, 4)
 
 
 def test_a_prefixed_name_does_not_depend_on_what_else_is_imported(run):
@@ -160,7 +160,7 @@ def test_a_queue_is_never_mapped_to_one_of_two_places(run):
 
 def test_a_refused_cron_job_gets_no_access(run):
     files = {"c.yaml": manifest(cron_job("a"), cron_job("b", "bad", schedule="never"))}
-    run("import kubernetes c.yaml", files)
+    run("import kubernetes c.yaml --partial", files)
     assert list(queue_map()) == ["kubernetes.shop"]
 
 

@@ -245,7 +245,9 @@ def test_damaged_units_are_imported_or_refused(run, tmp_path):
         (tmp_path / f"a{number}.timer").write_text(texts[0])
         (tmp_path / f"a{number}.service").write_text(texts[1])
     for option in ("", "--systemctl"):
-        done = run(f"import systemd . --tz Europe/Berlin -o json --out out{option} {option}")
+        done = run(
+            f"import systemd . --tz Europe/Berlin --partial -o json --out out{option} {option}"
+        )
         jobs = json.loads(done.stdout)["jobs"]
         assert (len(jobs), {job["verdict"] for job in jobs}) == (400, {"different", "refused"})
         run(f"job validate -f out{option}")

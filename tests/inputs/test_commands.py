@@ -131,7 +131,7 @@ def test_a_crontab_folder_keeps_each_user_and_prunes_removed_files(run, client):
     stored = list(client.list_jobs())
     assert [json.loads(job.payload)["user"] for job in stored] == ["root", "www-data"]
     assert stored[0].lease_duration == timedelta(minutes=10)
-    advice = run("crontab import d/b --tz utc --system --user root --dry-run").stderr
+    advice = run("crontab import d/b --tz utc --system --user root --dry-run", code=4).stderr
     assert "--all-users" in advice
     assert "sudo" not in advice
     Path("d/b").unlink()
@@ -159,6 +159,7 @@ def test_a_crontab_folder_keeps_each_user_and_prunes_removed_files(run, client):
     ],
 )
 def test_crontab_lines(run, content, commands, fix):
-    plan = json.loads(run("crontab import f --tz UTC --dry-run -o json", {"f": content}).stdout)
+    done = run("crontab import f --tz UTC --dry-run --partial -o json", {"f": content})
+    plan = json.loads(done.stdout)
     assert [job["command"] for job in plan["jobs"]] == commands
     assert [fix in problem["fix"] for problem in plan["problems"]] == ([True] if fix else [])

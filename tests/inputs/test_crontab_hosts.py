@@ -39,7 +39,7 @@ def test_files_that_debians_cron_ignores_are_reported_or_skipped(run, tmp_path, 
         "tocsin.crontab._machine._is_roots",
         lambda path: (path.name, kind) != ("bad", "owner"),
     )
-    command = "crontab import cron.d --tz UTC --dry-run -o name"
+    command = "crontab import cron.d --tz UTC --dry-run --partial -o name"
     warned = run(command)
     assert "cron.d/bad: warning: Debian's cron runs none of its lines" in warned.stderr
     assert "cron.d/good: warning" not in warned.stderr

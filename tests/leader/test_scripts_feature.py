@@ -54,7 +54,7 @@ async def test_a_script_waits_for_a_worker_with_the_feature():
         ("/usr/bin/env -S perl -w # a comment", ("scripts",)),
         ("venv/bin/python", ("scripts",)),
         ("/bin/sh", ()),
-        ("~/bin/bash", ()),
+        ("~/bin/bash", ("scripts",)),  # The line is a comment, so the default shell applies.
     ],
 )
 def test_only_a_line_that_release_0_6_cannot_run_needs_the_second_feature(line, required):

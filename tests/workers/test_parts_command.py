@@ -31,7 +31,7 @@ def billed(done):
     [
         b"007\nAcme",
         b"\xef\xbb\xbf007\r\n\xef\xbb\xbfAcme\r\n",
-        b"\n   007 \t\n\n Acme\xc2\xa0\n007\n\n",
+        b"   007 \t\n Acme\xc2\xa0\n007\n\n \r\n",
         b"007\rAcme\r",
         b'["007", "Acme", "007"]',
         b'\xef\xbb\xbf\n[\r\n  "007",\r\n  "Acme"\r\n]\r\n',
@@ -62,6 +62,42 @@ async def test_a_word_for_a_missing_value_is_no_name(word):
     done = await run(f"echo a; echo {word}")
     assert done.error.kind == "parts-invalid"
     assert f"item 2 is {word}, which stands for a missing value" in done.error.message
+
+
+@pytest.mark.parametrize(("printed", "number"), [(r"\na\n", 1), (r"a\n \r\nb\n", 2)])
+async def test_a_blank_line_before_a_name_is_a_missing_value(printed, number):
+    error = (await run(f"printf '{printed}'")).error
+    assert error.kind == "parts-invalid"
+    assert f"item {number} is blank, which stands for a missing value" in error.message
+
+
+@pytest.mark.parametrize("keys", [{}, {"shell": "/bin/sh"}, {"shell": "/bin/bash -u"}])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "for id in a $(cat missing); do echo $id; done",
+        "echo a; while read id; do echo $id; done < <(cat missing)",
+        "sort <(echo a) <(cat missing)",
+        'echo "a$(cat missing)" | sort',
+    ],
+)
+async def test_a_failure_inside_a_substitution_fails_the_listing(command, keys, tmp_path):
+    done = await run(command, cwd=str(tmp_path), **keys)
+    assert done.error.message.startswith("exit code 1: cat failed on line 1\ncat: missing")
+    assert len(done.listing.attempts) == 2
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "echo a$(false || true)",
+        "id=$(false) || id=a; echo $id",
+        "if id=$(false); then echo b; else echo a; fi",
+        "set +e; echo a$(false)",
+    ],
+)
+async def test_a_listing_may_handle_a_failure_inside_a_substitution(command):
+    assert billed(await run(command)) == ["a"]
 
 
 async def test_similar_words_and_json_strings_are_names():
@@ -109,7 +145,7 @@ async def test_psql():
         assert billed(await run(f"{psql} -At {query}")) == ["9", "10"]
         assert billed(await run(f"{psql} -t {query}")) == ["9", "10"]
         table = (await run(f"{psql} {query}")).error
-        advised = re.search(r"psql (-\w+)", table.message)[1]
+        advised = re.search(r"psql (-.*) and jq", table.message)[1]
         assert billed(await run(f"{psql} {advised} -c 'SET timezone = UTC' {query}")) == ["9", "10"]
         halfway = (await run(f"{psql} -At {query} -c 'SELECT 1 / 0' | sort")).error
     assert table.message.startswith("item 2, '----'")

@@ -6,10 +6,11 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from tocsin._imports.handover import OldJob
+from tocsin._scripts import IMPORT_LABEL
 
 Verdict = Literal["same", "different", "refused"]
 
-LABEL = "imported-from"  # Its value is the source, such as systemd.
+LABEL = IMPORT_LABEL
 DEFINITIONS_MAX = 10_000  # in one import
 # None of the other schedulers stops running work when it is down itself.
 LEASE = "10m"

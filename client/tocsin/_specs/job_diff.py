@@ -131,7 +131,7 @@ def _changed_origins(
     return {
         key: (words[key] + before.get(key, ""), words[key] + after.get(key, ""))
         for key in sorted(before.keys() | after.keys())
-        if before.get(key) != after.get(key)
+        if key in words and before.get(key) != after.get(key)
     }
 
 

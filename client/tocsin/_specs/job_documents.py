@@ -26,6 +26,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from tocsin import _scripts
 from tocsin._input.documents import DocumentError, Parsed, definitions
 from tocsin._input.files import MIB
 from tocsin._input.tree import FAULTS_MAX, NO_VALUE, Fault, Node, join, known_keys, shown
@@ -374,6 +375,9 @@ def job_from(
     # Nothing expands ~ or $HOME, so they stay errors.
     if folder and options["command"] and cwd and not cwd.startswith(("/", "~", "$")):
         options["cwd"] = os.path.normpath(os.path.join(folder, cwd))
+    if options["command"] and not options["shell"] and _scripts.is_imported(options["labels"]):
+        has_line = _scripts.names_program(options["command"])
+        options["shell"] = None if has_line else _scripts.PLAIN_SHELL
     each = _schedules(schedules, reader, default_zone)
     if is_json:
         _add_work(values, options, reader)

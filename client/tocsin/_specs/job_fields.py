@@ -135,8 +135,8 @@ WORK_FIELDS = (
     Field(
         "shell",
         Text("PATH"),
-        "Shell for --command, with any options, such as `/bin/bash -eo pipefail`.",
-        default="the #! line, or /bin/sh",
+        "Shell for --command, with any options. With /bin/sh, it continues after a failed step.",
+        default="the #! line, or bash with -e and pipefail",
         requires="command",
     ),
     Field("env", Pairs("NAME=VALUE"), "Environment variable for --command.", requires="command"),

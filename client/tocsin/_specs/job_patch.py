@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from tocsin._scripts import DEFAULT_SHELL, shebang_for
+from tocsin._scripts import PLAIN_SHELL, default_shell, names_program, shebang_for
 from tocsin._specs import job_parts
 from tocsin._specs.errors import SpecError
 from tocsin._specs.job_builder import NESTED, build_job, schedules_of
@@ -179,6 +179,7 @@ class Patch:
         if payload_type and all(way in (field.key, field.requires) for field in named):
             try:
                 parts = json.loads(payload_type.from_json_bytes(job.payload).to_json_bytes())
+                before = dict(parts)
                 for field in named:
                     key = PAYLOAD_KEYS.get(field.key, field.key)
                     value = self._value(field, parts.pop(key, None))
@@ -187,7 +188,7 @@ class Patch:
                     if value is not None:
                         parts[key] = value.upper() if key == "method" else value
                 if way == "command" and self._named & {"command", "shell"}:
-                    self._choose_interpreter(parts)
+                    self._choose_interpreter(parts, before)
                 payload = payload_type.from_json_bytes(json.dumps(parts).encode())
             except ValueError as error:
                 raise SpecError(str(error)) from error
@@ -204,10 +205,18 @@ class Patch:
         )
         return replace(job, handler=built.handler, payload=built.payload)
 
-    def _choose_interpreter(self, parts: dict[str, Any]) -> None:
-        """A stored payload cannot tell the default shell from a chosen /bin/sh."""
-        has_shell = "shell" in self._given or parts.get("shell", DEFAULT_SHELL) != DEFAULT_SHELL
-        parts["shebang"] = not has_shell and shebang_for(parts.get("command", ""))
+    def _choose_interpreter(self, parts: dict[str, Any], before: Mapping[str, Any]) -> None:
+        """Sets `shell` and `shebang` after a change of the command or its shell."""
+        command = parts.get("command", "")
+        was_default = before["shell"] == default_shell(before["command"]) and (
+            before.get("shebang") or not shebang_for(before["command"])
+        )
+        # A stored /bin/sh may be an earlier default. It stays, unless there is a `#!` line.
+        yields_to_line = before["shell"] == PLAIN_SHELL and names_program(command)
+        if "shell" not in self._given and (was_default or yields_to_line or "shell" not in parts):
+            parts |= {"shell": default_shell(command), "shebang": shebang_for(command)}
+        else:
+            parts["shebang"] = False
 
 
 def _options_of(schedule: Schedule) -> dict[str, Any]:

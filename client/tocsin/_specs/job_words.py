@@ -16,7 +16,7 @@ from typing import Any
 
 import yaml
 
-from tocsin._scripts import interpreter
+from tocsin import _scripts
 from tocsin._specs.job_documents import BadDocuments, read_documents
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS
 from tocsin._specs.job_parts import lists_in_payload
@@ -29,8 +29,8 @@ from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.http_payload import HttpPayload
 from tocsin.workers.kubernetes_payload import HANDLER as KUBERNETES_HANDLER
 from tocsin.workers.kubernetes_payload import KubernetesPayloadError, read_template
-from tocsin.workers.shell_payload import DEFAULT_SHELL, ShellPayload, ShellPayloadError
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
+from tocsin.workers.shell_payload import ShellPayload, ShellPayloadError
 
 NOTHING = "-"
 _UNSET: tuple[object, ...] = (None, "", [], {})
@@ -62,7 +62,7 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     Raises:
         ValueError: no document can express the job; the message says why.
     """
-    job = _with_own_days(job)
+    job = _with_own_shell(_with_own_days(job))
     usual = _attributes(defaults) if defaults is not None else {}
     if job.needs:
         usual.pop("overlap", None)  # With needs, the default is another.
@@ -90,6 +90,14 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
         if (read.job.handler, read.job.payload) == (job.handler, job.payload):
             return document
     raise ValueError(f"job {job.name} cannot be written as a document: {why}")
+
+
+def _with_own_shell(job: Job) -> Job:
+    """Names the shell of a payload that was stored without one, as a deploy would add another."""
+    members = _scripts.read(job.payload) if job.handler == SHELL_HANDLER else None
+    if members is None or _scripts.settled(job.payload, is_edit=False) == job.payload:
+        return job
+    return replace(job, payload=_scripts.encode({"shell": _scripts.PLAIN_SHELL} | members))
 
 
 def _with_own_days(job: Job) -> Job:
@@ -192,11 +200,12 @@ def _work(job: Job) -> Mapping[str, Any]:
             shell = None  # not a valid shell payload, so show it unparsed
         if shell is not None and shell.stdin is None:
             # Without `shell`, a `#!` line would count when the job is applied again.
-            overrides = not shell.shebang and interpreter(shell.command)
+            overrides = not shell.shebang and _scripts.interpreter(shell.command)
+            is_default = shell.shell == _scripts.default_shell(shell.command) and not overrides
             said = {
                 "command": shell.command,
                 "parts_command": shell.parts_command,
-                "shell": shell.shell if shell.shell != DEFAULT_SHELL or overrides else "",
+                "shell": "" if is_default else shell.shell,
                 "env": dict(shell.env),
                 "cwd": shell.cwd,
                 "secret_env": dict(shell.secret_env),

@@ -20,8 +20,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin._imports.report import LEASE
 from tocsin._input.files import folder_entries, read_text, source_name
 from tocsin._losses import Losses, kept_suffix, losses_json, suffix, total
+from tocsin._scripts import CRONTAB_LABEL
 from tocsin._specs import losses
 from tocsin._specs.job_masking import masked_command
 from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
@@ -43,17 +45,25 @@ from tocsin.crontab._machine import (
 )
 from tocsin.crontab._names import digest_of, distinct_names, slugify
 from tocsin.crontab._plan import NotACrontab
-from tocsin.errors import ApiError, ConfigError, InvalidArgument, NotFound, Unavailable
+from tocsin.errors import (
+    ApiError,
+    ConfigError,
+    DeadlineExceeded,
+    InvalidArgument,
+    NotFound,
+    OutcomeUnknown,
+    Unavailable,
+)
 from tocsin.schedule import Cron
-from tocsin.types import Applied, Job, PauseCause
+from tocsin.types import Applied, Job, PauseCause, RetryPolicy
 from tocsin.workers.shell_payload import HANDLER
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
-# Labels a job with its source crontab, so that a later import can find removed lines.
 WATCHED_MAX = 100  # the most jobs that one subscription can name
-LABEL = "crontab"
+# Labels a job with its source crontab, so that a later import can find removed lines.
+LABEL = CRONTAB_LABEL
 FOLDER_LABEL = "crontab-folder"  # Finds the jobs of a file that was removed from its folder.
 
 # Debian's cron reads only these names in /etc/cron.d, which leaves out backups and *.dpkg-old.
@@ -116,7 +126,9 @@ class _Step:
     "--lease",
     type=DURATION,
     metavar="DURATION",
-    help="How long a command survives a cluster outage.  [default: 30s]",
+    default=LEASE,
+    show_default=True,
+    help="How long a command survives a cluster outage.",
 )
 @click.option("--namespace", default="default", show_default=True, help="Namespace for the jobs.")
 @click.option(
@@ -132,15 +144,15 @@ class _Step:
     is_flag=True,
     help="In a directory, skip files that Debian's cron ignores for their owner, mode or syntax.",
 )
-@click.option("--strict", is_flag=True, help="If any line is refused, import none and exit with 4.")
+@click.option("--partial", is_flag=True, help="If some lines are refused, import the others.")
 @global_options
 @pass_settings
 def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> None:
     """Create a job for each crontab entry and print the plan. A FILE of - reads stdin.
 
-    An entry that would behave differently in Tocsin is refused, with a suggested fix; the others
-    are imported. Importing the same file again changes nothing. Exits with 0 even if entries were
-    refused, or with 4 under --strict.
+    An entry that would behave differently in Tocsin is refused, with a suggested fix. Without
+    --partial, the command then imports nothing and exits with 4. Importing the same file again
+    changes nothing.
 
     A directory such as /etc/cron.d is read as system crontabs, with --all-users unless you pass
     --user. `tocsin crontab import` and `tocsin import crontab` are the same command.
@@ -202,14 +214,13 @@ def import_(settings: Settings, /, *, files: Sequence[str], **options: Any) -> N
         pruned = [job for job in pruned if not is_paused_by_a_person(job)]
         lost = losses.of_jobs(client, pruned, keep=True)
         refused = _refusals(plans, steps)
-        done = not options["dry_run"] and not (options["strict"] and refused)
+        done = not options["dry_run"] and (options["partial"] or not refused)
         if done:
             in_plan = {each.message for plan in plans for each in plan.warnings}
-            for step in steps:
-                if step.action in {"create", "update"}:
-                    for warning in review_edits(client, [client.apply_job(step.job)]):
-                        if not any(message in warning for message in in_plan):
-                            _output.note(f"warning: {warning}")
+            for applied in _store(client, steps):
+                for warning in review_edits(client, [applied]):
+                    if not any(message in warning for message in in_plan):
+                        _output.note(f"warning: {warning}")
             for step in steps:
                 if step.is_retired:
                     reinstate(client, step.job.name, PauseCause.PRUNE)
@@ -306,6 +317,7 @@ def _step(plan: Plan, entry: Entry, labels: dict[str, str], options: dict[str, A
         queue=options["queue"],
         labels={LABEL: _label(plan.source_name, options), **labels},
         lease_duration=options["lease"],
+        retry_policy=RetryPolicy(max_attempts=1),  # as in cron
     )
     return _Step(plan.source_name, entry, job)
 
@@ -367,6 +379,30 @@ def _ask(client: Client, step: _Step) -> None:
         step.is_retired = is_retired(stored, PauseCause.PRUNE)
 
 
+def _store(client: Client, steps: Sequence[_Step]) -> list[Applied]:
+    """Stores all changed jobs, or none: validating one at a time cannot foresee a full quota."""
+    results: list[Applied] = []
+    replaced: dict[str, Job] = {}
+    try:
+        for step in steps:
+            if step.action == "update":
+                replaced[step.job.name] = client.get_job(step.job.name)
+            if step.action in {"create", "update"}:
+                results.append(client.apply_job(step.job))
+    except (Unavailable, OutcomeUnknown, DeadlineExceeded):
+        _output.note("note: some lines may have been imported; repeat the command")
+        raise
+    except ApiError:
+        for job in (each.job for each in results):
+            if job.name in replaced:
+                client.apply_job(replace(replaced[job.name], etag=job.etag))
+            else:
+                client.delete_job(job.name, cancel_active_runs=True, keep_archived_runs=True)
+        _output.note("note: nothing was imported")
+        raise
+    return results
+
+
 def _action(applied: Applied) -> str:
     return "create" if applied.created else "update" if applied.changed else "no change"
 
@@ -421,8 +457,11 @@ def _finish(
     for note in _mail_notes(steps, options["namespace"]).values():
         _output.note(note)
     _note_users(sorted({step.entry.run_as for step in steps if step.entry.run_as}))
-    if refused and options["strict"]:
-        _output.note("error: lines were refused, so nothing was imported (--strict)")
+    if refused and not options["partial"]:
+        _output.note(
+            "error: lines were refused, so nothing was imported; correct them, or pass --partial "
+            "to import the others"
+        )
         click.get_current_context().exit(EXIT_REFUSED)
 
 

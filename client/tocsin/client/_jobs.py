@@ -11,7 +11,7 @@ from typing import Any, Unpack
 
 from google.protobuf.message import Message
 
-from tocsin import _convert
+from tocsin import _convert, _scripts
 from tocsin._convert.common import to_enum
 from tocsin._convert.params import default_args, put_input, put_key, to_only
 from tocsin._items import items
@@ -198,6 +198,9 @@ class JobCalls(RunCalls):
                 changes["schedules"] = _with_expression(old, cron)
             wanted = before_edit(old, [key.removesuffix("_policy") for key in changes])
             wanted = dataclasses.replace(wanted, etag=given.etag or old.etag, **changes)
+            if "payload" in changes and wanted.handler == _scripts.HANDLER:
+                payload = _scripts.settled(_convert.to_payload(wanted.payload), is_edit=False)
+                wanted = dataclasses.replace(wanted, payload=payload)
             if "overlap_policy" not in changes:
                 wanted = with_overlap_for_needs(wanted)
             edited = edit(wanted)

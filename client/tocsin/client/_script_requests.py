@@ -1,4 +1,4 @@
-"""Decides, as a request is sent, whether the `#!` lines of its shell jobs count.
+"""Decides, as a request is sent, which shell or interpreter runs each of its commands.
 
 The sender decides, not the cluster, which stores a payload exactly as it arrives.
 """
@@ -14,22 +14,19 @@ from tocsin.v1 import job_pb2
 
 
 def settle(request: Message) -> None:
-    """Adds `shebang` to the payloads of the scripts in a request."""
+    """Adds `shebang` or `shell` to the payloads of the commands in a request."""
     for place, (payload, etag) in _candidates(request).items():
-        if (members := _scripts.read(payload)) is None:
-            continue
-        wanted = _scripts.wanted_shebang(members, is_edit=bool(etag))
-        if wanted and wanted != members.get("shebang"):
-            with contextlib.suppress(UnicodeError):  # The cluster warns of an invalid payload.
-                _put(request, place, _scripts.encode(members | {"shebang": wanted}))
+        settled = _scripts.settled(payload, is_edit=bool(etag))
+        if settled != payload:
+            _put(request, place, settled)
 
 
 def _candidates(request: Message) -> dict[int, tuple[bytes, int]]:
-    """The payload and etag of each shell job that may have a `#!` line, by its place."""
+    """The payload and etag of each shell job, by its place."""
     if isinstance(request, job_pb2.ApplyJobsRequest) and request.columns.names:
         columns, found = request.columns, {}
         for place, payload in enumerate(columns.payloads):
-            if b"#!" in payload:
+            if b'"command"' in payload:
                 with contextlib.suppress(DecodeError, IndexError):  # The leader reports these.
                     job = job_pb2.Job.FromString(columns.definitions[columns.places[place]])
                     if job.handler == _scripts.HANDLER:
@@ -38,7 +35,7 @@ def _candidates(request: Message) -> dict[int, tuple[bytes, int]]:
     return {
         place: (job.payload, job.etag)
         for place, job in enumerate(_jobs(request))
-        if job.handler == _scripts.HANDLER and b"#!" in job.payload
+        if job.handler == _scripts.HANDLER
     }
 
 

@@ -14,8 +14,6 @@ NO_COMMAND = ("got no command", "write the command after the time fields")
 
 # Notes that are printed once per import, not for each line.
 DIFFERENCES_FROM_CRON = (
-    "A command with a non-zero exit code is retried (3 attempts unless the cluster sets another "
-    "default); cron never retries.",
     "While a run is active, the next one waits and later occurrences are coalesced into it "
     "(overlap: queue_one); cron runs them concurrently.",
     "Occurrences missed during an outage get one late run (misfire: latest); cron skips them.",
@@ -25,8 +23,8 @@ DIFFERENCES_FROM_CRON = (
     "commands need into the crontab.",
     "A command sees the time zone of the worker's host, not the schedule's; if they differ, set TZ "
     "in the crontab, or set it for the worker and run `tocsin worker shell --pass-env TZ`.",
-    "A command is stopped if most nodes are down for longer than its lease (30s by default); for "
-    "long commands, pass a --lease of at least twice the outage they must survive, such as 10m.",
+    "A command is stopped if most nodes are down for longer than its lease; pass a --lease of at "
+    "least twice the outage that it must survive.",
 )
 
 

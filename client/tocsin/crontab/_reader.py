@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import MappingProxyType
 
+from tocsin._scripts import PLAIN_SHELL
 from tocsin.crontab._command import command_warnings, likely_user, split_stdin
 from tocsin.crontab._machine import is_zone_name
 from tocsin.crontab._names import (
@@ -36,7 +37,7 @@ from tocsin.crontab._schedule import (
     split_schedule,
 )
 from tocsin.workers.shell_mistakes import mistakes
-from tocsin.workers.shell_payload import DEFAULT_SHELL, ENV_NAME, USER_NAME
+from tocsin.workers.shell_payload import ENV_NAME, USER_NAME
 
 # cron's PATH for a crontab that sets none. HOME, LOGNAME and USER are those of the
 # user, and so the worker's own. Debian's cron has the first two folders, cronie the first four,
@@ -318,7 +319,7 @@ class _Reader:
             )
         for message, fix in command_warnings(raw_command):
             self._warn(line_number, message, fix)
-        members = {"command": command, "shell": self.env.get("SHELL", DEFAULT_SHELL)}
+        members = {"command": command, "shell": self.env.get("SHELL", PLAIN_SHELL)}
         for each in mistakes(members, use_bash="write SHELL=/bin/bash above this line"):
             self._warn(line_number, each.message, each.fix)
         if self.all_users:
@@ -334,8 +335,8 @@ class _Reader:
                 time_zone=time_zone,
                 command=command,
                 stdin=stdin,
-                env=MappingProxyType({"PATH": CRON_PATH, "SHELL": DEFAULT_SHELL, **self.env}),
-                shell=self.env.get("SHELL", DEFAULT_SHELL),
+                env=MappingProxyType({"PATH": CRON_PATH, "SHELL": PLAIN_SHELL, **self.env}),
+                shell=self.env.get("SHELL", PLAIN_SHELL),
                 cwd=home,
                 user=user,
                 original=original,
@@ -355,7 +356,7 @@ class _Reader:
         paths = [f"{name}={self.env[name]}" for name in _PATHS if name in self.env]
         others = [name for name in self.env if name not in (*_PATHS, *_CRON_SETTINGS)]
         if paths or stdin:
-            shell = self.env.get("SHELL", DEFAULT_SHELL)
+            shell = self.env.get("SHELL", PLAIN_SHELL)
             command = shlex.join(["env", *paths, shell, "-c", command])
         if stdin:
             lines = stdin.removesuffix("\n").split("\n")

@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator, Sequence
 
 from tocsin import _display
+from tocsin._scripts import PLAIN_SHELL
 from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import supervise
 from tocsin.context import Control
@@ -21,7 +22,6 @@ from tocsin.worker._capture._environment import secret_values
 from tocsin.worker._capture._secrets import LogMasker
 from tocsin.workers.shell import KILL_GRACE
 from tocsin.workers.shell_environment import ShellPolicy, directory_or_root, identity
-from tocsin.workers.shell_payload import DEFAULT_SHELL
 
 COMMANDS_MAX = 100  # each takes a thread and a monitor process
 
@@ -43,8 +43,8 @@ def prepare(given: Sequence[tuple[str | None, str]], policy: ShellPolicy) -> lis
                 f"this worker does not run commands as {user or 'its own user'}: use "
                 "--on-start-as USER COMMAND with a user of --allow-user"
             ) from None
-        env = {"PYTHONUNBUFFERED": "1", **policy.inherited(account), "SHELL": DEFAULT_SHELL}
-        argv, cwd = [DEFAULT_SHELL, "-c", text], directory_or_root(env["HOME"])
+        env = {"PYTHONUNBUFFERED": "1", **policy.inherited(account), "SHELL": PLAIN_SHELL}
+        argv, cwd = [PLAIN_SHELL, "-c", text], directory_or_root(env["HOME"])
         ids = None if account is None else identity(account)
         commands.append(Command(argv, env, cwd, KILL_GRACE, background="wait", identity=ids))
     return commands

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import os
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -13,17 +12,19 @@ from tocsin.errors import Permanent
 from tocsin.worker._attempts._arguments import PAYLOAD_INVALID
 from tocsin.worker._attempts._listing import failing_if_invalid, has_secret
 from tocsin.worker._capture._secrets import Masker
-from tocsin.workers.shell_payload import DEFAULT_SHELL, ShellPayload
+from tocsin.workers.shell_payload import ShellPayload
 
 OUTPUT_BYTES_MAX = 4 * 1024 * 1024  # with padding, blank lines and duplicates
-BASH = "/bin/bash"
 
 # Without these options, `curl URL | jq -r ...` lists nothing and succeeds when curl fails. A shell
 # that lacks pipefail exits at the attempt to set it, so a subshell tries first.
 _STRICT = "set -e; (set -o pipefail) 2>/dev/null && set -o pipefail; "
 # A missing value, as jq, mysql, Python or aws, and JavaScript print it.
 _NULLS = ("null", "NULL", "None", "undefined")
-_REMEDY = "print one ID per line in UTF-8, without headers or quotes, as psql -XqAt and jq -r do"
+_REMEDY = (
+    "print one ID per line in UTF-8, without headers or quotes, as psql -XqAt -P null=NULL and "
+    "jq -r do"
+)
 
 
 def listing_payload(payload: ShellPayload) -> ShellPayload:
@@ -32,11 +33,11 @@ def listing_payload(payload: ShellPayload) -> ShellPayload:
     if text is None:
         raise Permanent("the job has listed parts, but no parts_command", kind=PAYLOAD_INVALID)
     if shebang := _scripts.shebang_for(text):
-        return replace(payload, command=text, shell=DEFAULT_SHELL, shebang=shebang)
+        return replace(payload, command=text, shell=_scripts.PLAIN_SHELL, shebang=shebang)
     shell = payload.shell
-    if shell == DEFAULT_SHELL and os.access(BASH, os.X_OK):
-        shell = BASH  # On many systems, /bin/sh lacks pipefail.
-    if _scripts.SHELLS.fullmatch(_scripts.runner({"command": text, "shell": shell})):
+    if shell in (_scripts.PLAIN_SHELL, _scripts.STRICT_SHELL):
+        shell, text = _scripts.STRICT_SHELL, _scripts.file_text(text)
+    elif _scripts.SHELLS.fullmatch(_scripts.runner({"command": text, "shell": shell})):
         text = _STRICT + _scripts.file_text(text)
     return replace(payload, command=text, shell=shell, shebang=False)
 
@@ -71,10 +72,10 @@ class PrintedList:
                 return _parts.checked(_array(text), self._has_secret)
             names = _parts.ListBuilder(self._has_secret, remedy=_REMEDY)
             for number, line in enumerate(_lines(text), 1):
-                if line in _NULLS:
+                if not line or line in _NULLS:
                     raise _parts.InvalidPartsError(
-                        f"item {number} is {line}, which stands for a missing value; check the "
-                        "name of the field, or leave out rows that have no ID"
+                        f"item {number} is {line or 'blank'}, which stands for a missing value; "
+                        "check the name of the field, or leave out rows that have no ID"
                     )
                 names.add(line)
         return names.result()
@@ -101,7 +102,7 @@ def _array(text: str) -> object:
 
 
 def _lines(text: str) -> Iterator[str]:
-    for line in io.StringIO(text, newline=None):
-        # Each of several concatenated files can begin with a byte order mark.
-        if name := line.removeprefix("\ufeff").strip():
-            yield name
+    """Each line without its padding, up to the last one that is not blank."""
+    # Each of several concatenated files can begin with a byte order mark.
+    for line in io.StringIO(text.replace("\n\ufeff", "\n").rstrip(), newline=None):
+        yield line.removeprefix("\ufeff").strip()

@@ -19,6 +19,7 @@ from typing import Any
 
 from tocsin import webhooks
 from tocsin._display import last_line
+from tocsin._scripts import PLAIN_SHELL
 from tocsin._transport.channel import resolve
 from tocsin._transport.tls import client_context
 from tocsin.client import Endpoints
@@ -300,7 +301,8 @@ def _run(
         "TOCSIN_EVENT_URL": link,
     }
     line = f"exec {shlex.join(command)}"
-    return run_shell(context, ShellPayload(line, env=env, stdin=body.decode()), policy=policy)
+    program = ShellPayload(line, shell=PLAIN_SHELL, env=env, stdin=body.decode())
+    return run_shell(context, program, policy=policy)
 
 
 def _shown(time_: datetime | None) -> str | None:

@@ -26,12 +26,12 @@ from tocsin.worker._capture._output import Output
 from tocsin.worker._capture._secrets import LogMasker, Masker, Secrets, namespace_of
 from tocsin.workers._script_file import as_script, deletion_note, import_advice
 from tocsin.workers._shell_listing import PrintedList, listing_payload
+from tocsin.workers._shell_steps import arguments, failed_step
 from tocsin.workers.shell_environment import (
     ShellPolicy,
     directory_or_root,
     environment,
     identity,
-    shell_words,
 )
 from tocsin.workers.shell_payload import HANDLER, SNOOZE_EXIT_CODE, ShellPayload, ShellPayloadError
 
@@ -105,7 +105,7 @@ def _parsed(payload: bytes) -> ShellPayload:
 def _list_parts(policy: ShellPolicy, context: Context, payload: bytes) -> PartList:
     """Runs the job's `parts_command`. Its stdout is the list, and its stderr goes to the log."""
     listing = listing_payload(_parsed(payload))
-    command, masker = _prepare(context, listing, policy, KILL_GRACE)
+    command, masker = _prepare(context, listing, policy, KILL_GRACE, is_listing=True)
     printed = PrintedList(masker)
     output = Output(log=context.control.log)
     with as_script(context, command._replace(outputs=2), listing, masker) as (complete, _):
@@ -200,15 +200,23 @@ def _for_exit(
 ) -> Snooze | AttemptFailed:
     """The exception for a command that exited by itself, without success."""
     process = ended.process
+    step, tail = failed_step(tail)
     if payload.snooze_s and process.exit_code == (payload.snooze_exit_code or SNOOZE_EXIT_CODE):
         return Snooze(payload.snooze_s, tail)
     kind, what = _name(process)
-    what += import_advice(command, payload, tail)
-    return AttemptFailed(f"{what}{ended.hint}\n{tail}".rstrip(), kind=kind)
+    what += import_advice(command, payload, tail) + ended.hint
+    if step:
+        what += f": {step}"
+    return AttemptFailed(f"{what}\n{tail}".rstrip(), kind=kind)
 
 
 def _prepare(
-    context: Context, payload: ShellPayload, policy: ShellPolicy, kill_grace: float
+    context: Context,
+    payload: ShellPayload,
+    policy: ShellPolicy,
+    kill_grace: float,
+    *,
+    is_listing: bool = False,
 ) -> tuple[Command, Masker]:
     account = policy.account(payload.user)
     inherited = policy.inherited(account)
@@ -217,7 +225,7 @@ def _prepare(
         for variable, name in payload.secret_env.items()
     }
     command = Command(
-        argv=[*shell_words(payload.shell), "-c", payload.command],
+        argv=arguments(payload, is_listing=is_listing),
         env=environment(context, payload, inherited | secrets),
         cwd=payload.cwd or directory_or_root(inherited["HOME"]),
         grace=kill_grace if payload.kill_grace_s is None else payload.kill_grace_s,

@@ -144,16 +144,6 @@ def bash_syntax(text: str) -> str:
     return next((f"${name}" for name in unset), "")
 
 
-def compresses_failures(members: dict[str, Any]) -> bool:
-    """Whether a compressor hides the failure of the program that feeds it, such as a dump."""
-    text = members["command"][: _scripts.EXAMINED_CHARS_MAX]
-    return bool(
-        _scripts.SHELLS.fullmatch(_scripts.runner(members))
-        and not re.search("pipefail|PIPESTATUS", text + members.get("shell", ""))
-        and re.search(r"[^|]\|\s{0,3}(/usr)?(/bin/)?(gzip|pigz|bzip2|xz|zstd|lz4)\b", _code(text))
-    )
-
-
 def hides_sql_errors(members: dict[str, Any]) -> bool:
     """Whether psql runs several statements without ON_ERROR_STOP, and so ignores their errors."""
     text = members["command"][: _scripts.EXAMINED_CHARS_MAX]

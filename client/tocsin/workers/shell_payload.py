@@ -19,7 +19,7 @@ from tocsin._secret_names import NAME_RULE, is_secret_name
 from tocsin.errors import SNOOZE_MAX_S, SNOOZE_MIN_S, TocsinError
 
 HANDLER = _scripts.HANDLER
-DEFAULT_SHELL = _scripts.DEFAULT_SHELL
+DEFAULT_SHELL = _scripts.PLAIN_SHELL  # of a stored payload that names none
 
 ENV_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 USER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,255}")
@@ -36,7 +36,7 @@ class ShellPayloadError(TocsinError, ValueError):
 
 
 class _NotGiven(str):
-    """The default shell, as distinct from the same path given by the caller."""
+    """The value of `shell` if the caller gives none."""
 
     __slots__ = ()
 
@@ -47,7 +47,8 @@ class ShellPayload:
 
     Attributes:
         command: given to the shell as one text (`shell -c command`); not empty.
-        shell: absolute path of the shell, and any options. Without it, a `#!` line counts.
+        shell: absolute path of the shell, and any options. Without it, a `#!` line counts,
+            and any other command stops at its first failed step or pipe.
         env: variables that are set for the command, over those that the worker passes on; the
             worker's own TOCSIN_ variables win over both.
         stdin: text that the command can read; None is an empty input.
@@ -134,7 +135,8 @@ class ShellPayload:
         limit, needed = _scripts.LINE_CHARS_MAX, _scripts.shebang_for(self.command)
         if self.shebang is None:
             object.__setattr__(self, "shebang", isinstance(self.shell, _NotGiven) and needed)
-        object.__setattr__(self, "shell", str(self.shell))
+        if isinstance(self.shell, _NotGiven):
+            object.__setattr__(self, "shell", _scripts.default_shell(self.command))
         if not _scripts.is_shebang(self.shebang):
             raise ShellPayloadError(
                 f"shebang: got {_kind(self.shebang)}, expected true, false or 2"
@@ -176,7 +178,7 @@ class ShellPayload:
 
     @classmethod
     def from_json_bytes(cls, payload: bytes) -> ShellPayload:
-        """Reads a payload; `command` is required, `shebang` is false unless it says otherwise.
+        """Reads a payload; `command` is required, and by default it runs in /bin/sh.
 
         Raises:
             ShellPayloadError: it is not JSON, has unknown keys, or a field is invalid.

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from tocsin._parts import LISTING
 from tocsin.v1 import job_pb2
-from tocsin_node.admission import every_time, in_order, min_parts, run_days, subscriptions
+from tocsin_node.admission import every_time, in_order, min_parts, run_days, shells, subscriptions
 from tocsin_node.admission.fields import duration_text
 from tocsin_node.config import Config
 from tocsin_node.core import dates, schemas
@@ -157,6 +157,7 @@ def outdated(spec: JobSpec) -> list[str]:
     keys = every_time.outdated(spec, uses_time=uses_time) + in_order.outdated(spec)
     keys += min_parts.outdated(spec)
     keys += subscriptions.outdated(spec)
+    keys += shells.outdated(spec)
     return [*keys, "params"] if dates.may_follow(spec) else keys
 
 

@@ -10,6 +10,7 @@ from tocsin._imports.report import LONGEST_ATTEMPT, Imported, Refusal
 from tocsin._imports.systemd.commands import expand, shell_command, split_words
 from tocsin._imports.systemd.times import parse_span
 from tocsin._imports.systemd.units import Setting, Unit
+from tocsin._scripts import PLAIN_SHELL
 from tocsin._specs.times import parse_duration, shown_duration
 from tocsin.workers.shell_payload import ENV_NAME, KILL_GRACE_MAX_S
 
@@ -51,6 +52,7 @@ def start_with_systemctl(service: Unit, imported: Imported, *, is_user: bool) ->
         raise Refusal("--systemctl cannot reach a user's service manager; import without it")
     imported.job |= {
         "command": f"systemctl start --wait {shlex.quote(service.name)}",
+        "shell": PLAIN_SHELL,
         "user": "root",
         "attempt_timeout": LONGEST_ATTEMPT,
     }
@@ -80,7 +82,7 @@ class Service:
         self._commands: dict[str, list[str]] = {key: [] for key in ("UMask", *_COMMANDS)}
 
     def translate(self) -> None:
-        self._job |= {"command": "", "env": self._env}
+        self._job |= {"command": "", "shell": PLAIN_SHELL, "env": self._env}
         if not self._is_user:
             self._job |= {"user": "root", "cwd": "/"}
         self._job |= {"background": "kill", "kill_grace": "90s", "attempt_timeout": LONGEST_ATTEMPT}

@@ -77,7 +77,7 @@ _OPTIONS = (
     click.option("--dry-run", is_flag=True, help="Print the report without writing files."),
     click.option("--force", is_flag=True, help="Replace job files that have other content."),
     click.option(
-        "--strict", is_flag=True, help="If anything is refused, write no files and exit with 4."
+        "--partial", is_flag=True, help="If something is refused or unreadable, import the rest."
     ),
     global_options,
     pass_settings,
@@ -97,17 +97,19 @@ class SkippedFiles:
 
     Attributes:
         named: The paths on the command line. An error in one of these stops the import.
-        strict: Whether any such file stops the import.
+        is_partial: Whether the import may leave out other files.
     """
 
     named: Sequence[str]
-    strict: bool
+    is_partial: bool
     reasons: dict[str, str] = field(default_factory=dict)
 
     def add(self, file: str, reason: str) -> None:
         """Raises BadInput if the file must not be skipped."""
-        if self.strict or Path(file) in map(Path, self.named):
+        if Path(file) in map(Path, self.named):
             raise BadInput(f"{source_name(file)}: {reason}")
+        if not self.is_partial:
+            raise BadInput(f"{source_name(file)}: {reason}; --partial leaves out such files")
         self.reasons[file] = reason
 
 
@@ -157,7 +159,7 @@ def finish(
             _render(result, source, options["queue"] or "", start)
         results.append(result)
     accepted = [result for result in results if result.text]
-    rejected = options["strict"] and len(accepted) < len(results)
+    rejected = not options["partial"] and len(accepted) < len(results)
     written = bool(accepted) and not options["dry_run"] and not rejected
     folder = handover_folder(source, options)
     if written:
@@ -172,7 +174,10 @@ def finish(
         if not result.text and seen[result.path.stem] is result.imported and result.path.exists():
             _output.note(f"warning: {result.path} exists, but {result.name} is now refused")
     if rejected:
-        _output.note("error: settings were refused, so no files were written (--strict)")
+        _output.note(
+            "error: settings were refused, so no files were written; correct them, or pass "
+            "--partial to import the other jobs"
+        )
         click.get_current_context().exit(EXIT_REFUSED)
     if accepted:
         if not has_node():

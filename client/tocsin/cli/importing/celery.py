@@ -26,7 +26,7 @@ def celery(settings: Settings, /, *, app: str, **options: Any) -> None:
     their code, so use it in the application's environment. It does not connect to the broker.
     The entries in django-celery-beat's database are read too.
 
-    An entry with a refused setting gets no file. Exits with 0 even then, or with 4 under --strict.
+    If a setting is refused, the command writes no files and exits with 4, unless it has --partial.
 
     \b
     Examples:

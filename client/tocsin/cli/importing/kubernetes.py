@@ -83,7 +83,7 @@ def kubernetes(
       kubectl get cronjobs -A -o yaml | tocsin import kubernetes - --tz UTC --start +1h
       helm template shop ./chart | tocsin import kubernetes - --tz UTC --kube-namespace prod
     """
-    skipped = _shared.SkippedFiles(named=files, strict=options["strict"])
+    skipped = _shared.SkippedFiles(named=files, is_partial=options["partial"])
     paths = _files.list_files(files, recursive=recursive, unreadable=skipped.add).files
     found = _read(paths, options["tz"], kube_namespace or "", skipped)
     accepted = [(each, target) for each, target in found if each.verdict != "refused"]

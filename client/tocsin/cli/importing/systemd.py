@@ -36,8 +36,8 @@ def systemd(
 ) -> None:
     """Write a job file for each systemd timer. A PATH is a .timer file or a directory.
 
-    Each timer's service and drop-ins are read too. Nothing in them is executed. A timer with a
-    refused setting gets no file. Exits with 0 even then, or with 4 under --strict.
+    Each timer's service and drop-ins are read too. Nothing in them is executed. If a setting is
+    refused, the command writes no files and exits with 4, unless it has --partial.
 
     \b
     Examples:

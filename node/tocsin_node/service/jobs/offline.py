@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
@@ -41,9 +40,8 @@ def warnings(
     """The warnings that a cluster without jobs would give for a valid job."""
     faults, config = Violations(), config or _default_config()
     name = admission.job_name(job.name, "job.name", faults)
-    members = _scripts.read(job.payload) if job.handler == _scripts.HANDLER else None
-    if members and (wanted := _scripts.wanted_shebang(members, is_edit=False)):  # as a client would
-        job.payload = json.dumps(members | {"shebang": wanted}).encode()
+    if job.handler == _scripts.HANDLER:
+        job.payload = _scripts.settled(job.payload, is_edit=False)  # as a client would
     others: dict[str, JobSpec] = {}
     for parsed in read_related(related, faults, config, SCHEMA):
         others |= parsed

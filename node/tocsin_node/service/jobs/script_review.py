@@ -9,7 +9,6 @@ from typing import Any
 from tocsin import _scripts
 from tocsin.workers.shell_mistakes import (
     ONLY_COMMENTS,
-    compresses_failures,
     hides_sql_errors,
     mistakes,
     prints_set_tag,
@@ -44,19 +43,9 @@ def warnings(spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
             "its #! line is a comment, because it is not the first line; move it to the top, and "
             "do not set shell"
         )
-    elif _scripts.continues_after_errors(members):
-        yield (
-            "its command has several lines and continues after one fails, so the run can still "
-            "succeed; put set -e before the first command, or set +e if that is intended"
-        )
     if not (_scripts.ignores_line(members) or _scripts.has_late_line(members)):
         found = (each for each in mistakes(members) if each is not ONLY_COMMENTS)  # see mistakes.py
         yield from (f"{each.message}; {each.fix}" for each in found)
-    if compresses_failures(members):
-        yield (
-            "its command pipes into a compressor, and so succeeds even if the program before it "
-            "fails; use bash with pipefail, as in shell: /bin/bash -eo pipefail"
-        )
     yield from _of_psql(members)
     zones = {each.time_zone for each in spec.schedules if each.kind is ScheduleKind.CRON} - {"UTC"}
     names_zone = re.search(rb'\bTZ["=]', spec.payload) if is_new and zones else True
