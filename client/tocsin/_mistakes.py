@@ -20,6 +20,7 @@ class Mistake(StrEnum):
     LINE_ENDS = "line-ends"
     PAUSED = "paused"
     PLACEHOLDER = "placeholder"
+    PSQL = "psql"
     SHARED_KEY = "shared-key"
     UNQUOTED = "unquoted"
 

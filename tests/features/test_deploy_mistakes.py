@@ -40,6 +40,8 @@ IN_FILES = [
     ("placeholder", "command: x", "command: x {{var.V}}", "", "is stored as text"),
     ("placeholder", WORK, WORK + "args: {'{{var.V}}': 1}", "", "not in keys"),
     ("placeholder", HTTP, HTTP + "headers: {A: '{{secret.k}}'}", "", "is sent as text"),
+    ("psql", "command: psql -v ON_ERROR_STOP=0 -f a", "command: psql -f a", "", "ON_ERROR_STOP"),
+    ("psql", "command: x", "command: x\nparts_command: psql <a.sql", "", "its parts_command"),
     (
         "shared-key",
         WORK + "params: {user: a}",

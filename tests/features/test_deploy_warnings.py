@@ -69,8 +69,6 @@ async def test_the_warning_about_a_window_predicts_the_alerts(team, window, aler
     ("options", "warning"),
     [
         ("--cron '*/5 6-23 * * *' --must-succeed-within 20m", WINDOW),
-        ("--command 'psql -f close.sql'", "ON_ERROR_STOP"),
-        ("--parts-command 'psql -XqAt -f customers.sql'", "ON_ERROR_STOP"),
         ("""--parts-command 'psql -At -c "SET ROLE app; SELECT 1"'""", "add -q"),
     ],
 )
@@ -85,8 +83,7 @@ async def test_create_and_update_warn(team, options, warning):
     ("options", "keys", "warning"),
     [
         ("", BY_DAY, WINDOW),
-        ("", {"command": "psql -f close.sql"}, "ON_ERROR_STOP"),
-        ("", {"command": "true", "parts_command": "psql <list.sql"}, "its parts_command"),
+        ("", {"command": "psql -f close.sql", "labels": {"crontab": "ann"}}, "ON_ERROR_STOP"),
         ("--namespace shop --prune", {}, "outside the namespace shop"),
         ("", {"cron": "0 6 1 * MON"}, "either"),
         ("--var UNUSED=1", {}, "no job uses --var UNUSED"),

@@ -6,7 +6,11 @@ from pathlib import Path
 
 import pytest
 import yaml
+from click.testing import CliRunner
 
+from tests.support.cluster import PATIENCE_S, SETTINGS, running
+from tocsin import Client
+from tocsin.cli import cli
 from tocsin.workers.shell import create_shell_worker
 
 pytestmark = pytest.mark.slow
@@ -43,18 +47,18 @@ def assert_export_changes_nothing(run, client):
 
 @pytest.mark.parametrize("imports", [import_line, import_timer])
 @pytest.mark.parametrize("command", COMMANDS)
-def test_a_command_has_the_effects_and_result_of_its_source(
+async def test_a_command_has_the_effects_and_result_of_its_source(
     run, cluster, tmp_path, command, imports
 ):
     source, target = tmp_path / "source", tmp_path / "target"
     source.mkdir()
     target.mkdir()
-    expected = subprocess.run(["/bin/sh", "-c", command], cwd=source, check=False)
+    expected = subprocess.run(["/bin/sh", "-c", command], cwd=source, check=False)  # noqa: ASYNC221
     imports(run, command, target)
     with cluster.sync_client() as client:
         assert_export_changes_nothing(run, client)
-        cluster.serve(create_shell_worker())
-        cluster.advance("4h")
+        await cluster.serve(create_shell_worker())
+        await cluster.advance("4h")
         (done,) = client.list_runs()
     assert done.state == ("FAILED" if expected.returncode else "SUCCEEDED")
     assert (target / "effects").read_text() == (source / "effects").read_text()
@@ -86,12 +90,20 @@ def test_a_cron_job_keeps_its_attempts_through_an_export(run, client):
     assert job.retry_policy.max_attempts == retries + 1
 
 
-def test_a_crontab_that_outgrows_its_quota_changes_nothing(run, client):
-    run("crontab import tab --tz UTC", {"tab": "0 1 * * * one\n"})
-    run("namespace set default --max-jobs 2")
-    (before,) = client.list_jobs()
-    longer = {"tab": "A=1\n0 1 * * * one\n0 2 * * * two\n0 3 * * * three\n"}
-    assert "nothing was imported" in run("crontab import tab --tz UTC", longer, code=4).stderr
-    assert [(job.name, job.payload) for job in client.list_jobs()] == [
-        (before.name, before.payload)
-    ]
+def test_a_crontab_that_outgrows_its_quota_changes_nothing(tmp_path, monkeypatch):
+    settings = SETTINGS.replace("limits: {", "limits: {jobs_per_namespace: 2, ")
+    monkeypatch.setattr("tests.support.cluster.SETTINGS", settings)
+    with running(tmp_path, 1) as cluster:
+        config = str(cluster.scratch.config)
+
+        def import_(text):
+            words = ["-c", config, "crontab", "import", "-", "--tz", "UTC"]
+            return CliRunner().invoke(cli, words, input=text)
+
+        with Client(config, timeout=PATIENCE_S) as client:
+            assert import_("0 1 * * * one\n").exit_code == 0
+            (before,) = client.list_jobs()
+            done = import_("A=1\n0 1 * * * one\n0 2 * * * two\n0 3 * * * three\n")
+            assert done.exit_code
+            assert "nothing was imported" in done.stderr
+            assert [job.payload for job in client.list_jobs()] == [before.payload]

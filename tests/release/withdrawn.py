@@ -2,7 +2,7 @@
 
 # Options, Python parameters and proto fields.
 WITHDRAWN = {"--keep-paused-times", "keep_paused_times"}
-WITHDRAWN |= {"listing_warning", "listing_warning_run"}
+WITHDRAWN |= {"listing_warning", "listing_warning_run", "compresses_failures"}
 WITHDRAWN |= {"--strict", "strict"}
 WITHDRAWN |= {"--move-runs", "move-runs", "move_runs", "update_runs", "RunUpdate", "moved"}
 WITHDRAWN |= {"MoveRuns", "MoveRunsRequest", "MoveRunsResponse"}
@@ -30,5 +30,5 @@ def without_withdrawn(interface):
 
 
 def _last_word(name):
-    """An option of a command, or an attribute of a class."""
-    return name.split()[-1].rpartition(".")[2]
+    """An option of a command, or a name in a module or class."""
+    return name.split()[-1].replace(":", ".").rpartition(".")[2]

@@ -144,6 +144,24 @@ def bash_syntax(text: str) -> str:
     return next((f"${name}" for name in unset), "")
 
 
+def listing_of(members: dict[str, Any]) -> dict[str, Any] | None:
+    """A payload with its `parts_command` as the command, if it has one."""
+    if not isinstance(listing := members.get("parts_command"), str):
+        return None
+    return members | {"command": listing, "shebang": _scripts.shebang_for(listing)}
+
+
+def psql_problem(members: dict[str, Any]) -> str:
+    """The problem if `command` or `parts_command` lets psql ignore errors, or else ""."""
+    for key, script in {"command": members, "parts_command": listing_of(members)}.items():
+        if script is not None and hides_sql_errors(script):
+            return (
+                f"its {key} gives psql a script, and psql exits with 0 even if a statement fails; "
+                "add -v ON_ERROR_STOP=1"
+            )
+    return ""
+
+
 def hides_sql_errors(members: dict[str, Any]) -> bool:
     """Whether psql runs several statements without ON_ERROR_STOP, and so ignores their errors."""
     text = members["command"][: _scripts.EXAMINED_CHARS_MAX]

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from tocsin import _scripts
 from tocsin._mistakes import Mistake
 from tocsin.workers.http_payload import HttpPayload, HttpPayloadError
-from tocsin.workers.shell_mistakes import ONLY_COMMENTS, has_only_comments
+from tocsin.workers.shell_mistakes import ONLY_COMMENTS, has_only_comments, psql_problem
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Condition, Job, JobSpec, ScopeKind, namespace_of
 from tocsin_node.core.store.counters import PARAM_PLACEHOLDER
@@ -23,6 +23,7 @@ _FIELDS = {
     Mistake.LINE_ENDS: "job.payload",
     Mistake.PAUSED: "job.start_paused",
     Mistake.PLACEHOLDER: "job.payload",
+    Mistake.PSQL: "job.payload",
     Mistake.SHARED_KEY: "job.concurrency_key",
 }
 
@@ -99,6 +100,10 @@ def _of_definition(spec: JobSpec) -> Iterator[tuple[Mistake, str]]:
             "of a word; convert them to Unix line ends"
         )
         yield Mistake.LINE_ENDS, problem
+    # An imported job keeps the behaviour of its source, and gets a warning from script_review.
+    problem = psql_problem(members) if members is not None else ""
+    if problem and not _scripts.is_imported(dict(spec.labels)):
+        yield Mistake.PSQL, problem
 
 
 def _sends_placeholder(payload: bytes) -> bool:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any
 
 from tocsin import _scripts
 from tocsin.workers.shell_mistakes import (
     ONLY_COMMENTS,
-    hides_sql_errors,
+    listing_of,
     mistakes,
     prints_set_tag,
+    psql_problem,
 )
 from tocsin_node.core.model import JobSpec, ScheduleKind
 
@@ -46,7 +46,13 @@ def warnings(spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
     if not (_scripts.ignores_line(members) or _scripts.has_late_line(members)):
         found = (each for each in mistakes(members) if each is not ONLY_COMMENTS)  # see mistakes.py
         yield from (f"{each.message}; {each.fix}" for each in found)
-    yield from _of_psql(members)
+    if _scripts.is_imported(dict(spec.labels)) and (problem := psql_problem(members)):
+        yield problem  # For any other job, it is a mistake.
+    if (listing := listing_of(members)) is not None and prints_set_tag(listing):
+        yield (
+            "its parts_command has a SET statement, for which psql prints a line that becomes "
+            "a part named SET; add -q"
+        )
     zones = {each.time_zone for each in spec.schedules if each.kind is ScheduleKind.CRON} - {"UTC"}
     names_zone = re.search(rb'\bTZ["=]', spec.payload) if is_new and zones else True
     if not names_zone and _CALLS_DATE.search(members["command"], 0, _scripts.EXAMINED_CHARS_MAX):
@@ -54,21 +60,3 @@ def warnings(spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
             f"its schedule is in {min(zones)}, but date uses the zone of the worker's host; if "
             f"that differs, set the variable TZ={min(zones)} for the job"
         )
-
-
-def _of_psql(members: dict[str, Any]) -> Iterator[str]:
-    scripts = {"command": members}
-    if isinstance(listing := members.get("parts_command"), str):
-        shebang = _scripts.shebang_for(listing)
-        scripts["parts_command"] = members | {"command": listing, "shebang": shebang}
-    for key, script in scripts.items():
-        if hides_sql_errors(script):
-            yield (
-                f"its {key} gives psql a script, and psql exits with 0 even if a statement fails; "
-                "add -v ON_ERROR_STOP=1"
-            )
-        if key == "parts_command" and prints_set_tag(script):
-            yield (
-                "its parts_command has a SET statement, for which psql prints a line that becomes "
-                "a part named SET; add -q"
-            )
