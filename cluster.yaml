@@ -4,8 +4,8 @@
 #     tocsin node --node n1 -c cluster.yaml     # start one node
 #
 # See docs/reference/configuration.md for every key. Unknown keys, missing units and duplicate
-# addresses are errors. Environment variables can override every key here except version, cluster_id
-# and nodes, for example TOCSIN_RAFT__PROFILE=wan or TOCSIN_DATA_DIR=/var/lib/tocsin.
+# addresses are errors. Environment variables can override every key here except version, cluster_id,
+# nodes and auth, for example TOCSIN_RAFT__PROFILE=wan or TOCSIN_DATA_DIR=/var/lib/tocsin.
 
 version: 1                  # file format version
 cluster_id: local           # nodes reject peers and data directories with a different id
@@ -16,11 +16,15 @@ cluster_id: local           # nodes reject peers and data directories with a dif
 #   api:  gRPC for clients and workers, which can connect to any node
 #   http: Prometheus metrics at /metrics (optional)
 #   web:  the dashboard and the HTTP API (optional)
-# Addresses beyond loopback need TLS and tokens. `tocsin cluster init` writes the files for that.
+# Addresses beyond loopback need a cluster file and certificates from `tocsin cluster init`.
 nodes:
   - {id: n1, raft: "127.0.0.1:7101", api: "127.0.0.1:7102", http: "127.0.0.1:7103", web: "127.0.0.1:7104"}
   - {id: n2, raft: "127.0.0.1:7201", api: "127.0.0.1:7202", http: "127.0.0.1:7203", web: "127.0.0.1:7204"}
   - {id: n3, raft: "127.0.0.1:7301", api: "127.0.0.1:7302", http: "127.0.0.1:7303", web: "127.0.0.1:7304"}
+
+# Only the user who starts the nodes can call them. Their first start creates certificates and the
+# credential .tocsin-local/admin.cred beside this file, where commands and Client() find it.
+auth: local
 
 # Each node stores its log, snapshots and votes in data_dir/<id>. A relative path is relative to
 # this file. A node that loses its directory must rejoin: see docs/operations/recovery.md.
@@ -51,9 +55,9 @@ raft:
   # heartbeat_interval: 100ms
   max_clock_skew: 1s        # a majority of wall clocks this close together corrects cluster time
 
-  # Nodes always use mutual TLS. By default, certificates are created in data_dir/certs on first
+  # Nodes always use mutual TLS. Without auth, certificates are created in data_dir/certs on first
   # start. See docs/operations/certificates.md.
-  # certs: ./certs          # a folder that already holds them
+  # certs: ./certs          # a folder that already holds them; not with auth: local
   segment: 16MiB            # size of a log file; old files are deleted once two snapshots cover them
   snapshot_every: 64MiB     # this much log, 100,000 entries or the end of a burst starts a snapshot
   disk_reserve: 32MiB       # reserved for the cluster's own writes when the disk is full

@@ -217,7 +217,7 @@ def _raft_options(config: Config) -> RaftOptions:
         disk_margin_bytes=config.raft.disk_min_free_bytes,
         max_batch_ops=config.raft.batch_operations,
         max_batch_bytes=config.raft.batch_bytes,
-        can_grow=config.auth is not None,
+        can_grow=config.has_access_control,
         found_with_all=config.raft.found_before is not None,
     )
 

@@ -21,8 +21,8 @@ from typing import Any
 import pytest
 
 from tests.docs import pages
-from tests.support import project, waiting
-from tocsin_node.runtime.ports import free_ports
+from tests.support import project, sample_cluster, waiting
+from tocsin._transport.cluster_file import endpoints
 
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_S = 240.0
@@ -91,10 +91,7 @@ def tree(tmp_path: Path) -> Iterator[Path]:
     for name in project.files():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(ROOT / name, tmp_path / name)
-    config = tmp_path / "cluster.yaml"
-    text = config.read_text()
-    ports = iter(free_ports(len(re.findall(r"127\.0\.0\.1:\d+", text))))
-    config.write_text(re.sub(r"(127\.0\.0\.1):\d+", lambda _: f"127.0.0.1:{next(ports)}", text))
+    sample_cluster.copy_with_free_ports(tmp_path)
     yield tmp_path
     shutil.rmtree(tmp_path / ".venv", ignore_errors=True)
 
@@ -142,10 +139,12 @@ def kill_the_leader(tree: Path) -> None:
     start, work, kill = blocks("README.md", "Kill the leader")
     shells = [Shell(tree, "1", [". .venv/bin/activate", *start])]  # as the first job left it
     try:
+        until("a node has started", (tree / ".tocsin-local/admin.cred").exists, *shells)
         shells.append(worker := Shell(tree, "2", work))  # too early, while the nodes start
         until("a run prints", lambda: "hello, world" in worker.text(), *shells)
         until("a node leads", lambda: " leads " in shells[0].text(), *shells)
         until("the cluster is healthy", lambda: is_healthy(tree), *shells)
+        assert_another_user_is_refused(tree)
 
         old = leader_pid(tree)
         shells.append(third := Shell(tree, "3", [line.replace("PID", old) for line in kill]))
@@ -168,6 +167,14 @@ def kill_the_leader(tree: Path) -> None:
     finally:
         for shell in reversed(shells):
             shell.stop()
+
+
+def assert_another_user_is_refused(tree: Path) -> None:
+    addresses = ",".join(endpoints(tree / "cluster.yaml").api.values())
+    create = "job", "create", "visit", "--command", "true", "--timeout", "3s"
+    done = sample_cluster.as_stranger(*create, "-e", addresses)
+    assert (done.returncode != 0, "credential" in done.stderr) == (True, True), done.stderr
+    assert [job["name"] for job in json_of(tree, "job list")] == ["examples/hello"]
 
 
 def leader_pid(tree: Path) -> str:

@@ -8,8 +8,7 @@ import pytest
 
 from tests.docs.pages import blocks
 from tests.support.javascript import EXAMPLE, PACKAGES, ROOT, TOOLS, needs_node, pack, unpack
-from tests.support.web_cluster import web_cluster
-from tocsin._transport.cluster_file import endpoints
+from tests.support.sample_cluster import copy_with_free_ports, environment, running_up
 from tocsin_node.runtime.ports import free_ports
 
 pytestmark = needs_node
@@ -27,38 +26,42 @@ def texts(language, page="other-languages"):
     return [each.text for each in blocks(f"docs/guide/{page}.md") if each.language == language]
 
 
+def follow(folder, script, **variables):
+    """Runs a page's commands beside the sample cluster, and returns their output."""
+    env = environment() | {"no_proxy": "*"} | variables
+    command = ["timeout", "240", "bash", "-ec", PRELUDE + script]
+    with running_up(folder):
+        done = subprocess.run(
+            command, cwd=folder, env=env, capture_output=True, text=True, check=False
+        )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
 @pytest.mark.parametrize("kind", ["module", pytest.param("commonjs", marks=pytest.mark.repeats)])
-async def test_the_first_typescript_job_prints_what_the_page_shows(tmp_path, kind):
+def test_the_first_typescript_job_prints_what_the_page_shows(tmp_path, kind):
     project = tmp_path / "my-app"
     pack(tmp_path / "dist")
     unpack(project)  # test_package.py installs it with npm.
     (project / "package.json").write_text(f'{{"type": "{kind}"}}')
     (project / "jobs.ts").write_text(texts("ts", "javascript")[0])
     script = "make() { :; }; npm() { :; }\n" + "".join(texts("sh", "javascript"))
-    shown = "127.0.0.1:7102,127.0.0.1:7202,127.0.0.1:7302"
-    assert shown in script
-    async with web_cluster(tmp_path) as web:
-        script = script.replace(shown, dict(endpoints(str(web.config.path)).api)["n1"])
-        code, output, errors = await web.shell(PRELUDE + script)
-    assert code == 0, errors.decode()
-    assert output.decode().endswith(texts("text", "javascript")[0])
-    assert "Hello, Ada" in output.decode()
+    copy_with_free_ports(tmp_path)
+    output = follow(tmp_path, script)
+    assert output.endswith(texts("text", "javascript")[0])
+    assert "Hello, Ada" in output
 
 
-async def test_the_commands_print_what_the_page_shows(tmp_path):
+def test_the_commands_print_what_the_page_shows(tmp_path):
     for folder in "examples/javascript", "proto":
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=lambda *_: ["node_modules"])
-    async with web_cluster(tmp_path) as web:
-        node, (port,), script = web.config.node("n1"), free_ports(1), "".join(texts("sh"))
-        for shown, actual in {
-            "http://127.0.0.1:7104": node.web_url,
-            "127.0.0.1:8080": f"127.0.0.1:{port}",
-        }.items():
-            assert shown in script
-            script = script.replace(shown, actual)
-        variables = {"PORT": str(port), "PACKAGES": str(PACKAGES), "TOOLS": str(TOOLS)}
-        code, output, errors = await web.shell(PRELUDE + script, within=240, **variables)
-    assert (code, output.decode()) == (0, "".join(texts("text"))), errors.decode()
+    web = copy_with_free_ports(tmp_path)["127.0.0.1:7104"]
+    (port,), script = free_ports(1), "".join(texts("sh"))
+    for shown, actual in {"127.0.0.1:7104": web, "127.0.0.1:8080": f"127.0.0.1:{port}"}.items():
+        assert shown in script
+        script = script.replace(shown, actual)
+    variables = {"PORT": str(port), "PACKAGES": str(PACKAGES), "TOOLS": str(TOOLS)}
+    assert follow(tmp_path, script, **variables) == "".join(texts("text"))
     assert b"google/rpc/status.proto" in (tmp_path / "tocsin.binpb").read_bytes()
     assert (tmp_path / "types/tocsin/v1/JobService.ts").exists()
     assert "TriggerJobRequest" in (tmp_path / "tocsin.d.ts").read_text()

@@ -14,6 +14,7 @@ from types import MappingProxyType
 
 from tocsin._input.files import FileError, read_text
 from tocsin._input.tree import Fault, Tree, shown
+from tocsin._transport import dev_folder
 from tocsin._transport.addresses import is_address
 from tocsin.errors import ConfigError
 
@@ -44,11 +45,13 @@ class ClusterFile:
         api: API addresses ("host:port") by node id, in the order of the file. When only addresses
             were given the ids are not known yet, and each address serves as its own id.
         secured: whether the file has `auth:`; None when only addresses were given.
+        local_credentials: with `auth: local`, where the nodes put their credential file.
     """
 
     cluster_id: str | None
     api: Mapping[str, str]
     secured: bool | None = None
+    local_credentials: Path | None = None
 
 
 def endpoints(path_or_endpoints: str | Path) -> ClusterFile:
@@ -100,8 +103,14 @@ def _from_file(path: Path) -> ClusterFile:
         raise ClusterFileError(
             str(path), with_lines(text, faults), "use the same cluster.yaml as the nodes"
         )
-    secured = isinstance(tree, dict) and "auth" in tree
-    return ClusterFile(cluster_id=cluster_id, api=MappingProxyType(api), secured=secured)
+    assert isinstance(tree, dict), "anything else is a fault"
+    is_local = tree.get("auth") == dev_folder.LOCAL_AUTH
+    return ClusterFile(
+        cluster_id=cluster_id,
+        api=MappingProxyType(api),
+        secured="auth" in tree,
+        local_credentials=dev_folder.local_credentials(path, str(cluster_id)) if is_local else None,
+    )
 
 
 def _pick(tree: Tree, faults: list[Fault]) -> tuple[str | None, dict[str, str]]:

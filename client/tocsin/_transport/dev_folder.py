@@ -1,4 +1,4 @@
-"""Finds the node of `tocsin dev` from the working directory."""
+"""Finds the private credential of `tocsin dev`, or of a cluster with `auth: local`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,17 @@ from tocsin._transport.addresses import split_address
 FOLDER = Path(".tocsin")
 CREDENTIALS = FOLDER / "admin.cred"
 CLUSTER_ID = "dev"
+LOCAL_AUTH = "local"  # the value of `auth:` in a cluster file
+
+
+def local_credentials(cluster_file: Path, cluster_id: str) -> Path:
+    """The credential that `auth: local` creates. It is not in `data_dir`, which a flag can move."""
+    return cluster_file.parent / f"{FOLDER}-{cluster_id}" / CREDENTIALS.name
+
+
+def is_generated(path: Path) -> bool:
+    """Whether a credential file is one that `tocsin dev` or `auth: local` creates."""
+    return path.name == CREDENTIALS.name and path.parent.name.partition("-")[0] == FOLDER.name
 
 
 def is_cluster(cluster_id: str | None, node_ids: Collection[str]) -> bool:

@@ -83,7 +83,7 @@ def _is_secured(settings: Settings) -> bool:
         file = resolve(settings.target, settings.credentials).credentials
     except (TocsinError, OSError):
         return False
-    return file is not None and file.path.parts[-2:] != dev_folder.CREDENTIALS.parts
+    return file is not None and not dev_folder.is_generated(file.path)
 
 
 def job_names(client: Client, namespace: str) -> list[str]:

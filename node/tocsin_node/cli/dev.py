@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
-import json
 import os
 import signal
 import time
@@ -35,6 +33,7 @@ from tocsin.errors import TocsinError
 from tocsin.types import Run, RunState
 from tocsin_node.cli._dev_source import Source
 from tocsin_node.cli._dev_workers import PYTHON, Workers
+from tocsin_node.cli._login_link import login_link
 from tocsin_node.config import Config
 from tocsin_node.runtime import stopping
 from tocsin_node.security import provision
@@ -179,7 +178,8 @@ def dev(
             while reload is False and reference and not workers.current[PYTHON].ready.wait(POLL_S):
                 _check(children)
             if address := config.node(NODE).web_address:
-                click.echo(f"dashboard: {_login_link(address, children)}")
+                link = login_link(address, CREDENTIALS, check=lambda: _check(children))
+                click.echo(f"dashboard: {link}")
             click.echo(f"ready: data in {FOLDER}, queues {', '.join(workers.queues)}; Ctrl-C stops")
             if is_new and source is None:
                 _output.note(
@@ -269,24 +269,6 @@ def _surviving_errors() -> Iterator[None]:
         for line in f"error: {message}".splitlines():
             _output.note(line)
         _output.note("the stored jobs keep running; waiting for a file to change")
-
-
-def _login_link(address: str, children: Sequence[Child]) -> str:
-    """Waits for the dashboard, and asks it for a link that logs in once."""
-    token = credentials.read(CREDENTIALS).token
-    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-    deadline = time.monotonic() + START_S
-    while time.monotonic() < deadline:
-        _check(children)
-        with contextlib.closing(http.client.HTTPConnection(address, timeout=START_S)) as connection:
-            try:
-                connection.request("POST", "/login/link", "{}", headers)
-                return str(json.load(connection.getresponse())["url"])
-            except ConnectionRefusedError:
-                time.sleep(POLL_S)
-            except (OSError, http.client.HTTPException, ValueError, KeyError):
-                break
-    return f"no login link from {address}; --verbose shows its log"
 
 
 async def _supervise(

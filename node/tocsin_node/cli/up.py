@@ -10,6 +10,7 @@ import contextlib
 import os
 import re
 import signal
+import socket
 import sys
 from asyncio.subprocess import PIPE, Process
 from dataclasses import dataclass, field
@@ -18,13 +19,17 @@ from pathlib import Path
 import click
 
 from tocsin._platform.files import lock
+from tocsin._transport.addresses import split_address
 from tocsin.cli import _output
 from tocsin.cli._bridge import checked_config
 from tocsin.cli._files import BadInput
 from tocsin.cli._options import Settings, config_option, pass_settings
 from tocsin.client import AsyncClient
 from tocsin.errors import ApiError
+from tocsin_node.cli._login_link import login_link
+from tocsin_node.config import Config
 from tocsin_node.raft.storage.datadir import LOCK_NAME
+from tocsin_node.security import local_auth
 from tocsin_node.shards.process.folders import lock_file
 
 # How often `up` asks the nodes who leads.
@@ -54,6 +59,9 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
     A second Ctrl-C kills the nodes immediately. Start workers separately: `tocsin worker shell` for
     commands, `tocsin worker notify` for notifications. Nodes that already run are left alone.
 
+    With `auth: local`, the nodes create a private credential beside the cluster file. Your commands
+    find it there, and other users are refused.
+
     \b
     Examples:
       tocsin up
@@ -64,7 +72,7 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
             "there is no cluster.yaml here: pass -c FILE, or start a local node with tocsin dev"
         )
     config = checked_config(settings.cluster_file)
-    if config.auth is not None:
+    if config.has_access_control:
         raise BadInput(
             f"{settings.cluster_file} enables auth: start each node with tocsin node --node ID"
         )
@@ -77,7 +85,7 @@ def up(ctx: click.Context, settings: Settings, /, *, data_dir: str | None, verbo
             missing.append(node_id)
     if not missing:
         raise click.ClickException("all nodes are already running")
-    runner = _Up(settings.cluster_file, missing, data_dir, verbose=verbose)
+    runner = _Up(settings.cluster_file, config, missing, data_dir, verbose=verbose)
     ctx.exit(asyncio.run(runner.run()))
 
 
@@ -88,6 +96,14 @@ def _is_locked(path: Path) -> bool:
     except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
+
+
+def _free_web_address(config: Config, node_ids: list[str]) -> str | None:
+    for address in filter(None, (config.node(each).web_address for each in node_ids)):
+        with contextlib.suppress(OSError):
+            socket.create_server(split_address(address)).close()
+            return address
+    return None
 
 
 def node_arguments(node_id: str, path: Path, data_dir: str | None) -> list[str]:
@@ -112,15 +128,24 @@ class _Up:
     """The processes of one `tocsin up`, from their start to the end of the last one."""
 
     def __init__(
-        self, path: Path, node_ids: list[str], data_dir: str | None, *, verbose: bool
+        self,
+        path: Path,
+        config: Config,
+        node_ids: list[str],
+        data_dir: str | None,
+        *,
+        verbose: bool,
     ) -> None:
         self._path = path
+        self._config = config
         self._node_ids = node_ids
         self._data_dir = data_dir
         self._verbose = verbose
         self._children: list[_Child] = []
         self._stops_asked = 0
         self._failed_start = False
+        # Only one that is free now, because the admin's token is sent to it without TLS.
+        self._dashboard = _free_web_address(config, node_ids) if config.has_local_auth else None
         # The option that suggested commands need to find this cluster.
         self._option = "" if path == Path("cluster.yaml") else f" -c {path}"
 
@@ -214,6 +239,7 @@ class _Up:
                             "next, in another shell: start your Python worker, or for commands, "
                             f"tocsin worker shell{self._option}"
                         )
+                        await self._print_login_link()
                     known = (leader, term)
                 if leader:
                     missing_since = loop.time()
@@ -224,6 +250,19 @@ class _Up:
                     )
                     missing_since = 0.0
                 await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _print_login_link(self) -> None:
+        def check() -> None:
+            if not all(child.is_up for child in self._children):
+                raise ChildProcessError
+
+        if self._dashboard is None:
+            return
+        file = local_auth.credential_file(self._config)
+        with contextlib.suppress(ChildProcessError):  # `_live` reports that node.
+            link = await asyncio.to_thread(login_link, self._dashboard, file, check=check)
+            click.echo(f"dashboard: {link}")
+            sys.stdout.flush()
 
     def _stop(self) -> None:
         """Asks the nodes to stop; the second time, kills them."""

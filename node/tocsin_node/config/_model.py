@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from tocsin._transport.addresses import split_address
+from tocsin._transport.dev_folder import LOCAL_AUTH, local_credentials
 from tocsin_node.config._errors import UnknownNode
 from tocsin_node.config._issuers import IssuerConfig
 from tocsin_node.config._sections import (
@@ -36,6 +37,7 @@ class Config:
     Attributes:
         path: the file it was read from, absolute.
         data_dir: an absolute path. Each node has a subfolder; see node_data_dir.
+        has_local_auth: the file has `auth: local`. `auth` is then set, but lists no admins.
         shard_id, port_offset: set by `for_shard`; both are 0 for home.
         held_schema: the cluster passes this schema only when an operator finalizes; 0 for no hold.
         volume_bytes: the size of a volume whose file system does not enforce it; 0 if not given.
@@ -52,6 +54,7 @@ class Config:
     limits: LimitsConfig
     log: LogConfig
     auth: AuthConfig | None = None
+    has_local_auth: bool = False
     issuers: tuple[IssuerConfig, ...] = ()
     web: WebConfig = WebConfig()  # noqa: RUF009 - immutable
     metrics: MetricsConfig = MetricsConfig()  # noqa: RUF009 - immutable
@@ -72,6 +75,11 @@ class Config:
     def is_dev(self) -> bool:
         """Whether this is the file that `tocsin dev` writes."""
         return self.cluster_id == "dev" and self.path.parts[-2:] == (".tocsin", "cluster.yaml")
+
+    @property
+    def has_access_control(self) -> bool:
+        """Whether the cluster enforces grants and can change members. `auth: local` does not."""
+        return self.auth is not None and not self.has_local_auth
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -100,6 +108,8 @@ class Config:
     @property
     def certs_dir(self) -> Path:
         """The folder of the nodes' certificates: raft.certs, else data_dir/certs."""
+        if self.has_local_auth:
+            return local_credentials(self.path, self.cluster_id).parent
         if self.raft.certs is None:
             return self.data_dir / "certs"
         return self.path.parent / self.raft.certs
@@ -122,6 +132,7 @@ class Config:
             "data_dir": str(self.data_dir),
             **{name: getattr(self, name).as_file() for name in SECTIONS},
             **({"auth": self.auth.as_file()} if self.auth else {}),
+            **({"auth": LOCAL_AUTH} if self.has_local_auth else {}),
             **({"issuers": [each.as_file() for each in self.issuers]} if self.issuers else {}),
         }
 

@@ -196,7 +196,7 @@ class RaftConfig(Section):
         default=None,
         description="Directory with `ca.crt` and the node's `<id>.crt` and `<id>.key`, "
         "relative to this file. If unset, certificates are created in "
-        "`data_dir/certs` on first start. Required with `auth`.",
+        "`data_dir/certs` on first start. Required with `auth.admins`.",
     )
     segment_bytes: Annotated[int, BeforeValidator(Bounded(size_bytes, "4MiB", "1GiB"))] = Field(
         default=16 * 1024**2,

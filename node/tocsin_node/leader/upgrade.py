@@ -52,7 +52,7 @@ class Upgrade(LeaderLoop):
         await asyncio.sleep(LOOK_S)
 
     def _must_enable_auth(self) -> bool:
-        state, configured = self._replica.state, self._replica.config.auth is not None
+        state, configured = self._replica.state, self._replica.config.has_access_control
         return configured and not state.access.enabled
 
     def _understood(self) -> int:

@@ -15,14 +15,15 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Generic, TypeVar
 
+from tocsin import errors
 from tocsin._durable import sync_existing
 from tocsin_node.config import Config, ConfigError, load_auth
 from tocsin_node.runtime.tasks import keep_running
-from tocsin_node.security import certs
+from tocsin_node.security import certs, local_auth
 from tocsin_node.security.settling import read_settled
 
 POLL_S = 1.0
-_INVALID: tuple[type[Exception], ...] = certs.CertificateError, ConfigError
+_INVALID: tuple[type[Exception], ...] = certs.CertificateError, ConfigError, errors.ConfigError
 
 log = logging.getLogger("tocsin_node.reloading")
 
@@ -85,19 +86,23 @@ class Reloaded(ABC, Generic[_T]):
 
 
 class RootAdmins(Reloaded[frozenset[bytes]]):
-    """The token hashes under `auth.admins`; none without `auth:`."""
+    """The token hashes under `auth.admins`, or that of `auth: local`; none without `auth:`."""
 
     def __init__(self, config: Config, node_id: str) -> None:
+        self._config = config
         hashes = config.auth.hashes if config.auth else frozenset()
+        if config.has_local_auth:
+            hashes = self._load()
         super().__init__(f"the root admins of node {node_id}", hashes, config.path)
-        self._path = config.path
 
     @property
     def hashes(self) -> frozenset[bytes]:
         return self.current
 
     def _load(self) -> frozenset[bytes]:
-        return load_auth(self._path).hashes
+        if self._config.has_local_auth:
+            return local_auth.admin_hashes(self._config)
+        return load_auth(self._config.path).hashes
 
 
 class NodeCertificates(Reloaded[certs.Loaded]):

@@ -115,7 +115,7 @@ class MemberMethods:
         return cluster_pb2.RemoveMemberResponse()
 
     def _require_auth(self) -> None:
-        if self._replica.config.auth is None:
+        if not self._replica.config.has_access_control:
             raise RequestError(
                 "MEMBERSHIP_FIXED",
                 "changing members needs auth: in the cluster file; see tocsin cluster init --from",

@@ -25,8 +25,8 @@ def resolve(
             $TOCSIN_ENDPOINTS, else those of the credential file, else the node of `tocsin dev`
             in this directory, else ./cluster.yaml.
         credentials: path of a credential file, or "" for none. None means $TOCSIN_CREDENTIALS,
-            unless the endpoints are a cluster file without `auth:`. Failing all that, the
-            credential that `tocsin login` saved is used.
+            unless the endpoints are a cluster file without `auth:`, or with `auth: local`, which
+            has its own. Failing all that, the credential that `tocsin login` saved is used.
 
     Raises:
         ConfigError: there is no such file, or nothing usable in it.
@@ -53,6 +53,8 @@ def resolve(
         found = cluster_file.endpoints(endpoints)
     except ValueError as error:
         raise ConfigError(str(error)) from error
+    if found.local_credentials is not None and credentials is None:
+        path = _own_credentials(found.local_credentials, otherwise=path)
     if found.secured and not path and credentials is None:
         path = saved_login(found.cluster_id)
     if found.secured and not path:
@@ -84,6 +86,17 @@ class Nodes(dict[str, str]):
         super().__init__(nodes)
         self.cluster_id = cluster_id
         self.credentials = credentials
+
+
+def _own_credentials(path: Path, *, otherwise: str | Path | None) -> str | Path:
+    if dev_folder.is_own(path.parent) and dev_folder.is_own(path):
+        return path
+    if otherwise:
+        return otherwise
+    raise ConfigError(
+        f"this cluster needs the credential of the user who started it, and {path} is missing or "
+        "belongs to another user; tocsin up creates it"
+    )
 
 
 def _default_file() -> Path:

@@ -12,7 +12,7 @@ from tocsin_node.shards.process import folders
 def check_sharded_start(config: Config, node_id: str, flag: StartFlag) -> None:
     """Raises StartRefused if the flag does not fit the node's folders."""
     home, data_dir = config.node_data_dir(node_id), config.data_dir
-    if flag == "join" and config.auth is None:
+    if flag == "join" and not config.has_access_control:
         raise StartRefused("--join needs auth: in the cluster file")
     if flag == "new-cluster":
         raise StartRefused(
