@@ -82,7 +82,7 @@ async def test_runs_that_the_definition_cannot_take_are_held_and_listed(cluster,
     assert (stall.runs, "deploy a definition" in stall.fix) == ((bad,), True)
     assert (client.get_run(bad).payload, client.get_run(bad).attempts) == (before.payload, ())
     assert tocsin(client, "job repair remind --yes --no-wait").exit_code == 10
-    assert tocsin(client, f"job dismiss remind --run {bad} --yes").exit_code == 0
+    assert tocsin(client, f"job dismiss remind --run {bad}").exit_code == 0
     assert (list(client.list_undone()), client.get_run(bad).state) == ([], "CANCELLED")
 
 

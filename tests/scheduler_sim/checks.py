@@ -73,12 +73,16 @@ class ExecutedAsRecorded(Check):
 
 
 class StartsWithinAttempts(Check):
-    """Each manual retry gives a run all its attempts again, and each uncounted drain one more."""
+    """Each manual retry gives a run all its attempts again, and each uncounted drain one more.
+
+    A run that follows an edit has at least one attempt left.
+    """
 
     def __init__(self, sim):
         super().__init__(sim)
         self._starts = Counter()
         self._leases = set()
+        self._last = {}  # by key of `_starts`: the newest version, and its first start's number
 
     def started(self, start):
         lease = start.run, start.token
@@ -90,6 +94,10 @@ class StartsWithinAttempts(Check):
         allowed = run.template.retry.max_attempts + min(drains, run.template.uncounted_drains)
         self._starts[key] += 1
         count = self._starts[key]
+        version, first_count = self._last.get(key, (None, 0))
+        if version != run.version:
+            version, first_count = self._last[key] = run.version, count
+        allowed = max(allowed, first_count + min(drains, run.template.uncounted_drains))
         assert count <= allowed, f"{run.name} started {count} times with max_attempts {allowed}"
 
 

@@ -174,7 +174,9 @@ def _plan(
     waiting = WaitingRuns(client, declarations, ())
     for document in documents:
         if document.name in owned and owned[document.name].active_run_count:
-            unfit, warnings = waiting.of_declared(document.job, force=force)
+            unfit, warnings = waiting.of_declared(
+                replace(document.job, name=document.name), force=force
+            )
             errors += unfit
             doubts += warnings
     if errors:

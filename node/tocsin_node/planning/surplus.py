@@ -25,7 +25,7 @@ from tocsin_node.core.model.periods import single, span
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import folding, undone
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Entry, Kind, Remainder
+from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, Remainder
 from tocsin_node.planning import windows
 from tocsin_node.planning.outdated import OFF_SCHEDULE
 from tocsin_node.schedule import BadSchedule
@@ -58,12 +58,13 @@ class Surplus:
     def __init__(self, state: State, job: Job, spec: JobSpec) -> None:
         self._state, self._job, self._spec = state, job, spec
         self._bad: list[_Version] = []
-        self._beyond_limit: set[str] = set()
+        self._excess_count = 0  # of the job's times, beyond `max_runs`
         if (since_index := pause_index(state, job)) is None:
             return
         if spec is not job.template or job.version > since_index:
             self._bad = _bad_versions(state, job, spec, since_index)
-            self._beyond_limit = set(_beyond_max_runs(state, job, spec))
+            if spec.max_runs and not self._bad:  # Bad times would have counted too.
+                self._excess_count = max(0, job.run_count - spec.max_runs)
 
     def reason(self, run: Run) -> str:
         """Why the definition would not have created a scheduled run; "" if it would have."""
@@ -72,7 +73,7 @@ class Surplus:
             return ""
         if self._is_surplus(period):
             return OFF_SCHEDULE
-        return TOO_MANY if run.name in self._beyond_limit else ""
+        return TOO_MANY if self._is_beyond_limit(period) else ""
 
     def rows(self) -> Iterator[Remainder]:
         """Yields what stays of each entry of undone work that has such times."""
@@ -92,6 +93,14 @@ class Surplus:
             elif entry.lacks_run and (pieces := self._wanted_pieces(entry, period, room)):
                 room -= len(pieces) - 1
                 yield Remainder(period, pieces)
+
+    def _is_beyond_limit(self, period: Period) -> bool:
+        """Whether all the times of a period are among the last ones, which exceed `max_runs`."""
+        most = min(self._excess_count, TIMES_MAX)
+        with suppress(BadSchedule):
+            since = self._times(self._spec, period.from_ms, self._job.mark_time_ms)
+            return most > 0 and 0 < len(list(islice(since, most + 1))) <= most
+        return False
 
     def _version_of(self, period: Period) -> _Version | None:
         """The bad version that decided the last time of a period, if bad ones decided them all."""
@@ -163,17 +172,3 @@ def _versions(state: State, job: Job) -> Iterator[_Version]:
         spec = state.definition(job.name, each.version)
         yield _Version(spec, each.from_ms, each.until_ms, end_index)
         end_index = each.version
-
-
-def _beyond_max_runs(state: State, job: Job, spec: JobSpec) -> Iterator[str]:
-    """The newest waiting runs, as far as their times exceed `max_runs`."""
-    excess_count = job.run_count - spec.max_runs if spec.max_runs else 0
-    if excess_count <= 0:
-        return
-    waiting = map(state.runs.__getitem__, state.untriggered.get(job.name, ()))
-    scheduled = (run for run in waiting if run.cause in _ON_SCHEDULE)
-    for run in sorted(scheduled, key=lambda run: -(run.nominal_time_ms or 0)):
-        excess_count -= max(1, run.covers_count)
-        if excess_count < 0:
-            return
-        yield run.name
