@@ -5,6 +5,7 @@ import pytest
 from tests.apps.test_deploys import declaring
 from tests.apps.test_job_sync import client, cluster  # noqa: F401
 from tocsin import InvalidArgument
+from tocsin.errors import SyncError
 from tocsin.v1 import job_pb2
 from tocsin_node.web.request_json import parse
 

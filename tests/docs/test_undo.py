@@ -61,8 +61,7 @@ class Call(NamedTuple):
 
 
 class Files:
-    deploy = APPLY.partition(" #")[0]
-    rollback_code = int(APPLY.rpartition("exits ")[2])
+    deploy = APPLY
     worker = "tocsin worker shell --queue shop"
     input_name = "params"
 
@@ -70,7 +69,7 @@ class Files:
         documents = []
         for name, version in jobs.items():
             schedule = "" if name == "remind" else "cron: '* * * * * *'"
-            schedule += "\nlatest_only: false" * (name == "backup")
+            schedule += "\nlatest_only: false" * (name in ("backup", "purge"))
             fields = {"name": name, "version": version, "schedule": schedule}
             documents.append(JOB_FILE.format(folder=Path.cwd(), **fields))
         Path("jobs").mkdir(exist_ok=True)
@@ -79,7 +78,6 @@ class Files:
 
 class Application:
     deploy = f"env {SYNC}"  # in a new process, which imports the code again
-    rollback_code = 0
     worker = "tocsin worker run shop:worker"
     input_name = "args"
 
@@ -87,7 +85,7 @@ class Application:
         code = APPLICATION
         for name, version in jobs.items():
             schedule = "" if name == "remind" else "cron='* * * * * *'"
-            schedule += ", latest_only=False" * (name == "backup")
+            schedule += ", latest_only=False" * (name in ("backup", "purge"))
             code += FUNCTION.format(name=name, version=version, schedule=schedule)
         Path("shop.py").write_text(code)
 
@@ -167,10 +165,9 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
         client.reschedule_run(each.name, delay=0)
     until(lambda: client.get_job("shop/purge").active_run_count > 1, "a run of the bad job")
     source.write(GOOD)
-    rollback = printed(source.deploy, source.rollback_code)
+    rollback = printed(source.deploy)
     restart(worker)
-    for job in "purge", "remind", "report":
-        assert re.search(f"shop/{job}.*before you resume, run: {RECONCILE}\n", rollback)
+    assert re.search(f"shop/purge.*to cancel them, run: {RECONCILE}\n", rollback)
     assert re.search("shop/backup: it was deleted.* created shop/purge", rollback)
     assert "tocsin job repair" not in rollback, "it would not return during the pause"
     assert "job delete" not in rollback, "it would drop a timer and erase the history"
@@ -181,7 +178,7 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
     assert "created shop/purge" in printed(AUDIT)
     run(FILL)
     end = datetime.now(UTC)
-    assert "purge" not in printed(REPAIR)
+    assert "a deploy has removed the job" in printed(REPAIR, 10)
     assert "never ran" not in printed(AUDIT)
 
     until(lambda: len(calls("remind")) == len(timers), "the timers")
