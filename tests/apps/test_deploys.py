@@ -264,9 +264,8 @@ def test_a_sync_names_the_runs_whose_fields_would_be_dropped(client, line, note)
     job.using(client, delay="1h", request_id="a").trigger([before(note="2027-01-02", qty=5)])
     assert old.sync(client).warnings == ()
     declare(list[line("quantity", note)], new)
-    (warning,) = new.sync(client).warnings
-    assert "1 waiting run (manual-a)" in warning
-    assert "'qty'" in warning
+    with pytest.raises(SyncError, match=r"1 waiting run \(manual-a\).*'qty'"):
+        new.sync(client)
 
 
 def test_deleting_a_job_that_code_owns_warns(client):

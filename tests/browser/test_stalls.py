@@ -1,4 +1,4 @@
-"""Blocked jobs on the pages, and moving a stranded run."""
+"""Blocked jobs on the pages, and an edit that unblocks a waiting run."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -13,7 +13,7 @@ from tocsin_node.web.serving import serving
 from tocsin_node.web.settings import Settings
 
 
-async def test_blocked_jobs_are_shown_and_a_stranded_run_is_moved(
+async def test_blocked_jobs_are_shown_and_an_edit_moves_a_waiting_run(
     page, inspect, click, monkeypatch
 ):
     monkeypatch.setattr(Alarms, "active", lambda *_, **__: [])  # a stopped clock raises one

@@ -115,47 +115,21 @@ def test_a_first_run_without_its_input(team):
     assert "warning" not in team.deploy("c", every="24h", start=from_now(3600), needs=["a"])
 
 
-def test_a_timer_with_an_earlier_definition(team):
-    team.deploy(version="old")
-    run = team.trigger(options="--delay 1h")
-    team.follow(team.deploy(version="new"))
-    team.tocsin(f"run reschedule {run} --now")
-    team.runs(version="new")
-
-
-def test_a_scheduled_run_that_would_retry_an_earlier_definition(team):
-    keys = {"at": from_now(-5), "retry_initial": "1h", "retry_max": "1h"}
-    team.deploy(version="fails", **keys)
-    team.waits_to_retry(team.tocsin(f"run list {team.name}/a -o name").stdout)
-    team.follow(team.deploy(version="new", **keys))
-    team.runs(version="new")
-
-
-def test_a_triggered_run_that_would_retry_an_earlier_definition(team):
-    team.deploy(version="fails", max_attempts=2, retry_initial="1h", retry_max="1h")
+@pytest.mark.parametrize("version", ["fails", "snoozes"])
+def test_an_edit_needs_no_advice_for_a_run_that_has_started(team, version):
+    team.deploy(version=version, retry_initial="1h", retry_max="1h")
     run = team.trigger()
     team.waits_to_retry(run)
-    printed = team.deploy(version="new")
+    assert "warning" not in team.deploy(version="new", max_attempts=1)
     team.tocsin(f"run reschedule {run} --now")
-    team.tocsin(f"run wait {run}", 10)
-    team.follow(printed)
     team.runs(version="new")
 
 
-def test_a_snoozed_run_with_an_earlier_definition(team):
-    team.deploy(version="snoozes")
-    team.waits_to_retry(team.trigger())
-    team.follow(team.deploy(version="new"))
-    team.runs(version="new")
-
-
-@pytest.mark.parametrize("source", ["deploy", "stall"])
-def test_a_stranded_run(team, source):
+def test_an_edit_needs_no_advice_for_a_run_without_a_worker(team):
     team.deploy(handler="gone")
     team.trigger()
     team.fix_of("no_worker")
-    printed = team.deploy()
-    team.follow(printed if source == "deploy" else team.fix_of("stranded"))
+    assert "warning" not in team.deploy()
     team.runs()
 
 
@@ -182,18 +156,6 @@ def test_a_job_that_a_sync_does_not_own(team):
 # Rollbacks and pauses
 
 
-def test_a_job_that_reconcile_holds(team):
-    team.deploy(version="fails", retry_initial="1h", retry_max="1h")
-    team.waits_to_retry(team.trigger())
-    team.deploy(version="new", max_attempts=1)
-    printed = team.tocsin(f"job reconcile {team.name}/", 1).stdout
-    team.trigger(options="--delay 1s")
-    for step in "run cancel", "job reconcile", "job resume":
-        team.follow(printed, step)
-    team.runs(version="new")
-    assert team.calls == [("a", "fails"), ("a", "new")]
-
-
 def test_a_timer_of_a_job_that_a_rollback_removed(team):
     prune = f"--prune --namespace {team.name} --yes"
     team.deploy("old")
@@ -206,12 +168,12 @@ def test_a_timer_of_a_job_that_a_rollback_removed(team):
     assert team.tocsin("job list -o name").stdout.split() == [f"{team.name}/a"]
 
 
-def test_a_resume_with_a_run_of_an_earlier_definition(team):
+def test_a_resume_after_a_rollback_needs_no_advice(team):
     team.deploy(version="old")
     run = team.trigger(options="--delay 1h")
     team.tocsin(f"namespace pause {team.name}")
     team.deploy(version="new")
-    team.follow(team.tocsin(f"namespace resume {team.name}").stderr)
+    assert "warning" not in team.tocsin(f"namespace resume {team.name}").stderr
     team.tocsin(f"run reschedule {run} --now")
     team.runs(version="new")
 

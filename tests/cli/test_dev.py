@@ -179,7 +179,7 @@ def test_dev_is_an_edit_and_see_loop(tmp_path, monkeypatch):
 
         saving(script + "- {job: mail, handler: old}", prints="loaded")
         client.trigger("mail", request_id="first")
-        saving(script + "- {job: mail, handler: new}", prints="1 run (manual-first) stranded")
+        saving(script + "- {job: mail, handler: new}", prints="updated default/mail")
         follower = "- {job: next, after: mail, command: date}\n"
         saving(script + follower + "- {job: mail, command: date}", prints="created default/next")
         saving(script + follower + "- {job: post, command: date}", prints="created default/post")

@@ -112,23 +112,23 @@ async def test_the_list_advises_no_repair_that_the_undo_of_a_rename_refuses(team
     assert list(team.client().list_undone("pay/charge")) == []
 
 
-async def test_a_night_that_waits_for_its_listing_is_named_with_a_fix(team):
+async def test_a_night_that_waits_for_its_listing_takes_the_new_definition(team):
     team.billing.worker.drain()
     await team.cluster.advance("1d")
-    (warning,) = (each for each in sync(team, SHORTER).warnings if each.startswith("pay/bill: "))
-    assert "1 waiting run keeps an earlier definition" in warning
-    tocsin(team, warning.partition(": tocsin ")[2])
+    assert not any(each.startswith("pay/bill: ") for each in sync(team, SHORTER).warnings)
+    await team.cluster.advance(1)
     (run,) = team.client().list_runs("pay/bill")
     assert run.job_version == team.client().get_job("pay/bill").etag
 
 
-async def test_a_night_with_unfinished_parts_is_named(team):
+async def test_a_night_with_unfinished_parts_takes_the_new_definition(team):
     await team.cluster.advance("2027-01-01T23:59:00Z")
     team.shop.hanging.add("initech")
     await team.cluster.advance("2m")
-    (warning,) = sync(team, SHORTER).warnings
-    assert warning.startswith("pay/bill: 1 started run keeps an earlier definition")
     assert sync(team, SHORTER).warnings == ()
+    await team.cluster.advance(1)
+    (run,) = team.client().list_runs("pay/bill", "state=LEASED")
+    assert run.job_version == team.client().get_job("pay/bill").etag
 
 
 async def test_a_sync_with_a_workers_credential_names_the_role_that_it_needs(team):

@@ -1,4 +1,4 @@
-"""The diagnosis of stalled jobs and the moving of stranded runs, on a virtual clock."""
+"""The diagnosis of stalled jobs and what an edit does to their runs, on a virtual clock."""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""The job list's filter for blocked jobs, and the overview's fix for stranded runs."""
+"""The job list's filter for blocked jobs, and the overview after an edit."""
 
 import re
 
