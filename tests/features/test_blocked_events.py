@@ -7,7 +7,7 @@ import pytest
 from tocsin import Cron, EventKind, Every, Job, Notify, RetryPolicy, Worker
 from tocsin.testing import Cluster
 from tocsin_node.leader import incidents
-from tocsin_node.leader.stalls import diagnosis, findings
+from tocsin_node.leader.blocked import diagnosis, findings
 
 BOTH = ("BLOCKED", "UNBLOCKED")
 BLOCKED, UNBLOCKED = map(EventKind, BOTH)

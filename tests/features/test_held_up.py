@@ -12,7 +12,7 @@ from tests.features.test_blocked_events import BLOCKED, UNBLOCKED, Site
 from tocsin import Cron, Job, RetryPolicy, Snooze, Worker
 from tocsin.testing import Cluster
 from tocsin_node.leader import incidents
-from tocsin_node.leader.stalls import progress
+from tocsin_node.leader.blocked import progress
 
 pytestmark = pytest.mark.slow
 

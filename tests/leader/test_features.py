@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.leader import JOB, Node, virtual
 from tocsin_node.core.model import Overlap, RunState
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.leader.dispatch import features
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
 
 
 @pytest.fixture(autouse=True)

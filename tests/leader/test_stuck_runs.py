@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.timeline import FOREVER, HOUR, START_MS, Does, Timeline, ms
 from tocsin_node.core.model import FanOut, Overlap, RetryPolicy
-from tocsin_node.leader.stalls.stuck import StuckRuns
+from tocsin_node.leader.blocked.stuck import StuckRuns
 
 A, OTHER = "default/a", "other/x"
 FIRST_BAD = f"{A}/20270301T002000Z"

@@ -5,7 +5,7 @@ import pytest
 from tests.support.timeline import DAY, FOREVER, HOUR, START_MS, Does, Timeline, ms
 from tocsin_node.core import command as c
 from tocsin_node.core.model import LISTING, FanOut, Need, Overlap, RetryPolicy, ScopeKind
-from tocsin_node.leader.stalls.stuck import StuckRuns
+from tocsin_node.leader.blocked.stuck import StuckRuns
 
 A, B = "default/a", "default/b"
 OFTEN, NIGHTLY = "*/15 * * * *", "0 0 * * *"

@@ -11,8 +11,8 @@ from tocsin_node.core.rules.policies import order
 from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.snapshot import loading
 from tocsin_node.core.store import counters, lines, places
+from tocsin_node.leader.blocked.progress import Progress
 from tocsin_node.leader.dispatch.placement import Placement
-from tocsin_node.leader.stalls.progress import Progress
 from tocsin_node.service.jobs._repair_order import RepairOrder
 
 SEEDS_MAX = 100

@@ -7,7 +7,7 @@ from tests.mutation.test_swarm import _by
 from tests.product_sim.swarm.seeds import play
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core import allowances
-from tocsin_node.leader.stalls.clocks import JobClocks
+from tocsin_node.leader.blocked.clocks import JobClocks
 
 MUTATIONS = (
     Mutation(

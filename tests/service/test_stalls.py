@@ -9,7 +9,7 @@ import pytest
 
 from tocsin import After, AfterCondition, Every, Job, Permanent, RunState, Worker
 from tocsin.testing import Cluster
-from tocsin_node.leader.stalls import diagnosis
+from tocsin_node.leader.blocked import diagnosis
 from tocsin_node.service.stalls import survey
 
 
@@ -166,7 +166,7 @@ async def test_a_survey_of_many_stalled_jobs_copies_no_index(cluster, monkeypatc
         indexes |= {key: getattr(state, key) for key in ("families", "owed", "due")}
         return suspects(SimpleNamespace(dependants={}, needed_by={}, leases={}, **indexes), *rest)
 
-    monkeypatch.setattr("tocsin_node.leader.stalls.suspects.COPY_MAX", 1)
+    monkeypatch.setattr("tocsin_node.leader.blocked.suspects.COPY_MAX", 1)
     monkeypatch.setattr(survey, "NAMES_PER_STEP", 2, raising=False)
     monkeypatch.setattr(survey, "suspects", guarded)
     assert await client.list_stalls() == expected

@@ -22,7 +22,7 @@ from tocsin_node.verify.scratch import Scratch
 HASTY_NODE = """
 import runpy
 from tocsin_node.core import allowances
-from tocsin_node.leader.stalls import progress
+from tocsin_node.leader.blocked import progress
 from tocsin_node.service.paging import series
 allowances.FLOOR_MS = progress.FLOOR_MS = 15_000
 series.EVERY_S = series.EVERY_S_MAX = 0.5

@@ -14,7 +14,7 @@ from tests.support.web_cluster import web_cluster, working
 from tests.support.web_steps import ended, page, tocsin, web  # noqa: F401
 from tocsin import Cron, Job, Param, Worker
 from tocsin.cli import cli
-from tocsin_node.leader.stalls import progress
+from tocsin_node.leader.blocked import progress
 
 
 async def waiting_run(web):

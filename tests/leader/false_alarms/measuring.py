@@ -147,7 +147,7 @@ def _in_a_copy(function, *arguments):
 
 def quick_scans():
     """A scan spreads its job names over many sets. With so few jobs, that is most of its time."""
-    return mock.patch("tocsin_node.leader.stalls.suspects.SEEN_SETS", 1)
+    return mock.patch("tocsin_node.leader.blocked.suspects.SEEN_SETS", 1)
 
 
 if __name__ == "__main__":

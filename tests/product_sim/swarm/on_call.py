@@ -41,7 +41,7 @@ class Scale(NamedTuple):
         values = {
             "core.allowances.FLOOR_MS": self.floor_ms,
             "core.allowances.FIRST_FACTOR": self.first_factor,
-            "leader.stalls.progress.FLOOR_MS": self.held_up_ms,
+            "leader.blocked.progress.FLOOR_MS": self.held_up_ms,
             "leader.incidents.LOOK_MS": self.look_ms,
             "leader.incidents.LASTS_MS": self.lasts_ms,
             "leader.incidents.GONE_MS": self.gone_ms,

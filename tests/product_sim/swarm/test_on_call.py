@@ -8,8 +8,8 @@ from tests.product_sim.checks import Backfills, Triggers
 from tests.product_sim.swarm import seeds
 from tests.product_sim.swarm.on_call import Reported
 from tests.scheduler_sim.simulation import Violation
+from tocsin_node.leader.blocked.clocks import Clocks
 from tocsin_node.leader.dispatch.placement import Placement
-from tocsin_node.leader.stalls.clocks import Clocks
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ from tests.product_sim.swarm import seeds
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core.rules.events import notifications
 from tocsin_node.leader import incidents
-from tocsin_node.leader.stalls import diagnosis, progress
+from tocsin_node.leader.blocked import diagnosis, progress
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from tests.support.advice import advised
 from tests.support.api import DEADLINE_S, until
 from tocsin import Worker
 from tocsin.cli import cli
-from tocsin_node.leader.stalls import progress
+from tocsin_node.leader.blocked import progress
 
 pytestmark = pytest.mark.slow
 

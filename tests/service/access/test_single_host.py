@@ -14,7 +14,7 @@ from tocsin import Client, Worker
 from tocsin._transport import dev_folder
 from tocsin.cli import cli
 from tocsin.errors import Unavailable
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.service.overview import _scans
 from tocsin_node.service.stalls.single_host import SingleHosts
 

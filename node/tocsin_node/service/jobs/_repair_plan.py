@@ -28,7 +28,7 @@ from tocsin_node.core.store import places
 from tocsin_node.core.store.lines import Place, place_of
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind
-from tocsin_node.leader.stalls.stuck import Stuck, StuckRuns, Why
+from tocsin_node.leader.blocked.stuck import Stuck, StuckRuns, Why
 from tocsin_node.planning import advice, long_repairs, undone
 from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.downstream import RUNS_MAX

@@ -21,9 +21,9 @@ from tocsin_node.core.rules.pipelines import dependants
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry
+from tocsin_node.leader.blocked.kinds import RUNS_MAX
+from tocsin_node.leader.blocked.stuck import StuckRuns
 from tocsin_node.leader.dispatch.sessions import Serving
-from tocsin_node.leader.stalls.kinds import RUNS_MAX
-from tocsin_node.leader.stalls.stuck import StuckRuns
 
 
 class _Span(NamedTuple):

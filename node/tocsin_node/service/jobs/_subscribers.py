@@ -6,7 +6,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ALARM_EVENTS, EventKind
 from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.service import _convert
 from tocsin_node.service.access.caller import Caller
 

@@ -13,7 +13,7 @@ from tocsin_node.admission import Violations
 from tocsin_node.admission.fields import duration_text
 from tocsin_node.core.model import DAY_MS, Job
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.planning.explain import instants_of
 from tocsin_node.planning.graph import Graph, Member, sort_members
 from tocsin_node.planning.states import JobStates

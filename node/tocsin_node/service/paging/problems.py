@@ -15,10 +15,10 @@ from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.rules.undone_work import undone as undone_rules
 from tocsin_node.core.store.baselines import due_since_ms
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.blocked import kinds
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
+from tocsin_node.leader.blocked.suspects import Seen, suspects
 from tocsin_node.leader.dispatch.sessions import Serving
-from tocsin_node.leader.stalls import kinds
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
-from tocsin_node.leader.stalls.suspects import Seen, suspects
 from tocsin_node.planning import undone
 from tocsin_node.service.access.caller import ANONYMOUS, Caller
 from tocsin_node.service.overview._runs import failure_since_success

@@ -1,4 +1,4 @@
 """The RPCs about blocked jobs, which cannot run until someone acts.
 
-A "stall" here is one cause that blocks a job. The code in leader/stalls/ finds these causes.
+A "stall" here is one cause that blocks a job. The code in leader/blocked/ finds these causes.
 """

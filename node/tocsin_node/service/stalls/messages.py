@@ -5,8 +5,8 @@ from __future__ import annotations
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
-from tocsin_node.leader.stalls.kinds import Stall
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
+from tocsin_node.leader.blocked.kinds import Stall
 from tocsin_node.service import _convert
 
 

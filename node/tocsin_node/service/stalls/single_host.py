@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator, Iterable
 from tocsin._transport import dev_folder
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Serving, Session
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 

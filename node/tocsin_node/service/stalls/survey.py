@@ -10,12 +10,12 @@ from typing import TypeVar
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ScopeKind, namespace_of
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.blocked import kinds
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
+from tocsin_node.leader.blocked.findings import JobsByRoute
+from tocsin_node.leader.blocked.kinds import EXAMPLES, Stall
+from tocsin_node.leader.blocked.suspects import NAMES_PER_STEP, Seen, suspects, suspects_among
 from tocsin_node.leader.dispatch.sessions import Serving
-from tocsin_node.leader.stalls import kinds
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
-from tocsin_node.leader.stalls.findings import JobsByRoute
-from tocsin_node.leader.stalls.kinds import EXAMPLES, Stall
-from tocsin_node.leader.stalls.suspects import NAMES_PER_STEP, Seen, suspects, suspects_among
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Role

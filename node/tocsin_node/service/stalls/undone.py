@@ -14,8 +14,8 @@ from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Kind
+from tocsin_node.leader.blocked.stuck import Stuck, StuckRuns, Why
 from tocsin_node.leader.dispatch.sessions import Serving
-from tocsin_node.leader.stalls.stuck import Stuck, StuckRuns, Why
 from tocsin_node.planning import advice, undone
 from tocsin_node.planning.undone import Row
 from tocsin_node.replica import Replica

@@ -16,8 +16,8 @@ from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.store.baselines import is_paused
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
-from tocsin_node.leader.stalls.kinds import EXAMPLES
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
+from tocsin_node.leader.blocked.kinds import EXAMPLES
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.job_scope import JobScope

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from tocsin.v1 import job_pb2, overview_pb2, queue_pb2, run_pb2, usage_pb2, worker_pb2
-from tocsin_node.leader.stalls import kinds
+from tocsin_node.leader.blocked import kinds
 from tocsin_node.planning.forecast import MINUTE_MS
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.overview import _forecast, _summary

@@ -1,4 +1,4 @@
-"""Records what the clocks of leader/stalls/clocks.py need, and unfinished runs do not show.
+"""Records what the clocks of leader/blocked/clocks.py need, and unfinished runs do not show.
 
 That is a job's `Baseline`, and the due work that a policy has dropped, which the job still "owes".
 """

@@ -16,11 +16,11 @@ from tocsin_node.core.store.baselines import (
     last_success_ms,
 )
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.blocked.clocks import Clocks, Expiry, JobClocks, is_handed_back
+from tocsin_node.leader.blocked.progress import Progress
+from tocsin_node.leader.blocked.removed_work import RemovedWork
+from tocsin_node.leader.blocked.suspects import Seen, suspects, suspects_among
 from tocsin_node.leader.dispatch.sessions import Serving, Session
-from tocsin_node.leader.stalls.clocks import Clocks, Expiry, JobClocks, is_handed_back
-from tocsin_node.leader.stalls.progress import Progress
-from tocsin_node.leader.stalls.removed_work import RemovedWork
-from tocsin_node.leader.stalls.suspects import Seen, suspects, suspects_among
 
 NEXT_START_MS = 10_000  # after a run's end, the run behind it has started within this time
 

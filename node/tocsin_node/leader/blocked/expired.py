@@ -15,10 +15,10 @@ from itertools import filterfalse, islice
 from tocsin_node.core import allowances
 from tocsin_node.core.model import EventKind, Incident, namespace_of
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls import explanations
-from tocsin_node.leader.stalls.findings import Audience, Expired, Finding, clock_keys
-from tocsin_node.leader.stalls.kinds import Stall
-from tocsin_node.leader.stalls.timers import Timers
+from tocsin_node.leader.blocked import explanations
+from tocsin_node.leader.blocked.findings import Audience, Expired, Finding, clock_keys
+from tocsin_node.leader.blocked.kinds import Stall
+from tocsin_node.leader.blocked.timers import Timers
 
 CAUSES_MAX = 50  # a team's further causes share one incident
 DELIVERIES_READ = 100

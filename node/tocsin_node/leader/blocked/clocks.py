@@ -31,12 +31,12 @@ from tocsin_node.core.store.baselines import (
     working_since_ms,
 )
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.blocked import due_work
+from tocsin_node.leader.blocked.due_work import DueWork
+from tocsin_node.leader.blocked.kinds import RUNS_MAX
+from tocsin_node.leader.blocked.progress import Progress
+from tocsin_node.leader.blocked.stopwatch import Stopwatch
 from tocsin_node.leader.paused_restore import in_safe_mode
-from tocsin_node.leader.stalls import due_work
-from tocsin_node.leader.stalls.due_work import DueWork
-from tocsin_node.leader.stalls.kinds import RUNS_MAX
-from tocsin_node.leader.stalls.progress import Progress
-from tocsin_node.leader.stalls.stopwatch import Stopwatch
 
 
 class Expiry(NamedTuple):

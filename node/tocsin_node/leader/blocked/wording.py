@@ -8,10 +8,10 @@ from tocsin_node.core.model import SECOND_MS, Incident, RunState, namespace_of
 from tocsin_node.core.rules.by_request.cancel_retry import cannot_retry
 from tocsin_node.core.rules.undone_work.undone_runs import NOT_NEEDED
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.blocked import kinds
+from tocsin_node.leader.blocked.findings import JOBS_NAMED, Finding
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.sessions import Sessions
-from tocsin_node.leader.stalls import kinds
-from tocsin_node.leader.stalls.findings import JOBS_NAMED, Finding
 from tocsin_node.planning import advice
 from tocsin_node.planning.needs import time_text
 

@@ -23,12 +23,12 @@ from tocsin_node.core.rules.resources import limits
 from tocsin_node.core.store.baselines import assigned_ms, continues_superseded, due_since_ms
 from tocsin_node.core.store.counters import key_of
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.blocked import kinds
+from tocsin_node.leader.blocked.clocks import Expiry, is_handed_back
+from tocsin_node.leader.blocked.kinds import BLOCKED, EXAMPLES, RUNS_MAX, Stall
+from tocsin_node.leader.blocked.stuck import StuckRuns
 from tocsin_node.leader.dispatch import explain
 from tocsin_node.leader.dispatch.sessions import Serving, Session
-from tocsin_node.leader.stalls import kinds
-from tocsin_node.leader.stalls.clocks import Expiry, is_handed_back
-from tocsin_node.leader.stalls.kinds import BLOCKED, EXAMPLES, RUNS_MAX, Stall
-from tocsin_node.leader.stalls.stuck import StuckRuns
 from tocsin_node.planning import advice, outdated
 from tocsin_node.planning.needs import Gap, Judge, Why
 

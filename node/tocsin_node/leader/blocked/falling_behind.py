@@ -12,7 +12,7 @@ from tocsin_node.core.model import Job, Run, RunState
 from tocsin_node.core.rules.policies import backlog
 from tocsin_node.core.store.baselines import is_shut
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.kinds import BLOCKED, Stall
+from tocsin_node.leader.blocked.kinds import BLOCKED, Stall
 
 RUNS_READ = 20  # the newest finished runs
 SUCCESSES_MIN = 3  # among those, to show a trend

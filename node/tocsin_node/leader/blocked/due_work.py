@@ -14,8 +14,8 @@ from tocsin_node.core.rules.policies import order
 from tocsin_node.core.store.baselines import due_since_ms, is_shut
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.kinds import RUNS_MAX
-from tocsin_node.leader.stalls.stopwatch import Stopwatch
+from tocsin_node.leader.blocked.kinds import RUNS_MAX
+from tocsin_node.leader.blocked.stopwatch import Stopwatch
 
 OLDEST_READ = 100  # how many runs are read from the start of each index of waiting runs
 

@@ -46,13 +46,13 @@ from tocsin_node.core.model import (
 from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.store.state import State
+from tocsin_node.leader.blocked import kinds, stuck_keys
+from tocsin_node.leader.blocked.clocks import Expiry
+from tocsin_node.leader.blocked.diagnosis import Diagnosis
+from tocsin_node.leader.blocked.kinds import Stall
+from tocsin_node.leader.blocked.suspects import NAMES_PER_STEP, Seen, suspects
 from tocsin_node.leader.dispatch.features import HOST_PREFIX
 from tocsin_node.leader.dispatch.sessions import Sessions
-from tocsin_node.leader.stalls import kinds, stuck_keys
-from tocsin_node.leader.stalls.clocks import Expiry
-from tocsin_node.leader.stalls.diagnosis import Diagnosis
-from tocsin_node.leader.stalls.kinds import Stall
-from tocsin_node.leader.stalls.suspects import NAMES_PER_STEP, Seen, suspects
 from tocsin_node.replica import Changes
 
 JOBS_NAMED = 10

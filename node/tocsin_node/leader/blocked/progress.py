@@ -18,7 +18,7 @@ from tocsin_node.core.rules.policies.start_deadlines import DEADLINE
 from tocsin_node.core.rules.recovery import outages
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.kinds import EXAMPLES, HELD_UP, IF_NORMAL, RUNS_MAX, Stall
+from tocsin_node.leader.blocked.kinds import EXAMPLES, HELD_UP, IF_NORMAL, RUNS_MAX, Stall
 from tocsin_node.planning import advice
 
 FLOOR_MS = 30 * 60_000  # the lowest threshold

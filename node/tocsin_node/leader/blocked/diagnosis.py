@@ -26,15 +26,15 @@ from tocsin_node.core.store.access import missing_grant
 from tocsin_node.core.store.run_index import RunIndex
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.updates import is_stale
+from tocsin_node.leader.blocked import falling_behind, kinds, stuck_keys
+from tocsin_node.leader.blocked.clocks import Clocks, Expiry, JobClocks
+from tocsin_node.leader.blocked.explanations import Explanations
+from tocsin_node.leader.blocked.kinds import EXAMPLES, RUNS_MAX, Stall
+from tocsin_node.leader.blocked.progress import Progress
+from tocsin_node.leader.blocked.stuck import StuckRuns
 from tocsin_node.leader.dispatch import explain, features
 from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Serving, Session
-from tocsin_node.leader.stalls import falling_behind, kinds, stuck_keys
-from tocsin_node.leader.stalls.clocks import Clocks, Expiry, JobClocks
-from tocsin_node.leader.stalls.explanations import Explanations
-from tocsin_node.leader.stalls.kinds import EXAMPLES, RUNS_MAX, Stall
-from tocsin_node.leader.stalls.progress import Progress
-from tocsin_node.leader.stalls.stuck import StuckRuns
 from tocsin_node.planning import advice, pause_causes
 from tocsin_node.planning.blocked_jobs import Blocked, BlockedJobs
 from tocsin_node.planning.causes import Causes

@@ -14,8 +14,8 @@ from tocsin_node.core.rules.events import audience
 from tocsin_node.core.rules.policies import order
 from tocsin_node.core.store.baselines import assigned_ms
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls.clocks import Expiry, JobClocks
-from tocsin_node.leader.stalls.kinds import EXAMPLES, KEY_HELD, RUNS_MAX, Stall
+from tocsin_node.leader.blocked.clocks import Expiry, JobClocks
+from tocsin_node.leader.blocked.kinds import EXAMPLES, KEY_HELD, RUNS_MAX, Stall
 
 PERIOD_MS = 3_600_000
 # A group is reported once it has lasted this long while other keys succeed. By then it has all its

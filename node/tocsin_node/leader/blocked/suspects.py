@@ -8,7 +8,7 @@ from tocsin_node.core import allowances
 from tocsin_node.core.model import CHILD_MARK, Job
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.stalls import progress
+from tocsin_node.leader.blocked import progress
 
 COPY_MAX = 20_000  # most index entries that may be copied without yielding to the event loop
 NAMES_PER_STEP = 200
