@@ -20,8 +20,8 @@ from tocsin_node.monitoring.metrics import QUEUES_MAX, Load, Metrics
 from tocsin_node.replica import Changes
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.service._pages import Slices
-from tocsin_node.service.paging.series import JobSeries
-from tocsin_node.service.stalls.service import Stalls
+from tocsin_node.service.problems.series import JobSeries
+from tocsin_node.service.problems.service import Stalls
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
 from tocsin_node.service.workers.service import WorkerService

@@ -10,7 +10,7 @@ from tocsin_node.core import endings
 from tocsin_node.core.rules.by_request import recreating
 from tocsin_node.core.rules.undone_work import dismissals, folding, same_work, undone
 from tocsin_node.core.store import runs
-from tocsin_node.service.paging.problems import ProblemScan
+from tocsin_node.service.problems.scan import ProblemScan
 
 SEEDS_MAX = 200
 

@@ -27,7 +27,7 @@ from tocsin_node.monitoring.metrics import Metrics
 from tocsin_node.raft.errors import SnapshotFailed
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.access import service as access_service
-from tocsin_node.service.stalls import short_leases
+from tocsin_node.service.warnings import short_leases
 from tocsin_node.shards import activity
 
 __all__ = ["teams"]

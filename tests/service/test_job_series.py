@@ -14,8 +14,8 @@ from tocsin import Permanent, Snooze, Worker
 from tocsin_node.config import ConfigError
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy
-from tocsin_node.service.paging import shares
-from tocsin_node.service.paging.problems import Problem, ProblemScan
+from tocsin_node.service.problems import shares
+from tocsin_node.service.problems.scan import Problem, ProblemScan
 
 A, OFTEN = "default/a", "*/5 * * * *"
 FAIL, ONCE = Does(1, "fail"), RetryPolicy(1)

@@ -10,7 +10,7 @@ import pytest
 from tocsin import After, AfterCondition, Every, Job, Permanent, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin_node.leader.blocked import diagnosis
-from tocsin_node.service.stalls import survey
+from tocsin_node.service.problems import groups as survey
 
 
 @pytest.fixture

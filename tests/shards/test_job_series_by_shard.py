@@ -9,7 +9,7 @@ SETTINGS = "metrics: {jobs: true, job_labels: [example.com/owner]}"
 
 
 async def test_a_series_moves_with_its_namespace(tmp_path, monkeypatch):
-    monkeypatch.setattr("tocsin_node.service.paging.problems.RECENT_MS", 0)
+    monkeypatch.setattr("tocsin_node.service.problems.scan.RECENT_MS", 0)
     async with sharded(tmp_path, more=SETTINGS) as cluster, cluster.client() as client:
 
         async def exported(shard):

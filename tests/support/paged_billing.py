@@ -23,7 +23,7 @@ HASTY_NODE = """
 import runpy
 from tocsin_node.core import allowances
 from tocsin_node.leader.blocked import progress
-from tocsin_node.service.paging import series
+from tocsin_node.service.problems import series
 allowances.FLOOR_MS = progress.FLOOR_MS = 15_000
 series.EVERY_S = series.EVERY_S_MAX = 0.5
 runpy.run_module("tocsin_node", run_name="__main__")

@@ -15,7 +15,7 @@ from tocsin_node.verify.scratch import Scratch
 HASTY_NODE = """
 import runpy
 from tocsin_node.core import allowances
-from tocsin_node.service.paging import problems, series
+from tocsin_node.service.problems import scan as problems, series
 allowances.FLOOR_MS = problems.RECENT_MS = 1_000
 series.EVERY_S = series.EVERY_S_MAX = 0.5
 runpy.run_module("tocsin_node", run_name="__main__")

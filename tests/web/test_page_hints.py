@@ -13,7 +13,7 @@ from tests.support.web_steps import ended, page, tocsin
 from tests.web.test_failures import problems, site  # noqa: F401
 from tocsin import Cron, Job, Notify, Permanent, Worker
 from tocsin_node.service.overview import _scans
-from tocsin_node.service.stalls import central_paging
+from tocsin_node.service.warnings import central_paging
 from tocsin_node.web.pages import links
 
 # ruff: noqa: F811

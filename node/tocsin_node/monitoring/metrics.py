@@ -1,7 +1,7 @@
 """A node's Prometheus metrics, served at `/metrics` on its `http` address.
 
 Only the current leader counts runs, so sums over all nodes are correct. Labels are queues and
-outcomes, because the number of jobs and runs is unbounded. Only service/paging names jobs. Without
+outcomes, because the number of jobs and runs is unbounded. Only service/problems names jobs. Without
 an `http` address, nothing is measured.
 """
 

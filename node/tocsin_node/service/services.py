@@ -21,11 +21,11 @@ from tocsin_node.service.jobs.service import JobService
 from tocsin_node.service.jobs.writes import ClaimQueues
 from tocsin_node.service.members import ShardHooks
 from tocsin_node.service.overview.service import OverviewService
-from tocsin_node.service.paging.series import JobSeries
+from tocsin_node.service.problems.series import JobSeries
+from tocsin_node.service.problems.service import Stalls
 from tocsin_node.service.queues import QueueService, Sharing
 from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.runs.service import RunService
-from tocsin_node.service.stalls.service import Stalls
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
 from tocsin_node.service.workers.service import WorkerService

@@ -16,7 +16,7 @@ from tocsin.cli import cli
 from tocsin.errors import Unavailable
 from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.service.overview import _scans
-from tocsin_node.service.stalls.single_host import SingleHosts
+from tocsin_node.service.warnings.single_host import SingleHosts
 
 # ruff: noqa: F811
 

@@ -14,7 +14,7 @@ from tocsin import After, Client, Cron, Job, Notify, RetryPolicy
 from tocsin.cli import cli
 from tocsin.errors import Unavailable
 from tocsin_node.service.overview import _scans
-from tocsin_node.service.stalls import shebangs
+from tocsin_node.service.warnings import shebangs
 
 # ruff: noqa: F811
 

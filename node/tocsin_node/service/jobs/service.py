@@ -28,7 +28,7 @@ from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
 from tocsin_node.service.jobs.reads import JobReads
 from tocsin_node.service.jobs.writes import JobWrites
-from tocsin_node.service.stalls.service import Stalls
+from tocsin_node.service.problems.service import Stalls
 
 _Request = TypeVar("_Request")
 _Response = TypeVar("_Response")

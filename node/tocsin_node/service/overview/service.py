@@ -41,8 +41,8 @@ from tocsin_node.service.overview._runs import failure_since_success, recent_run
 from tocsin_node.service.overview._scans import Scans
 from tocsin_node.service.overview._search import SearchTexts, search_text
 from tocsin_node.service.overview._summary import Summary
-from tocsin_node.service.stalls.messages import job_with_stalls
-from tocsin_node.service.stalls.service import Stalls
+from tocsin_node.service.problems.messages import job_with_stalls
+from tocsin_node.service.problems.service import Stalls
 
 SEARCH_MS = 2_000
 PERIOD_MS_MAX = 3_660 * DAY_MS

@@ -18,8 +18,8 @@ from tocsin_node.service.access.service import merge_plans
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import Method
+from tocsin_node.service.problems import undone
 from tocsin_node.service.services import Services
-from tocsin_node.service.stalls import undone
 from tocsin_node.shards.node import ShardNode
 from tocsin_node.shards.spanning import (
     access_log,

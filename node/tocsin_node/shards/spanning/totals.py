@@ -15,8 +15,8 @@ from tocsin_node.leader.blocked import kinds
 from tocsin_node.planning.forecast import MINUTE_MS
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.overview import _forecast, _summary
+from tocsin_node.service.problems import groups as survey
 from tocsin_node.service.runs.changes import JOBS_LISTED_MAX
-from tocsin_node.service.stalls import survey
 
 _M = TypeVar("_M", bound=Message)
 _Overview = overview_pb2.GetOverviewResponse

@@ -13,8 +13,8 @@ from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service.job_scope import batches
-from tocsin_node.service.paging.problems import Problem, ProblemScan
-from tocsin_node.service.paging.shares import Share, Shares
+from tocsin_node.service.problems.scan import Problem, ProblemScan
+from tocsin_node.service.problems.shares import Share, Shares
 
 EVERY_S = 15.0
 EVERY_S_MAX = 60.0  # The waits in deploy/prometheus/paging.yml must be longer.

@@ -20,7 +20,7 @@ from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.job_scope import JobScope
-from tocsin_node.service.stalls.messages import put_fix, stall_proto
+from tocsin_node.service.problems.messages import put_fix, stall_proto
 
 GROUPS_SHOWN = 100
 GROUPS_MAX = 5_000  # most distinct causes; jobs with any other cause are only counted

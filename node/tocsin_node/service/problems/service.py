@@ -24,23 +24,22 @@ from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import JobScope, batches
+from tocsin_node.service.jobs.reconciling import Reconciling
 from tocsin_node.service.overview._scans import Scans
-from tocsin_node.service.paging.problems import ProblemScan
-from tocsin_node.service.stalls import (
-    failed_work,
-    failing,
+from tocsin_node.service.problems import failed_work, failing
+from tocsin_node.service.problems.groups import StallScan, by_key, by_namespace
+from tocsin_node.service.problems.scan import ProblemScan
+from tocsin_node.service.problems.undone import UndoneList
+from tocsin_node.service.warnings import (
     outdated_defaults,
     shebangs,
     short_leases,
     single_host,
 )
-from tocsin_node.service.stalls.central_paging import CentralPaging
-from tocsin_node.service.stalls.reconciling import Reconciling
-from tocsin_node.service.stalls.short_leases import ShortLeases
-from tocsin_node.service.stalls.single_host import SingleHosts
-from tocsin_node.service.stalls.survey import StallScan, by_key, by_namespace
-from tocsin_node.service.stalls.undone import UndoneList
-from tocsin_node.service.stalls.unheard import UnheardScan
+from tocsin_node.service.warnings.central_paging import CentralPaging
+from tocsin_node.service.warnings.short_leases import ShortLeases
+from tocsin_node.service.warnings.single_host import SingleHosts
+from tocsin_node.service.warnings.unheard import UnheardScan
 
 
 class Stalls(ServiceBase):

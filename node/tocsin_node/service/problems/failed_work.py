@@ -23,8 +23,8 @@ from tocsin_node.service.access import hidden_work
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.access.earlier import hides_failed_runs
 from tocsin_node.service.job_scope import JobScope
-from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
-from tocsin_node.service.stalls.undone import candidates
+from tocsin_node.service.problems.groups import GROUPS_SHOWN, Group, order
+from tocsin_node.service.problems.undone import candidates
 
 SAMPLE_MAX = 20  # failed triggered runs of a job that its advice is based on
 

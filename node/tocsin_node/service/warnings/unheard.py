@@ -22,7 +22,7 @@ from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.job_scope import JobScope
 from tocsin_node.service.overview._runs import last_failure
-from tocsin_node.service.stalls.survey import GROUPS_MAX, GROUPS_SHOWN, Group, order
+from tocsin_node.service.problems.groups import GROUPS_MAX, GROUPS_SHOWN, Group, order
 
 DELIVERIES_MAX = 100  # most unfinished runs of one subscription that are examined
 LIMITED_MS = 5 * 60_000  # how long a delivery may wait for a limit before that is reported

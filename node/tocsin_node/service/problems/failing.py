@@ -10,8 +10,8 @@ from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.state import State
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.job_scope import JobScope
-from tocsin_node.service.paging.problems import ProblemScan
-from tocsin_node.service.stalls.survey import GROUPS_SHOWN, Group, order
+from tocsin_node.service.problems.groups import GROUPS_SHOWN, Group, order
+from tocsin_node.service.problems.scan import ProblemScan
 
 # By cause, the message and the fix. The other causes are listed as undone work.
 _WORDS = {

@@ -1,1 +1,0 @@
-"""The Prometheus series that name the jobs that need attention (docs/operations/paging.md)."""
