@@ -26,7 +26,7 @@ RUNTIME := $(or $(wildcard .venv/.installed),.venv/.runtime)
 DIST := dist
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up dist test test-slow test-newest test-system test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up dist test test-slow test-newest test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         check-javascript docs docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
 
 help: ## list the targets
@@ -73,6 +73,9 @@ test-browser: .tools/browser/.installed ## test the dashboard in a browser; need
 
 test-system: .venv/.installed ## run the tests that need root, the packages in .ci/packages or the whole machine
 	$(BIN)/python -m pytest tests/system $(TIME_LIMIT) $(ARGS)
+
+test-prometheus3: .venv/.installed .tools/prometheus3/.installed ## test the paging rules and routes on Prometheus 3; needs Debian
+	PATH="$(CURDIR)/.tools/prometheus3/usr/bin:$$PATH" $(BIN)/python -m pytest tests/system/test_pag*.py $(TIME_LIMIT) $(ARGS)
 
 test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kubernetes worker on a real control plane; needs micromamba
 	$(BIN)/python -m pytest tests/kubernetes --deselect $(LONG_HANDOVER) $(TIME_LIMIT) $(ARGS)
@@ -256,6 +259,20 @@ $(BIN)/pip:
 .tools/kubernetes/.installed .tools/compose/.installed:
 	rm -rf $(@D)
 	micromamba create --yes --quiet --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge --file $<
+	@touch $@
+
+# Debian's stable releases have Prometheus 2. This unpacks the unstable suite's packages, from this
+# machine's package source, and installs nothing.
+.tools/prometheus3/.installed: APT = apt-get -qq -o Dir::Etc=$(CURDIR)/$(@D)/apt -o Dir::State=$(CURDIR)/$(@D)/apt -o Dir::Cache=$(CURDIR)/$(@D)/apt
+.tools/prometheus3/.installed:
+	rm -rf $(@D)
+	mkdir -p $(addprefix $(@D)/apt/,lists/partial preferences.d)
+	apt-get indextargets --format 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $$(REPO_URI) sid main' \
+	  'Label: Debian' | head -1 > $(@D)/apt/sources.list
+	$(APT) update
+	cd $(@D)/apt && $(APT) download prometheus promtool prometheus-alertmanager
+	for package in $(@D)/apt/*.deb; do dpkg-deb --extract $$package $(@D); done
+	rm -rf $(@D)/apt
 	@touch $@
 
 # The base image of the container tests, from this machine's Debian release and package source.

@@ -3,8 +3,9 @@
 route:
   # Gets the cluster's own alerts, and those of namespaces that have no route.
   receiver: platform
-  # One message lists all of a team's jobs that have the same alert.
-  group_by: [job, tocsin_namespace, alertname]
+  # PagerDuty and Opsgenie open one incident for each group, and page nobody for an alert that joins
+  # an open one. So each job, and each further failure, has a group of its own.
+  group_by: [job, alertname, tocsin_namespace, kind, tocsin_job, since, again]
   group_wait: 30s
   group_interval: 5m
   repeat_interval: 4h
@@ -22,12 +23,8 @@ route:
       receiver: data
     - matchers: ['tocsin_namespace="shop"']
       receiver: shop
-
-inhibit_rules:
-  # A job's failure is also undone work, and one page for it is enough.
-  - source_matchers: ['alertname="TocsinJobUndone"']
-    target_matchers: ['alertname="TocsinJobFailing"']
-    equal: [job, tocsin_job]
+      # Only for chat or e-mail: one message lists all of the team's jobs that have the same alert.
+      # group_by: [job, alertname, tocsin_namespace]
 
 receivers:
   - name: nobody

@@ -2,6 +2,8 @@
 # Set-up: docs/operations/paging.md
 groups:
   - name: tocsin-paging
+    # Several rules read their own last result, which Prometheus finds for only 5 minutes.
+    interval: 15s
     rules:
       # Exists while home, or another active shard, does not report its jobs. A cluster that has
       # reported nothing for a day is forgotten.
@@ -19,18 +21,22 @@ groups:
       # An alert must keep its labels when the leader changes. If your targets have other labels
       # that differ between nodes, such as a zone, add them to the second "without" list.
       # A firing alert also stays while its job is unknown or may have been omitted.
+      # A leader of the previous release has two more kinds, which are translated here.
       - record: tocsin_job:tocsin_job_needs_attention:group
         expr: >-
-          group without (alertname, alertstate, severity) (
+          group without (alertname, alertstate, severity, since) (
             group without (cause, shard, instance, pod, container, service, endpoint, node) (
-              tocsin_job_needs_attention
+              tocsin_job_needs_attention{kind!~"failing|alert"}
+              or label_replace(tocsin_job_needs_attention{kind="failing"}, "kind", "undone", "", "")
+              or label_replace(tocsin_job_needs_attention{kind="alert", cause="planning"}, "kind", "blocked", "", "")
+              or label_replace(tocsin_job_needs_attention{kind="alert", cause!="planning"}, "kind", "overdue", "", "")
             )
             or (
-              ALERTS{alertname=~"TocsinJob(Undone|Blocked|Failing|Overdue|NotSucceeding)", alertstate="firing", again=""}
+              ALERTS{alertname=~"TocsinJob(Undone|Blocked|Overdue)", alertstate="firing", again=""}
               and on (job) job:tocsin_jobs_unknown:group
             )
             or (
-              ALERTS{alertname=~"TocsinJob(Undone|Blocked|Failing|Overdue|NotSucceeding)", alertstate="firing", again=""}
+              ALERTS{alertname=~"TocsinJob(Undone|Blocked|Overdue)", alertstate="firing", again=""}
               and on (job, tocsin_namespace, kind) tocsin_omitted_jobs
             )
           )
@@ -41,28 +47,36 @@ groups:
           topk by (job) (1, group by (job, url) (tocsin_dashboard_info))
           or on (job) (job:tocsin_dashboard_info:group and on (job) job:tocsin_jobs_unknown:group)
       # These three keep their values while a job's alert fires: its count, the time of its newest
-      # failure, and that time as it was when the alert began.
+      # failure, and that time as it was when the alert began. A job that has no count or time gets 1 and 0.
       - record: tocsin_job:tocsin_job_undone_count:max
         expr: >-
           max by (job, tocsin_job) (tocsin_job_undone_count)
           or (tocsin_job:tocsin_job_undone_count:max and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
+          or group by (job, tocsin_job) (tocsin_job:tocsin_job_needs_attention:group{kind="undone"})
       - record: tocsin_job:tocsin_job_undone_time_seconds:max
         expr: >-
           max by (job, tocsin_job) (
             tocsin_job_undone_time_seconds
             or (tocsin_job:tocsin_job_undone_time_seconds:max and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
           )
+          or 0 * group by (job, tocsin_job) (tocsin_job:tocsin_job_needs_attention:group{kind="undone"})
       - record: tocsin_job:tocsin_job_undone_time_seconds:first
         expr: >-
           (tocsin_job:tocsin_job_undone_time_seconds:first and on (job, tocsin_job) ALERTS{alertname="TocsinJobUndone"})
           or tocsin_job:tocsin_job_undone_time_seconds:max
-      # This comes before TocsinJobFailing, which it inhibits in alertmanager.yml.
+      # The label "since" makes a failure after a repair or dismissal a new alert, even if Alertmanager
+      # has not yet reported the end of the last one.
       - alert: TocsinJobUndone
         expr: >-
           tocsin_job:tocsin_job_needs_attention:group{kind="undone"}
           * on (job, tocsin_job) group_left tocsin_job:tocsin_job_undone_count:max
+          * on (job, tocsin_job) group_left (since) count_values by (job, tocsin_job) (
+            "since", floor(tocsin_job:tocsin_job_undone_time_seconds:first)
+          )
         keep_firing_for: 2m
-        labels: {severity: warning}
+        labels:
+          severity: warning
+          since: '{{ if ne $labels.since "0" }}{{ $labels.since | humanizeTimestamp }}{{ end }}'
         annotations:
           summary: '{{ $labels.tocsin_job }} has undone work ({{ printf "%.0f" $value }} on its list)'
           description: &verbs >-
@@ -110,29 +124,13 @@ groups:
           summary: "{{ $labels.tocsin_job }} is blocked"
           description: "tocsin job get {{ $labels.tocsin_job }} shows the cause and its fix."
           dashboard: *dashboard
-      - alert: TocsinJobFailing
-        expr: tocsin_job:tocsin_job_needs_attention:group{kind="failing"}
-        keep_firing_for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.tocsin_job }} has failed"
-          description: "tocsin job get {{ $labels.tocsin_job }} shows the error, and what to do."
-          dashboard: *dashboard
       - alert: TocsinJobOverdue
         expr: tocsin_job:tocsin_job_needs_attention:group{kind="overdue"}
         keep_firing_for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "A run of {{ $labels.tocsin_job }} has not finished in time"
-          description: "See tocsin run list {{ $labels.tocsin_job }}."
-          dashboard: *dashboard
-      - alert: TocsinJobNotSucceeding
-        expr: tocsin_job:tocsin_job_needs_attention:group{kind="alert"}
-        keep_firing_for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.tocsin_job }} has not succeeded in time or cannot be planned"
-          description: "See tocsin job get {{ $labels.tocsin_job }}."
+          summary: "{{ $labels.tocsin_job }} is overdue"
+          description: "tocsin job get {{ $labels.tocsin_job }} shows which deadline it missed."
           dashboard: *dashboard
       - record: tocsin_namespace:tocsin_omitted_time_seconds:first
         expr: >-

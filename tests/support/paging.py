@@ -1,6 +1,6 @@
 """Prometheus and Alertmanager on loopback with the shipped files, and a receiver for their pages.
 
-Only addresses and waits are changed.
+Only addresses and waits are changed. The receiver `pay` also sends to a mock of PagerDuty's API.
 """
 
 import json
@@ -12,6 +12,7 @@ import urllib.request
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import NamedTuple
 
 import yaml
 
@@ -23,10 +24,21 @@ SHIPPED = ROOT / "deploy/prometheus"
 WAIT_S = 3  # replaces the two minutes of the rules
 
 
+class Incident(NamedTuple):
+    summary: str
+    is_open: bool
+
+
 class Receiver(BaseHTTPRequestHandler):
     def do_POST(self):
         message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        self.server.pages += [(self.path.strip("/"), alert) for alert in message["alerts"]]
+        if self.path == "/v2/enqueue":
+            is_open = message["event_action"] == "trigger"
+            self.server.incidents[message["dedup_key"]] = Incident(
+                message["payload"]["summary"], is_open
+            )
+        else:
+            self.server.pages += [(self.path.strip("/"), alert) for alert in message["alerts"]]
         self.send_response(200)
         self.end_headers()
 
@@ -35,12 +47,12 @@ class Receiver(BaseHTTPRequestHandler):
 
 
 class Paging:
-    """`pages` has each delivered alert, with its receiver."""
+    """`pages` has each delivered alert, with its receiver. `incidents` is by PagerDuty's key."""
 
-    def __init__(self, prometheus, pages, start_prometheus):
+    def __init__(self, prometheus, receiver, start_prometheus):
         self._prometheus, self._start_prometheus = prometheus, start_prometheus
         self._process = start_prometheus()
-        self.pages = pages
+        self.pages, self.incidents = receiver.pages, receiver.incidents
 
     def query(self, expression):
         return self._get(f"query?{urllib.parse.urlencode({'query': expression})}")["result"]
@@ -65,11 +77,11 @@ class Paging:
 
 
 @contextmanager
-def paging(folder, targets):
+def paging(folder, targets, evaluation_interval="1s"):
     prometheus, alertmanager = (f"127.0.0.1:{port}" for port in free_ports(2))
     with ExitStack() as stack:
         receiver = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Receiver))
-        receiver.pages = []
+        receiver.pages, receiver.incidents = [], {}
         thread = threading.Thread(target=receiver.serve_forever)
         thread.start()
         stack.callback(thread.join)
@@ -92,35 +104,38 @@ def paging(folder, targets):
         start_prometheus = partial(
             start,
             "prometheus",
-            f"--config.file={_prometheus_file(folder, targets, alertmanager)}",
+            f"--config.file={_prometheus_file(folder, targets, alertmanager, evaluation_interval)}",
             f"--storage.tsdb.path={folder / 'tsdb'}",
             f"--web.listen-address={prometheus}",
             "--rules.alert.resend-delay=10s",
         )
-        yield Paging(prometheus, receiver.pages, start_prometheus)
+        yield Paging(prometheus, receiver, start_prometheus)
 
 
 def _alertmanager_file(folder, port):
     config = yaml.safe_load((SHIPPED / "alertmanager.yml").read_text())
-    # Without a wait, an alert could be sent before the one that inhibits it has been stored.
-    config["route"] |= {"group_wait": "2s", "group_interval": "1s"}
+    config["route"] |= {"group_wait": "0s", "group_interval": "1s"}
     for receiver in config["receivers"]:
         if receiver["name"] == "nobody":
             continue
         (webhook,) = receiver["webhook_configs"]
         webhook["url"] = f"http://127.0.0.1:{port}{urllib.parse.urlsplit(webhook['url']).path}"
+        if receiver["name"] == "pay":
+            url = f"http://127.0.0.1:{port}/v2/enqueue"
+            receiver["pagerduty_configs"] = [{"routing_key": "test", "url": url}]
     (path := folder / "alertmanager.yml").write_text(yaml.safe_dump(config))
     return path
 
 
-def _prometheus_file(folder, targets, alertmanager):
+def _prometheus_file(folder, targets, alertmanager, evaluation_interval):
     config = yaml.safe_load(block("operations/paging.md", "rule_files"))
     for name in config["rule_files"]:
         rules = re.sub(r"for: 2m\b", f"for: {WAIT_S}s", (SHIPPED / name).read_text())
+        rules = rules.replace("interval: 15s", "interval: 1s")
         (folder / name).write_text(rules.replace(">= 2 * 60", f">= {WAIT_S}"))
     (manager,) = config["alerting"]["alertmanagers"]
     manager["static_configs"] = [{"targets": [alertmanager]}]
-    config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
+    config["global"] = {"scrape_interval": "1s", "evaluation_interval": evaluation_interval}
     config["scrape_configs"] = [{"job_name": "tocsin", "static_configs": [{"targets": targets}]}]
     (path := folder / "prometheus.yml").write_text(yaml.safe_dump(config))
     return path

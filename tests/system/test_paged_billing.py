@@ -37,5 +37,4 @@ def test_three_commands_end_a_page_that_outlasts_successes_and_a_killed_leader(t
         charges = [f"{night} {name}" for night in NIGHTS for name in ("acme", "hooli", "initech")]
         assert billing.lines("ledger") == sorted([*charges, "1 globex"])
         assert billing.lines("reports") == list(map(str, NIGHTS))
-        alerts = {each["labels"]["alertname"] for each in billing.pages("firing")}
-        assert "TocsinJobFailing" not in alerts
+        until(lambda: not any(each.is_open for each in billing.pager.incidents.copy().values()))

@@ -11,7 +11,8 @@ from tocsin import _advice
 from tocsin.cli._paging_route import route_advice
 
 MINUTES = 40
-BLOCKED, UNKNOWN = "TocsinJobBlocked", "TocsinJobsUnknown"
+UNDONE, BLOCKED, OVERDUE = "TocsinJobUndone", "TocsinJobBlocked", "TocsinJobOverdue"
+UNKNOWN = "TocsinJobsUnknown"
 
 
 def series(name, first=0, last=MINUTES, *, value=1, node="a", **labels):
@@ -63,9 +64,8 @@ TWO_SHARDS = [scanned(shard=0), series("shard_active", id=1, shard=0)]
     ("kind", "alert", "first"),
     [
         ("blocked", BLOCKED, 2),
-        ("failing", "TocsinJobFailing", 0),
-        ("overdue", "TocsinJobOverdue", 0),
-        ("alert", "TocsinJobNotSucceeding", 0),
+        ("undone", UNDONE, 0),
+        ("overdue", OVERDUE, 0),
     ],
 )
 def test_an_alert_outlasts_an_outage_and_the_return_of_workers(tmp_path, kind, alert, first):
@@ -73,6 +73,40 @@ def test_an_alert_outlasts_an_outage_and_the_return_of_workers(tmp_path, kind, a
     waiting = scanned(15, 19, value=0, node="b")
     new = [scanned(20, node="c"), problem(20, 30, kind=kind, cause="other", node="c")]
     check(tmp_path, [*old, waiting, *new], {alert: (first, 32), UNKNOWN: (11, 19)})
+
+
+@pytest.mark.parametrize(
+    ("old_kind", "cause", "kind"),
+    [
+        ("blocked", "no_worker", "blocked"),
+        ("failing", "dead_letter", "undone"),
+        ("failing", "failed_runs", "undone"),
+        ("failing", "dropped_runs", "undone"),
+        ("overdue", "finish_within", "overdue"),
+        ("alert", "must_succeed_within", "overdue"),
+        ("alert", "planning", "blocked"),
+    ],
+)
+def test_an_alert_lasts_through_leaders_of_both_releases(tmp_path, old_kind, cause, kind):
+    alert, first = {"undone": (UNDONE, 0), "blocked": (BLOCKED, 2), "overdue": (OVERDUE, 0)}[kind]
+    inputs = [
+        *(scanned(0, 5), problem(0, 5, kind=old_kind, cause=cause)),
+        *(scanned(9, 15, node="b"), problem(9, 15, kind=kind, cause=cause, node="b")),
+        *(scanned(19, node="c"), problem(19, 30, kind=old_kind, cause=cause, node="c")),
+    ]
+    check(tmp_path, inputs, {alert: (first, 32)})
+
+
+def test_a_failure_that_the_previous_release_reports_twice_pages_once(tmp_path):
+    old = [*undone(0, 10, count=2, failed_minute=0), problem(0, 10, kind="failing")]
+    new = undone(11, 20, count=2, failed_minute=0, node="b")
+    check(tmp_path, [scanned(), *old, *new], {UNDONE: (0, 22)})
+
+
+def test_a_job_that_misses_both_deadlines_pages_once(tmp_path):
+    late = problem(0, 10, kind="overdue", cause="finish_within")
+    silent = problem(5, 20, kind="alert", cause="must_succeed_within")
+    check(tmp_path, [scanned(), late, silent], {OVERDUE: (0, 22)})
 
 
 def undone(first, last, *, count, failed_minute, **labels):
@@ -84,9 +118,10 @@ def undone(first, last, *, count, failed_minute, **labels):
     ]
 
 
-def undone_page(count, url, again=None):
+def undone_page(count, url, since, again=None):
     labels = {"job": "tocsin", "tocsin_namespace": "pay", "tocsin_job": "pay/close"}
     labels |= {"kind": "undone", "severity": "warning"}
+    labels["since"] = f"1970-01-01 00:{since:02}:01 +0000 UTC"
     summary = "has undone work"
     if again is not None:
         labels["again"] = f"1970-01-01 00:{again:02}:00 +0000 UTC"
@@ -118,7 +153,9 @@ def test_undone_work_pages_with_its_count_and_again_only_for_a_new_failure(tmp_p
         inputs += undone(first, last, count=count, failed_minute=failed_minute, node=node)
         inputs += [series("dashboard_info", first, last, url=url, node=node)]
         inputs += [scanned(first, MINUTES if last == 35 else last, node=node)]
-        pages = [undone_page(count, url), *([undone_page(count, url, again)] if again else [])]
+        since = 0 if first < 32 else failed_minute
+        pages = [undone_page(count, url, since)]
+        pages += [undone_page(count, url, since, again)] if again else []
         expected |= dict.fromkeys(range(first, last + 1), pages)
     expected |= dict.fromkeys(range(16, 20), expected[15])
     checks = [
@@ -158,7 +195,7 @@ def test_an_incomplete_set_up_is_reported(tmp_path, inputs):
 
 def test_a_cluster_that_is_gone_is_forgotten_after_a_day(tmp_path):
     firing = {BLOCKED: (2, 1_440), UNKNOWN: (11, 1_440)}
-    check(tmp_path, [scanned(0, 5), problem(0, 5)], firing, minutes=[1_440, 1_460], every="5m")
+    check(tmp_path, [scanned(0, 5), problem(0, 5)], firing, minutes=[1_440, 1_460], every="4m")
 
 
 @pytest.mark.parametrize(
@@ -189,6 +226,7 @@ def test_totals_of_the_teams_problems_do_not_page_the_platform(alert, receiver):
 def test_the_route_that_onboarding_prints_reaches_only_its_team(tmp_path, team):
     added = yaml.safe_load(route_advice(team).partition("\n")[2])
     config = yaml.safe_load((ROOT / "deploy/prometheus/alertmanager.yml").read_text())
+    assert added["route"]["routes"][0]["group_by"] == config["route"]["group_by"]
     config["route"]["routes"] += added["route"]["routes"]
     config["receivers"] += added["receivers"]
     (file := tmp_path / "alertmanager.yml").write_text(yaml.safe_dump(config))
