@@ -545,7 +545,7 @@ class History:
         await self.create("start-paused", start_paused=True)
 
         job = await self.create("braked", finish_within_ms=1_000, pause_after_failures=2)
-        events = tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY}))
+        events = tuple(sorted(kind for kind in m.EventKind if kind not in ("summary", "reminder")))
         await self.create("streaks", notify=m.Notify(events, after_failures=2))
         await self.create("summaries", notify=m.Notify(events, (job,), summary_ms=60_000))
         await self.do(c.ReportAlarms(self.namespace, 1, "an alarm"))

@@ -225,6 +225,7 @@ class Server:
             self._services.logs.relay.certificates = self.certificates
         self._services.cluster.root_admins = self.root_admins
         self._services.cluster.archive = self.group.archive
+        self.reminders = self._services.reminders
         self.admission = self._services.workers.admission
         self.standbys = self._services.workers.standbys
         if self.metrics is not None:

@@ -60,7 +60,7 @@ OWN = (
     commands.AdvanceWide, commands.EndWide, commands.SettleJob, commands.SetZones,
     commands.RenewChain, commands.SetAside, commands.FollowEdit,
     commands.SetByteLimits, commands.RaiseOverdue, commands.ReportAlarms,
-    commands.SendWithheld,
+    commands.SendWithheld, commands.ReportProblems,
     commands.SwitchTimeouts,
     commands.BeginTzdata, commands.ReleaseRuns, commands.FailUnmet, commands.RerunTimes,
     commands.ContinueRepair,

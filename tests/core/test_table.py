@@ -192,6 +192,7 @@ RecordAction                       | = | = | = | = | = | = | = | =
 UseSchema                          | =               | =                     | =                     | =                     | =                     | =             | =             | =
 ReportAlarms                       | again | again | again | again | again | again | again | again
 ReportIncident                     | again | again | again | again | again | again | again | again
+ReportProblems                     | again | again | again | again | again | again | again | again
 SetByteLimits                      | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation                   | =               | =                     | =                     | =                     | =                     | =             | =             | =
 BeginIncarnation, of a restore     | =               | =                     | RETRY_WAIT            | CANCELLED             | =                     | =             | =             | =
@@ -625,6 +626,7 @@ MAKE: dict[str, Callable[[Machine], c.Command]] = {
     "ReportIncident": lambda m: c.ReportIncident(
         IncidentStep.END, "default/ops", 1, Incident("1", "held", "", "", "", ("a/b",), 1, 1, 0), ()
     ),
+    "ReportProblems": lambda m: c.ReportProblems("default/ops", 1),
     "SetByteLimits": lambda m: c.SetByteLimits(ByteLimits(2**20, 2**20, 2**20)),
     "BeginIncarnation": lambda m: c.BeginIncarnation("", "i1", False),
     "BeginIncarnation, of a restore": lambda m: c.BeginIncarnation("", "i1", True),

@@ -26,7 +26,8 @@ NAMESPACES = ("default", "other", "third")
 JOB_NAMES = (*(f"j{number}" for number in range(JOBS)), "notify", "digest")
 FIRST_TZDATA = "2100a"
 OWNER = (("owner", "a"),)
-EVENTS = tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY, m.EventKind.SUCCEEDED}))
+_UNNAMED = {m.EventKind.SUMMARY, m.EventKind.SUCCEEDED, m.EventKind.REMINDER}
+EVENTS = tuple(sorted(set(m.EventKind) - _UNNAMED))
 PAYLOADS = (b"", b'{"a":1}', b'{"a":2,"b":3}', b'{"a":[[[[[]]]]]}')
 PARAMS = m.Param("p", default="1"), m.Param("p", "INTEGER", "2"), m.Param("a", "NUMBER", "1.25")
 

@@ -8,6 +8,7 @@ from tests.product_sim.undone.simulation import play
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core import endings
 from tocsin_node.core.rules.by_request import recreating
+from tocsin_node.core.rules.events import reminders
 from tocsin_node.core.rules.undone_work import dismissals, folding, same_work, undone
 from tocsin_node.core.store import runs
 from tocsin_node.service.problems.scan import ProblemScan
@@ -108,6 +109,13 @@ MUTATIONS = (
         "if counts.loud:",
         "if counts.loud and name in state.streaks:",
         noticed_by=_by("Paged"),
+    ),
+    Mutation(
+        "a reminder does not wait for its day",
+        reminders.would_apply,
+        "if now_ms < due_ms(day):",
+        "if now_ms < due_ms(day) - DAY_MS // 2:",
+        noticed_by=_by("Reminded"),
     ),
 )
 

@@ -65,6 +65,7 @@ def commands_about_a(change):
         c.RaiseAlert(JOB, 1),
         c.RaiseOverdue(RUN),
         c.SendWithheld(JOB),
+        c.ReportProblems(JOB, 1),
         c.ReportIncident(IncidentStep.BEGIN, "b/ops", 1, INCIDENT, (("b", ("k",)), ("a", ("k",)))),
         c.SetCalendar(KEY, "a/days", 0, CalendarSpec()),
         c.DeleteCalendar(KEY, "a/days", 0),

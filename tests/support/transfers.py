@@ -199,6 +199,7 @@ def view(state, namespace):
                 "unlisted_until",
                 "runs_dismissed_until",
                 "updates",
+                "reminder_days",
             )
         },
         "witnesses": {

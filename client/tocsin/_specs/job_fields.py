@@ -30,7 +30,7 @@ from tocsin._specs.values import (
 from tocsin.calendar import OnExcluded
 from tocsin.schedule import DstFold, DstGap
 from tocsin.types import EventKind, Job, MisfirePolicy, OverlapPolicy
-from tocsin.types._event_groups import EVENT_GROUPS
+from tocsin.types._event_groups import EVENT_GROUPS, IMPLIED_EVENTS
 
 
 @dataclass(frozen=True)
@@ -635,7 +635,7 @@ ATTRIBUTE_FIELDS = (
     *EXCLUSION_FIELDS,
     Field(
         "notify_on",
-        Choice(EventKind, without=(EventKind.SUMMARY,), groups=tuple(EVENT_GROUPS)),
+        Choice(EventKind, without=IMPLIED_EVENTS, groups=tuple(EVENT_GROUPS)),
         "Run on this event from a job in the same namespace; see `tocsin notification`.",
         attribute="notify.events",
         repeated=True,

@@ -40,7 +40,7 @@ from tocsin.cli._values import DURATION
 from tocsin.cli._workers import missing_worker
 from tocsin.errors import ApiError, NotAllowed, NotFound, WaitTimeout
 from tocsin.types import Applied, EventKind, Job, Notify, RetryPolicy, Run
-from tocsin.types._event_groups import EVENT_GROUPS
+from tocsin.types._event_groups import EVENT_GROUPS, IMPLIED_EVENTS
 from tocsin.workers.notify_payload import (
     HANDLER,
     QUEUE,
@@ -59,7 +59,7 @@ else:
 ADMIN_QUEUE = "admin-notifications"
 _BY_DEFAULT = click.core.ParameterSource.DEFAULT
 TEST_WAIT = timedelta(seconds=30)
-_EVENTS = [kind.lower() for kind in EventKind if kind is not EventKind.SUMMARY][1:]
+_EVENTS = [kind.lower() for kind in EventKind if kind not in IMPLIED_EVENTS][1:]
 
 
 class _Events(_Choice):

@@ -155,6 +155,8 @@ class EventKind(enum.StrEnum):
         BLOCKED: A cause has blocked some jobs for 60 seconds; see `Event.incident`.
         UNBLOCKED: That cause blocks no job any longer.
         SUCCEEDED: A run succeeded.
+        REMINDER: Jobs still have urgent problems. A subscription to `problems` gets it once a day.
+            It cannot be subscribed to alone.
     """
 
     UNKNOWN = "UNKNOWN"
@@ -171,6 +173,7 @@ class EventKind(enum.StrEnum):
     BLOCKED = "BLOCKED"
     UNBLOCKED = "UNBLOCKED"
     SUCCEEDED = "SUCCEEDED"
+    REMINDER = "REMINDER"
 
 
 class AttemptOutcome(enum.StrEnum):

@@ -18,6 +18,8 @@ EVENT_GROUPS = {
         EventKind.UNBLOCKED,
     ),
 }
+# A subscription cannot name these. Its other settings decide whether it gets them.
+IMPLIED_EVENTS = EventKind.SUMMARY, EventKind.REMINDER
 
 
 def event_kinds(names: Sequence[EventKind | str]) -> tuple[EventKind, ...]:

@@ -132,8 +132,8 @@ class Event:
 
     Attributes:
         kind: What happened.
-        job: The affected job, or the subscription for SUMMARY. Empty for an alarm, whose kind and
-            text are in `error_kind` and `error_message`.
+        job: The affected job, or the subscription for SUMMARY and REMINDER. Empty for an alarm,
+            whose kind and text are in `error_kind` and `error_message`.
         job_uid: The job's `uid`, which distinguishes it from a deleted job of the same name.
         run: The affected run. Empty for ALERT_RAISED.
         log_index: The log index of the entry that caused the event.
@@ -158,6 +158,8 @@ class Event:
         failed_run_count: For RECOVERED, the job's triggered runs that are still failed.
         undone_count: For RECOVERED, the job's `undone_count`. For UNBLOCKED, the sum for the jobs
             in `incident.jobs`.
+        problem_jobs, problem_job_count: For REMINDER, the first 10 jobs that have an urgent
+            problem, and how many do. `error_message` has their problems.
         incident: For BLOCKED and UNBLOCKED, the cause and its jobs. `job` is the first of them.
         output: For SUCCEEDED with `Notify.include_output`, the masked end of the command's output.
         labels, description: Those of `job`, with `Notify.include_labels`.
@@ -192,6 +194,8 @@ class Event:
     needed_by: Sequence[str] = ()
     failed_run_count: int = 0
     undone_count: int = 0
+    problem_jobs: Sequence[str] = ()
+    problem_job_count: int = 0
     output: str = ""
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     description: str = ""

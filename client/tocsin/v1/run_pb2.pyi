@@ -145,6 +145,10 @@ class _EventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EventKind.V
     """That cause blocks no job any longer. It is sent only to subscriptions that name it."""
     EVENT_KIND_SUCCEEDED: _EventKind.ValueType  # 15
     """A run succeeded. It is sent only to subscriptions that name it."""
+    EVENT_KIND_REMINDER: _EventKind.ValueType  # 16
+    """Jobs still have urgent problems. It is sent once a day to each subscription that has every event
+    of the group `problems`, and cannot be subscribed to alone.
+    """
 
 class EventKind(_EventKind, metaclass=_EventKindEnumTypeWrapper):
     """The events that a subscription can receive."""
@@ -178,6 +182,10 @@ EVENT_KIND_UNBLOCKED: EventKind.ValueType  # 14
 """That cause blocks no job any longer. It is sent only to subscriptions that name it."""
 EVENT_KIND_SUCCEEDED: EventKind.ValueType  # 15
 """A run succeeded. It is sent only to subscriptions that name it."""
+EVENT_KIND_REMINDER: EventKind.ValueType  # 16
+"""Jobs still have urgent problems. It is sent once a day to each subscription that has every event
+of the group `problems`, and cannot be subscribed to alone.
+"""
 Global___EventKind: _TypeAlias = EventKind  # noqa: Y015
 
 class _AttemptOutcome:
@@ -332,6 +340,8 @@ class Event(_message.Message):
     NEEDED_BY_FIELD_NUMBER: _builtins.int
     FAILED_RUN_COUNT_FIELD_NUMBER: _builtins.int
     UNDONE_COUNT_FIELD_NUMBER: _builtins.int
+    PROBLEM_JOBS_FIELD_NUMBER: _builtins.int
+    PROBLEM_JOB_COUNT_FIELD_NUMBER: _builtins.int
     INCIDENT_FIELD_NUMBER: _builtins.int
     OUTPUT_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
@@ -340,8 +350,8 @@ class Event(_message.Message):
     kind: Global___EventKind.ValueType
     """What happened."""
     job: _builtins.str
-    """The full name of the affected job, or of the subscription for SUMMARY. Empty for an alarm, whose
-    kind and text are in `error_kind` and `error_message`.
+    """The full name of the affected job, or of the subscription for SUMMARY and REMINDER. Empty for an
+    alarm, whose kind and text are in `error_kind` and `error_message`.
     """
     job_uid: _builtins.int
     """The job's `uid`, which distinguishes it from a deleted job of the same name."""
@@ -377,6 +387,8 @@ class Event(_message.Message):
     """For RECOVERED, the job's `failed_run_count`: its triggered runs that are still failed."""
     undone_count: _builtins.int
     """For RECOVERED, the job's `undone_count`. For UNBLOCKED, the sum for the jobs in `incident.jobs`."""
+    problem_job_count: _builtins.int
+    """The number of such jobs."""
     output: _builtins.str
     """For SUCCEEDED with `Notify.include_output`, the masked end of the output. Hidden from viewers."""
     description: _builtins.str
@@ -414,6 +426,10 @@ class Event(_message.Message):
     @_builtins.property
     def needed_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For RECOVERED, up to 10 jobs of the same namespace that one of those times blocks or will block."""
+
+    @_builtins.property
+    def problem_jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For REMINDER, the first 10 jobs that have an urgent problem. `error_message` has their problems."""
 
     @_builtins.property
     def incident(self) -> Global___Incident:
@@ -460,6 +476,8 @@ class Event(_message.Message):
         needed_by: _abc.Iterable[_builtins.str] | None = ...,
         failed_run_count: _builtins.int = ...,
         undone_count: _builtins.int = ...,
+        problem_jobs: _abc.Iterable[_builtins.str] | None = ...,
+        problem_job_count: _builtins.int = ...,
         incident: Global___Incident | None = ...,
         output: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
@@ -468,7 +486,7 @@ class Event(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "incident", b"incident", "job_change_time", b"job_change_time", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "description", b"description", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_run_count", b"failed_run_count", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_change_time", b"job_change_time", "job_uid", b"job_uid", "kind", b"kind", "labels", b"labels", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "output", b"output", "run", b"run", "time", b"time", "undone_count", b"undone_count", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "description", b"description", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_run_count", b"failed_run_count", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_change_time", b"job_change_time", "job_uid", b"job_uid", "kind", b"kind", "labels", b"labels", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "output", b"output", "problem_job_count", b"problem_job_count", "problem_jobs", b"problem_jobs", "run", b"run", "time", b"time", "undone_count", b"undone_count", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -623,7 +641,8 @@ class Run(_message.Message):
     """
     outdated: _builtins.bool
     """It has not succeeded, and its job has since been edited in a way that changes what a run does.
-    The run keeps its own definition, unless it is retried with `current_definition` or repaired.
+    A finished run keeps its own definition, unless it is retried with `current_definition` or
+    repaired.
     """
     deferred: _builtins.bool
     """It was triggered for a later time, which has not come yet. Set by GetRun and ListRuns."""

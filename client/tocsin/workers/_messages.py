@@ -27,6 +27,7 @@ _TITLES = {
     EventKind.AUTO_PAUSED: ("was paused after repeated failures", "failure"),
     EventKind.BLOCKED: ("blocked", "failure"),
     EventKind.UNBLOCKED: ("no longer blocked", "success"),
+    EventKind.REMINDER: ("still has problems", "failure"),
     EventKind.ALARM_RAISED: ("raised", "failure"),
     EventKind.ALARM_CLEARED: ("cleared", "success"),
 }
@@ -60,7 +61,7 @@ def link_of(event: Event, dashboard_url: str = "") -> str:
     base = (dashboard_url or event.dashboard_url).rstrip("/")
     if not base:
         return ""
-    if event.kind is EventKind.SUMMARY:
+    if event.kind in (EventKind.SUMMARY, EventKind.REMINDER):
         return f"{base}/"
     if run := _run_of(event):
         return f"{base}/runs/{run}"
@@ -97,11 +98,10 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         lines.append(f"Changed since its last success: {changed} (tocsin job history {event.job})")
     if link:
         lines.append(f"Dashboard: {link}")
-    command = f"run get {run}" if (run := _run_of(event)) else f"job get {event.job}"
-    lines.append(f"Details: tocsin {command if event.job else 'cluster status'}")
+    lines.append(f"Details: {_details_command(event)}")
     if about := _about_job(event, style.chars_max // 5):
         lines.append(_quoted(about, style))
-    if event.error_kind and event.job and not event.incident:
+    if event.error_kind and event.job and not (event.incident or event.problem_jobs):
         lines.append(f"Error: {_inert(_display.escape(event.error_kind))}")
     used = len(title) + sum(len(line) + 1 for line in lines) + 20  # for fences and separators
     room = max(style.chars_max - used, OUTPUT_CHARS_MIN)
@@ -113,6 +113,15 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
     if text:
         lines.append(_quoted(text, style))
     return title, "\n".join(lines), severity
+
+
+def _details_command(event: Event) -> str:
+    if event.kind is EventKind.REMINDER:
+        first, *others = event.problem_jobs
+        return "tocsin doctor" if others else f"tocsin job get {first}"
+    if run := _run_of(event):
+        return f"tocsin run get {run}"
+    return f"tocsin job get {event.job}" if event.job else "tocsin cluster status"
 
 
 def _about_job(event: Event, line_chars: int) -> str:
@@ -149,6 +158,10 @@ def _cause(event: Event) -> str:
 
 
 def _title(event: Event) -> str:
+    if event.kind is EventKind.REMINDER:
+        if event.problem_job_count == 1:
+            return f"Reminder: job {event.problem_jobs[0]} still has a problem"
+        return f"Reminder: {event.problem_job_count:,} jobs still have problems"
     subject = f"Job {event.job}" if event.job else f"Cluster alarm ({event.error_kind})"
     if event.incident:
         count = event.incident.job_count
@@ -193,6 +206,9 @@ def _summary(summary: Event, room: int) -> str:
         text = cause.error_message or cause.error_kind or cause.output
         if newest.incident:
             line += _cause(newest)
+        elif newest.kind is EventKind.REMINDER:
+            if newest.problem_job_count > 1:
+                line += f": {_display.shorten(', '.join(newest.problem_jobs), SUMMARY_ERROR_CHARS)}"
         elif error := _display.last_line(text, SUMMARY_ERROR_CHARS):
             line += f": {_inert(error)}"
         room -= len(line) + 1

@@ -224,6 +224,9 @@ def body_of(context: Context) -> bytes:
         value["failed_run_count"] = event.failed_run_count
     if event is not None and event.undone_count:
         value["undone_count"] = event.undone_count
+    if event is not None and event.problem_job_count:
+        value["problem_jobs"] = list(event.problem_jobs)
+        value["problem_job_count"] = event.problem_job_count
     if event is not None and event.failed_time_count:
         value["failed_times"] = list(map(_shown, event.failed_time))
         value["failed_time_count"] = event.failed_time_count

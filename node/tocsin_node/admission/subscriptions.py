@@ -7,15 +7,14 @@ from datetime import timedelta
 from msgspec.structs import replace
 
 from tocsin._specs.subscription_defaults import ATTEMPTS, INITIAL_BACKOFF, MAX_BACKOFF
-from tocsin.types._event_groups import EVENT_GROUPS
 from tocsin.v1 import job_pb2
 from tocsin_node.admission.every_time import with_reasons
-from tocsin_node.core.model import DEFAULT_EVENTS, EventKind, Inferred, JobSpec
+from tocsin_node.core.model import DEFAULT_EVENTS, PROBLEM_EVENTS, Inferred, JobSpec
 
 SETTINGS = "max_attempts", "retry_initial", "retry_max"
 REASONS = {"subscription": "it is a subscription"}
 
-_PROBLEMS = tuple(sorted(EventKind[kind.name] for kind in EVENT_GROUPS["problems"]))
+_PROBLEMS = tuple(sorted(PROBLEM_EVENTS))
 _INITIAL_BACKOFF_MS = INITIAL_BACKOFF // timedelta(milliseconds=1)
 _MAX_BACKOFF_MS = MAX_BACKOFF // timedelta(milliseconds=1)
 # Not stored as inferred: an export must name the events, which make its document a subscription.

@@ -21,6 +21,7 @@ from tocsin_node.service.jobs.service import JobService
 from tocsin_node.service.jobs.writes import ClaimQueues
 from tocsin_node.service.members import ShardHooks
 from tocsin_node.service.overview.service import OverviewService
+from tocsin_node.service.problems.reminders import Reminders
 from tocsin_node.service.problems.series import JobSeries
 from tocsin_node.service.problems.service import Stalls
 from tocsin_node.service.queues import QueueService, Sharing
@@ -91,6 +92,8 @@ class Services:
         self.usage = UsageService(replica, slices, dispatcher.sessions.awaits_slot)
         self.usage_metrics = UsageMetrics(self.usage, slices)
         self.job_series = JobSeries(replica, slices, dispatcher, self.jobs.names)
+        self.reminders = Reminders(replica, dispatcher, self.jobs.names)
+        group.leadership.add(group.outside_safe_mode(self.reminders))
         self.access = AccessService(replica, slices)
         self.fences = FenceService(replica)
         self.calendars = CalendarService(replica, slices, group.zones)

@@ -59,6 +59,9 @@ class TeamWorker(WorkerProcess):
         text = "\n".join(_messages.message_of(ctx.event, "", STYLE))
         self._sim.note(f"{self._team} is sent: {text!r}")
         self._sim.terminals[self._team].read(text, f"the event {ctx.event.kind}")
+        if ctx.event.kind == "REMINDER":
+            for fault in self._sim.reminders[self._team].delivered(ctx.event):
+                self._sim.report("Reminded", fault)
 
     async def _call(self, ctx, names=()):
         sim = self._sim

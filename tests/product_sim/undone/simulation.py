@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from tests.product_sim import site
 from tests.product_sim.sharded import cluster
-from tests.product_sim.undone import actions, advice, jobs, listed, paged, terminal
+from tests.product_sim.undone import actions, advice, jobs, listed, paged, reminded, terminal
 from tests.product_sim.undone.handlers import TeamWorker
 from tests.product_sim.undone.model import Model
 from tests.scheduler_sim import simulation
@@ -34,7 +34,7 @@ HOUR_MS = 60 * MINUTE_MS
 QUIET = 0.03  # seconds without a log entry, after which time may jump
 IDLE = 0.3  # the same before a review; a leader retries a rejected command in that time
 MOVE_WITHIN = 5  # seconds
-ORACLES = ("Listed", "Advice", "Paged")
+ORACLES = ("Listed", "Advice", "Paged", "Reminded")
 EVENTS = ("DEAD_LETTER", "RECOVERED", "BLOCKED", "UNBLOCKED")
 ENTRIES_BOUND = "rules.undone_work.undone.ENTRIES_MAX"
 FORGETTING = {"store.ledger.RANGES_MAX", "store.retention.RESULTS_MAX"}
@@ -126,6 +126,10 @@ class Simulation(simulation.Simulation):
         self.at_next_time = []  # functions
         self.following = ""  # the advice that is being followed
         self.earlier_work = set()  # that was undone at the upgrade
+        self.reminders = {}  # by team, if its subscription is to `problems`
+        if self.schedule is NIGHTLY and self.model.is_upgraded:
+            self.reminders = {team: reminded.Reminders(self.model, team) for team in self.teams}
+        self._running_since = self.now()
         self._oracles = oracles
         self._effects = advice.Effects(self)
         self._running = set()  # the runs whose handlers have not ended
@@ -196,6 +200,9 @@ class Simulation(simulation.Simulation):
                 self.report("Listed", fault)
         for fault in paged.faults(self.model, self.paged_jobs()):
             self.report("Paged", fault)
+        for reminders in self.reminders.values():
+            for fault in reminders.faults(self.now(), self._running_since):
+                self.report("Reminded", fault)
         self.run_for(0)
 
     # For actions
@@ -268,6 +275,7 @@ class Simulation(simulation.Simulation):
             group.elect_soon()
         self.world.skipped_ms += self._away_from_times(duration_ms)
         self.model.recovered_from_outage()
+        self._running_since = self.now()
 
     def some_periods(self):
         return int(self.rng.uniform(0.7, 3.3) * self.schedule.period_ms)
@@ -339,7 +347,8 @@ class Simulation(simulation.Simulation):
             self.terminals[team] = terminal.Terminal(self, team, editor.secret)
             worker = await admin.create_token(f"{team}-worker", [f"worker:{team}"])
             self.tokens[team] = worker.secret
-            pager = Job(name=f"{team}/pager", handler="page", queue=team, notify=Notify(EVENTS))
+            notify = Notify(["problems"] if self.reminders else EVENTS)
+            pager = Job(name=f"{team}/pager", handler="page", queue=team, notify=notify)
             await admin.create_job(pager)
 
     # Time

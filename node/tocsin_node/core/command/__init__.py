@@ -57,6 +57,7 @@ from tocsin_node.core.command.cluster import (
     RemoveHost,
     ReportAlarms,
     ReportIncident,
+    ReportProblems,
     SendWithheld,
     SetByteLimits,
     SetGate,

@@ -128,6 +128,18 @@ class ReportIncident(Command, frozen=True, tag=220):
     parts: tuple[tuple[str, tuple[str, ...]], ...]
 
 
+class ReportProblems(Command, frozen=True, tag=221):
+    """Reports which jobs of a subscription have urgent problems, for its daily reminder."""
+
+    schema: ClassVar[int] = 13
+
+    subscription: str
+    uid: int  # the subscription's uid
+    jobs: tuple[str, ...] = ()  # the first few; empty if there is none
+    job_count: int = 0
+    text: str = ""
+
+
 class SendWithheld(Command, frozen=True, tag=230):
     """Delivers a job's events that a pause had delayed, if that pause no longer applies."""
 

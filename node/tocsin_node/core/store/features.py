@@ -24,6 +24,7 @@ from tocsin_node.core.model import (
     LastRun,
     Limits,
     Pause,
+    ReminderDay,
     Scope,
     ScopeKind,
     ScopeLimits,
@@ -119,6 +120,7 @@ class FeatureState:
         "prefix_jobs",
         "queue_leases",
         "relay",
+        "reminder_days",
         "removed",
         "reported",
         "reruns",
@@ -232,6 +234,7 @@ class FeatureState:
         # rules/events/withheld.py.
         self.withheld: dict[str, tuple[Withheld, ...]] = {}
         self.dropped_events: dict[str, Dropped] = {}  # by subscription
+        self.reminder_days: dict[str, ReminderDay] = {}  # by subscription
         self.entry_events = 0  # how many notifications the current log entry has created
 
         # -- pauses

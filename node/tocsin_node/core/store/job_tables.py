@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, get_origin
 
 from tocsin_node.core.allowances import Baseline, Owed
-from tocsin_node.core.model import Chain, Dropped, EventKind, LastRun, Update, UsedKeys
+from tocsin_node.core.model import Chain, Dropped, EventKind, LastRun, ReminderDay, Update, UsedKeys
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.last_runs import put_last_runs
 from tocsin_node.core.store.state import State
@@ -53,4 +53,5 @@ JOB_TABLES = (
     JobTable("unlisted_until", tuple[str, int]),
     JobTable("runs_dismissed_until", tuple[str, int]),
     JobTable("updates", Update),
+    JobTable("reminder_days", ReminderDay),
 )

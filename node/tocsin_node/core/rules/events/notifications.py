@@ -24,6 +24,7 @@ from tocsin_node.core.model import (
     ALARM_WATCHERS,
     DEFAULT_EVENTS,
     OPT_IN_EVENTS,
+    PROBLEM_EVENTS,
     AttemptOutcome,
     Cause,
     Dropped,
@@ -153,6 +154,8 @@ def job_event(state: State, kind: EventKind, job: Job, run: str, message: str) -
 
 
 def receives(notify: Notify, kind: EventKind) -> bool:
+    if kind is EventKind.REMINDER:
+        return PROBLEM_EVENTS.issubset(notify.events)
     return kind in notify.events or (kind in OPT_IN_EVENTS and notify.events == DEFAULT_EVENTS)
 
 
@@ -200,6 +203,11 @@ def _fits(state: State, name: str, event: Event, firsts_max: int) -> bool:
     return not undelivered.has(name, event) and undelivered.count(name, event.kind) < firsts_max
 
 
+def is_undelivered(state: State, name: str, event: Event) -> bool:
+    """Whether a subscription has yet to deliver an event of the same kind and subject."""
+    return _undelivered(state, name).has(name, event)
+
+
 def _undelivered(state: State, name: str) -> Subjects:
     return state.relay.subjects if name in state.relay.copies else state.undelivered.subjects
 
@@ -212,7 +220,7 @@ def _waits_for_room(state: State, subscription: Job, event: Event) -> bool:
     if not receives(_notify(subscription), event.kind):
         return False
     is_repeat = event.kind is EventKind.DEAD_LETTER and event.streak > 1
-    if is_repeat and _undelivered(state, name).has(name, event):
+    if is_repeat and is_undelivered(state, name, event):
         return False
     return not _fits(state, name, event, FIRSTS_MAX // 2)
 

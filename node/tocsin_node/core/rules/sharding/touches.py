@@ -91,6 +91,10 @@ NAMES: dict[type, _Names] = {
     c.ApplyJobs: _batch,
     c.SendWithheld: lambda state, command: [command.job] if command.job else (),
     c.ReportIncident: lambda state, command: [namespace for namespace, _ in command.parts],
+    # A shard does not own the namespace of its copy of a subscription.
+    c.ReportProblems: lambda state, command: (
+        [command.subscription] if command.subscription in state.jobs else ()
+    ),
     # These commands touch no namespace, because they concern the shard as a whole.
     **_rows(
         lambda state, command: (),
