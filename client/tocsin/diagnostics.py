@@ -42,6 +42,31 @@ class Outlook:
         return not any(each.stops for each in self.caveats)
 
 
+@dataclass(frozen=True)
+class Advice:
+    """What to do about a problem: a thing to check, a command, or both. `str` joins them.
+
+    Attributes:
+        check: What to check or do. If there is a command, this comes first and ends in words that
+            introduce it.
+        command: A whole command, which repeats no success and changes no idempotency key.
+    """
+
+    check: str = ""
+    command: str = ""
+
+    @property
+    def is_command(self) -> bool:
+        """Whether the command can be run without checking anything."""
+        return bool(self.command) and not self.check
+
+    def __bool__(self) -> bool:
+        return bool(self.check or self.command)
+
+    def __str__(self) -> str:
+        return ": ".join(filter(None, (self.check, self.command)))
+
+
 @dataclass(frozen=True, kw_only=True)
 class Stall:
     """A cause that keeps a job from running until someone acts.

@@ -71,7 +71,7 @@ def test_an_incident_stays_open_until_its_jobs_last_overdue_run_ends(t):
     t.until(100)
     t.cancel(first)
     t.until(140)
-    assert [each.fix for each in t.stalls(A)] == [f"tocsin job repair {A} --run {second}"]
+    assert [str(each.fix) for each in t.stalls(A)] == [f"tocsin job repair {A} --run {second}"]
     t.cancel(second)
     t.until(150)
     assert t.events() == [("blocked", 51), ("unblocked", 140)]

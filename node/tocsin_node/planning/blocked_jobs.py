@@ -5,9 +5,10 @@ from __future__ import annotations
 import enum
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import islice
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
@@ -32,7 +33,7 @@ class Blocked:
     kind: Kind
     subject: str = ""  # the job that needs attention
     message: str = ""
-    fix: str = ""
+    fix: Advice = field(default_factory=Advice)
     failed_run: str = ""
     runs: tuple[str, ...] = ()  # the blocked job's own waiting runs
     since_ms: int | None = None

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import chain
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Run, RunState, namespace_of
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines.needs import unmet_cause
@@ -142,8 +143,8 @@ class Causes:
             return None
         return RepairPeriod(gap.time_ms, last_ms, gap.why is Why.FAILED)
 
-    def fix(self, blockage: Blockage, last_ms: int = 0) -> str:
-        """The command that removes a cause; "" if the reader cannot know it.
+    def fix(self, blockage: Blockage, last_ms: int = 0) -> Advice:
+        """What removes a cause; empty if the reader cannot know it.
 
         Args:
             last_ms: The end of a repair that is also meant for other runs.
@@ -158,8 +159,8 @@ class Causes:
             Why.DELETED: override,
             Why.UNSCHEDULED: override,
             Why.UNKNOWN: override,
-            Why.PAUSED: f"tocsin job resume {gap.job}",
-        }.get(gap.why, "")
+            Why.PAUSED: Advice(command=f"tocsin job resume {gap.job}"),
+        }.get(gap.why, Advice())
 
     def explain(self, run: Run, sees: Sees) -> str:
         """The wait reason of a run that waits for its needs."""

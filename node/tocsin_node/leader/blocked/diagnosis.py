@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 from typing import NamedTuple
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, JobSpec, PauseCause, Run, RunState, ScopeKind, namespace_of
 from tocsin_node.core.rules.auth import offboarding
@@ -240,7 +241,7 @@ class Diagnosis:
                     len(runs),
                     tuple(run.name for run in runs[:EXAMPLES]),
                     min(run.due_time_ms for run in runs),
-                    fix=edits.MISFIT_FIX if stop is stops.MISFIT else "",
+                    fix=Advice(edits.MISFIT_FIX if stop is stops.MISFIT else ""),
                 )
 
     def _of_runs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:
@@ -385,9 +386,9 @@ def _upstream_stall(blocked: Blocked) -> Stall:
     )
 
 
-def _fix_for_workers(route: Route, sessions: Sequence[Session]) -> str:
+def _fix_for_workers(route: Route, sessions: Sequence[Session]) -> Advice:
     """The advice if workers offer a route's handler, and starting another would not help."""
     _, handler, required = route
     if explain.lack_listing(handler, required, sessions):
         return kinds.LISTING_FIX
-    return kinds.STUCK_FIX if explain.are_stuck(required, sessions) else ""
+    return kinds.STUCK_FIX if explain.are_stuck(required, sessions) else Advice()

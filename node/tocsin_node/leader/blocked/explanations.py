@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import chain, islice
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core import allowances
 from tocsin_node.core.allowances import Loss, Owed
 from tocsin_node.core.model import Job, Overlap, Run, RunState, ScopeKind, namespace_of, utc_text
@@ -36,7 +37,7 @@ LEASES_READ = 5_000  # the holders of a limit or slot are sought among this many
 SHORT_WAIT_MS = 60_000
 STEPS_MAX = 32  # how many waiting runs are followed from one job
 _WORKER = "worker"
-_LET_IT_FINISH = "let it finish; if this is normal, set or raise finish_within"
+_LET_IT_FINISH = Advice("let it finish; if this is normal, set or raise finish_within")
 _LOSSES = {
     Loss.OVERLAP: "was skipped for overlap",
     Loss.DEADLINE: "missed its start deadline",
@@ -109,7 +110,9 @@ class Explanations:
         if stall is None and continues_superseded(run) and self._is_visible(run.job, run):
             message = f"run {run.name} has not started; {_superseded(run)}"
             stall = Stall(BLOCKED, run.job, message, cause=kinds.own_cause(run.job))
-            return replace(stall, fix=advice.SUPERSEDED, blocked_by=run.name, fixes_subject=True)
+            return replace(
+                stall, fix=Advice(advice.SUPERSEDED), blocked_by=run.name, fixes_subject=True
+            )
         return stall
 
     def _of_overlap(self, run: Run, other: Run, steps: int) -> Stall | None:
@@ -139,7 +142,9 @@ class Explanations:
         cause = kinds.own_cause(run.job)
         if not self._is_visible(run.job, run):
             message = f"a run of {run.job} from before its offboarding has not finished"
-            return Stall(BLOCKED, run.job, message, fix="ask an admin to cancel it", cause=cause)
+            return Stall(
+                BLOCKED, run.job, message, fix=Advice("ask an admin to cancel it"), cause=cause
+            )
         if run.origin.child and not (self._stuck.is_stuck(run) or self._stuck.is_moving(run)):
             return _of_parent(self._state.runs.get(run.origin.child.parent, run))
         if run.stage.snoozes:
@@ -167,10 +172,10 @@ class Explanations:
         if_normal = "set its finish_within if this wait is normal"
         if namespace_of(gap.job) != namespace_of(run.job):
             message = f"runs of {namespace_of(run.job)} wait for a job of another namespace"
-            fix = f"ask the team whose job {run.job} needs, or {if_normal}"
+            fix = Advice(f"ask the team whose job {run.job} needs, or {if_normal}")
             return Stall(BLOCKED, run.job, message, fix=fix, cause=cause)
         message = f"runs wait for their needs: {judge.describe(gap)}"
-        fix = (
+        fix = Advice(
             f"schedule {run.job} after {gap.job}, or {if_normal}" if gap.why is Why.NOT_DUE else ""
         )
         return root or Stall(BLOCKED, gap.job, message, fix=fix, cause=cause)
@@ -181,7 +186,7 @@ class Explanations:
             return None
         kind, _, name = refusal.detail["limit"].partition("/")
         message = limits.explain(self._state, run, now_ms=self._now_ms)
-        fix = "raise the limit, or set finish_within if this wait is normal"
+        fix = Advice("raise the limit, or set finish_within if this wait is normal")
         stall = Stall(BLOCKED, run.job, message, fix=fix, cause=f"limit {kind} {name}")
         if kind == ScopeKind.JOB:
             name = run.job  # The limit of its children has another name.
@@ -193,14 +198,16 @@ class Explanations:
             return None
         cause = f"slots {queue}"
         if message := explain.unserved(queue, handler, (), sessions):
-            fix = kinds.NO_WORKER.fix.format(subject=queue)
+            fix = kinds.NO_WORKER.advice(queue)
             return Stall(BLOCKED, job, message, fix=fix, cause=f"{cause} {handler}")
         if (queue, handler) not in self._slot_holders:
             self._slot_holders[queue, handler] = self._holders_of_slots(sessions)
         if (holders := self._slot_holders[queue, handler]) is None:
             return None
         message = f"no worker on queue {queue!r} has a free slot"
-        fix = f"add workers or slots on queue {queue}, or set finish_within if this wait is normal"
+        fix = Advice(
+            f"add workers or slots on queue {queue}, or set finish_within if this wait is normal"
+        )
         return self._with_holders(Stall(BLOCKED, job, message, fix=fix, cause=cause), holders)
 
     def _holders_of_slots(self, sessions: Sequence[Session]) -> list[Run] | None:
@@ -281,7 +288,9 @@ def _handed_back(run: Run) -> Stall:
         BLOCKED,
         run.job,
         f"workers on queue {queue!r} keep handing runs back without starting them",
-        fix=f"read the logs of the workers on queue {queue}; a handler may block their event loop",
+        fix=Advice(
+            f"read the logs of the workers on queue {queue}; a handler may block their event loop"
+        ),
         fixes_subject=True,
         cause=f"slots {queue}",
     )

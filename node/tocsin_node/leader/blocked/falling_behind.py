@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from itertools import islice, pairwise
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core import allowances
 from tocsin_node.core.model import Job, Run, RunState
 from tocsin_node.core.rules.policies import backlog
@@ -16,7 +17,7 @@ from tocsin_node.leader.blocked.kinds import BLOCKED, Stall
 
 RUNS_READ = 20  # the newest finished runs
 SUCCESSES_MIN = 3  # among those, to show a trend
-FIX = (
+FIX = Advice(
     "if one run can cover several times, set latest_only: true; otherwise make its runs faster, or "
     "set overlap: allow and add workers"
 )

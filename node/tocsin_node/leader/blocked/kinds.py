@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import PauseCause, ScopeKind, ScopeLimits
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.resources import limits
@@ -30,84 +31,96 @@ class Kind:
 
     name: str
     summary: str
-    fix: str
+    fix: Advice
     about_job: bool = False
 
+    def advice(self, subject: str, job: str = "JOB") -> Advice:
+        names = {"subject": subject, "job": job}
+        return Advice(self.fix.check.format(**names), self.fix.command.format(**names))
 
-QUEUE_PAUSED = Kind("queue_paused", "queue {subject} is paused", "tocsin queue resume {subject}")
+    @property
+    def advises_each_job(self) -> bool:
+        return "{job}" in str(self.fix)
+
+
+QUEUE_PAUSED = Kind(
+    "queue_paused", "queue {subject} is paused", Advice(command="tocsin queue resume {subject}")
+)
 NAMESPACE_PAUSED = Kind(
-    "namespace_paused", "namespace {subject} is paused", "tocsin namespace resume {subject}"
+    "namespace_paused",
+    "namespace {subject} is paused",
+    Advice(command="tocsin namespace resume {subject}"),
 )
 HELD = Kind(
     "held",
     "some runs are held by a pause",
-    "once the reason for the pause is gone, run tocsin job resume {job}",
+    Advice("once the reason for the pause is gone, run", Advice(command="tocsin job resume {job}")),
     about_job=True,
 )
 AUTO_PAUSED = Kind(
     "auto_paused",
     "a job was paused automatically after failures",
-    "correct the job, then run tocsin job resume {job}",
+    Advice("correct the job, then run", Advice(command="tocsin job resume {job}")),
     about_job=True,
 )
 HELD_UP = Kind(
     "held_up",
     "a run has held up its job's later work for too long",
-    "tocsin job get {job}",
+    Advice(command="tocsin job get {job}"),
     about_job=True,
 )
 KEY_HELD = Kind(
     "key_held",
     "a failed run holds up the later runs of its concurrency key",
-    "tocsin job repair {subject}",
+    Advice(command="tocsin job repair {subject}"),
     about_job=True,
 )
 # Any cause that has no kind of its own.
 BLOCKED = Kind(
     "blocked",
     "a job's due work is not getting done",
-    "tocsin job get {job}",
+    Advice(command="tocsin job get {job}"),
     about_job=True,
 )
 NOT_GRANTED = Kind(
     "not_granted",
     "queue {subject} is not granted to the namespace of some jobs",
-    "change the job's queue, or ask an admin to grant queue {subject} to its namespace",
+    Advice("change the job's queue, or ask an admin to grant queue {subject} to its namespace"),
 )
 WITHHELD = Kind(
     "withheld",
     "namespace {subject} has waiting runs from before its offboarding",
-    offboarding.WITHHELD_FIX,
+    Advice(offboarding.WITHHELD_FIX),
 )
 NO_WORKER = Kind(
     "no_worker",
     "no worker on queue {subject} offers the handler of some runs",
-    "start a worker that offers the handler on queue {subject}, or correct the job",
+    Advice("start a worker that offers the handler on queue {subject}, or correct the job"),
 )
 IF_NORMAL = "(if that is normal, set or raise finish_within)"
-LISTING_FIX = "deploy the code that gives the handler parts=FUNCTION"
-STUCK_FIX = "restart the workers that tocsin worker list shows as stuck"
+LISTING_FIX = Advice("deploy the code that gives the handler parts=FUNCTION")
+STUCK_FIX = Advice("restart the workers that tocsin worker list shows as stuck")
 STRANDED = Kind(
     "stranded",
     "runs on queue {subject} were stranded by an edit",
-    "tocsin job reconcile {job}",
+    Advice(command="tocsin job reconcile {job}"),
 )
 UPSTREAM_FAILED = Kind(
     "upstream_failed",
     "an upstream job failed",
-    "tocsin job get {job}",
+    Advice(command="tocsin job get {job}"),
     about_job=True,
 )
 UPSTREAM_DELETED = Kind(
     "upstream_deleted",
     "an upstream job was deleted",
-    "create {subject} again, or remove the dependency on it",
+    Advice("create {subject} again, or remove the dependency on it"),
     about_job=True,
 )
 NEEDS_UNMET = Kind(
     "needs_unmet",
     "some runs wait for an upstream job that needs attention",
-    "tocsin job get {job}",
+    Advice(command="tocsin job get {job}"),
     about_job=True,
 )
 
@@ -126,7 +139,7 @@ class Stall:
     run_count: int = 0
     runs: tuple[str, ...] = ()
     since_ms: int | None = None
-    fix: str = ""  # the command or advice that removes the cause; "" means the kind's `fix`
+    fix: Advice = field(default_factory=Advice)  # if empty, the kind's `fix` applies
     blocked_by: str = ""  # the run that is the cause, if any
     # The queue, handler and required worker features of the blocked runs, if the cause concerns a
     # queue.
@@ -145,8 +158,8 @@ class Stall:
         """Whether a worker is missing, but no run waits for it yet."""
         return self.kind is NO_WORKER and not self.run_count
 
-    def fix_for(self, job: str) -> str:
-        return self.fix or self.kind.fix.format(subject=self.subject, job=job)
+    def fix_for(self, job: str) -> Advice:
+        return self.fix or self.kind.advice(self.subject, job)
 
 
 def own_cause(job: str) -> str:
@@ -161,15 +174,21 @@ def stop_cause(job: str) -> str:
 
 def of_gate(gate: ScopeLimits, *, is_admin: bool = True) -> Stall:
     """The stall of a paused queue or namespace. Only an admin can end an admin's pause."""
-    ask = "" if is_admin else "ask an admin to run: "
+    ask = "" if is_admin else "ask an admin to run"
+    message = limits.shut_words(gate)
     if gate.kind is not ScopeKind.QUEUE:
-        resume = NAMESPACE_PAUSED.fix.format(subject=gate.name)
-        fix = "; ".join(
-            f"{resume} --team" if each.by_team else ask + resume for each in gate.pauses
-        )
-        message = limits.shut_words(gate)
+        resume = NAMESPACE_PAUSED.advice(gate.name).command
+        fixes = [
+            Advice(command=f"{resume} --team") if each.by_team else Advice(ask, resume)
+            for each in gate.pauses
+        ]
+        fix = _all_of(fixes)
         return Stall(NAMESPACE_PAUSED, gate.name, message, fix=fix, fixes_subject=True)
     is_restored = pause_causes.with_cause(gate).cause is PauseCause.RESTORE
-    resume = "tocsin cluster resume" if is_restored else QUEUE_PAUSED.fix.format(subject=gate.name)
-    fix = ask + resume
-    return Stall(QUEUE_PAUSED, gate.name, limits.shut_words(gate), fix=fix, fixes_subject=True)
+    resume = "tocsin cluster resume" if is_restored else QUEUE_PAUSED.advice(gate.name).command
+    return Stall(QUEUE_PAUSED, gate.name, message, fix=Advice(ask, resume), fixes_subject=True)
+
+
+def _all_of(fixes: list[Advice]) -> Advice:
+    text = "; ".join(map(str, fixes))
+    return Advice(command=text) if all(each.is_command for each in fixes) else Advice(text)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain, islice
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Job, Run
 from tocsin_node.core.rules.events import audience
 from tocsin_node.core.rules.policies import order
@@ -58,7 +59,7 @@ def held(state: State, job: Job, now_ms: int) -> Iterator[Stall]:
             len(runs),
             tuple(run.name for run in runs[:EXAMPLES]),
             min(run.due_time_ms for run in runs),
-            fix=f"tocsin job repair {subject} --run {name}",
+            fix=Advice(command=f"tocsin job repair {subject} --run {name}"),
             blocked_by=name,
             fixes_subject=True,
         )

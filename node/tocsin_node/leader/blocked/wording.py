@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import SECOND_MS, Incident, RunState, namespace_of
 from tocsin_node.core.rules.by_request.cancel_retry import cannot_retry
 from tocsin_node.core.rules.undone_work.undone_runs import NOT_NEEDED
@@ -38,9 +39,9 @@ def incident_of(id_: str, findings: dict[str, Finding], since_ms: int) -> Incide
     if len(every) > 1:
         fix = "start the missing workers, or correct the jobs"
     elif stall.kind in (kinds.HELD, kinds.AUTO_PAUSED):
-        fix = stall.fix_for(stall.subject)
+        fix = str(stall.fix_for(stall.subject))
     else:
-        fix = stall.fix_for(jobs[0] if count == 1 else "JOB")
+        fix = str(stall.fix_for(jobs[0] if count == 1 else "JOB"))
     return Incident(
         id_,
         stall.kind.name,
@@ -101,9 +102,9 @@ def at_its_end(state: State, incident: Incident) -> Incident:
     elif was_unfinished and root.state is RunState.CANCELLED and not root.origin.is_superseded:
         note = "the run was cancelled before it finished"
         whole = root.origin.child.parent if root.origin.child else root.name
-        fix = advice.for_failure(state, root.job, whole) if state.job(root.job) else ""
+        fix = advice.for_failure(state, root.job, whole) if state.job(root.job) else Advice()
         is_wanted = state.runs.get(whole, root).stage.disposal not in NOT_NEEDED
-        if fix.startswith("tocsin ") and is_wanted and cannot_retry(state, whole) is None:
+        if fix.is_command and is_wanted and cannot_retry(state, whole) is None:
             note += f" (to finish its work: {fix})"
     else:
         return incident

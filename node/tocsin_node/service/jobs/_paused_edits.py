@@ -54,5 +54,5 @@ def resume_warnings(state: State, job: Job) -> list[str]:
     fix = advice.for_skipped_times(state, job.name, *skipped_ms)
     return [
         "an edit during the pause skipped some of its times; to run those that are still missing: "
-        + fix
+        + str(fix)
     ]

@@ -140,7 +140,7 @@ class JobPlanner:
             if any(each.can_restart for each in stuck):
                 yield self._of_stuck(stuck)
             elif only is None and _needs_decision(row):
-                yield Step(row, Action.LEAVE, advice.for_row(self._state, row))
+                yield Step(row, Action.LEAVE, str(advice.for_row(self._state, row)))
             else:
                 yield (yield from self._of_row(row))
         for whole, stuck in unlisted.items():
@@ -196,7 +196,7 @@ class JobPlanner:
         if not loud:
             if self._is_catching_up(stuck[0].run):
                 return Step(row, Action.WAIT, "it had to wait, and needs no repair", is_moving=True)
-            return Step(row, Action.REFUSE, advice.for_waiting(self._state, stuck[0].run))
+            return Step(row, Action.REFUSE, str(advice.for_waiting(self._state, stuck[0].run)))
         runs = [each.run for each in loud if not each.run.stage.must_stop]
         if not runs:
             return Step(row, Action.WAIT, "its attempt is being stopped", is_moving=True)
@@ -213,7 +213,7 @@ class JobPlanner:
             why = f"it is from before the upgrade to 0.9.0; {advice.for_row(self._state, row)}"
             return Step(row, Action.LEAVE, why)
         if row.kind in (Kind.REMOVED, Kind.HELD):
-            return Step(row, Action.LEAVE if row.quiet else Action.REFUSE, row.fix)
+            return Step(row, Action.LEAVE if row.quiet else Action.REFUSE, str(row.fix))
         if row.kind is Kind.RETRIED:
             return self._waiting(row, self._first_counted_retry())
         if row.kind in (Kind.OLDER, Kind.DROPPED):
@@ -308,7 +308,7 @@ class JobPlanner:
         if found.upstream_is_busy and not wanted:
             return Step(row, Action.WAIT, f"it follows {found.upstream}", is_moving=True)
         if entry.kind is Kind.GAP and not self._gap:
-            return Step(row, Action.REFUSE, advice.for_entry(self._state, self._job, entry))
+            return Step(row, Action.REFUSE, str(advice.for_entry(self._state, self._job, entry)))
         if not wanted:
             return Step(row, Action.REFUSE, found.problem)
         return self._backfill(row, entry, found, wanted)

@@ -115,8 +115,8 @@ def _of_list(
 def _fix(state: State, job: Job, rows: list[Row]) -> str:
     """The advice for a job's only row. Several can need different advice, which the list has."""
     if len(rows) == 1:
-        return advice.for_row(state, rows[0])
-    fixes = [advice.for_row(state, row) for row in rows[:SAMPLE_MAX] if not row.is_earlier]
+        return str(advice.for_row(state, rows[0]))
+    fixes = [str(advice.for_row(state, row)) for row in rows[:SAMPLE_MAX] if not row.is_earlier]
     repairs = [fix for fix in fixes if _advice.is_repair(job.name, fix)]
     return _advice.repair_of_all(job.name, repairs) if repairs else _advice.listing(job.name)
 

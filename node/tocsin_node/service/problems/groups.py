@@ -182,8 +182,8 @@ class StallScan:
         if stall.fixes_subject:
             if stall.repair_to_ms > group.stall.repair_to_time.ToMilliseconds():
                 put_fix(group.stall, stall, job)
-        elif group.job_count > 1 and "{job}" in kind.fix:
-            group.stall.fix = kind.fix.format(subject=stall.subject, job="JOB")
+        elif group.job_count > 1 and kind.advises_each_job:
+            group.stall.fix = str(kind.advice(stall.subject))
         since = group.stall.since_time
         if stall.since_ms and (not since.seconds or stall.since_ms < since.ToMilliseconds()):
             since.FromMilliseconds(stall.since_ms)
@@ -196,7 +196,7 @@ class StallScan:
         if key not in self._groups and len(self._groups) < GROUPS_MAX:
             cause = stall_proto(Stall(stall.kind, stall.subject, stall.message), job or "JOB")
             if not stall.subject:
-                cause.fix = stall.kind.fix.format(subject="that job", job=job or "JOB")
+                cause.fix = str(stall.kind.advice("that job", job or "JOB"))
             elif stall.fixes_subject:
                 put_fix(cause, stall, job)
             self._groups[key] = Group(stall=cause)

@@ -36,7 +36,7 @@ def stall_proto(stall: Stall, job: str) -> job_pb2.Stall:
 
 
 def put_fix(proto: job_pb2.Stall, stall: Stall, job: str) -> None:
-    proto.fix = stall.fix_for(job)
+    proto.fix = str(stall.fix_for(job))
     if stall.repair is not None:
         _convert.put_time(proto.repair_from_time, stall.repair.from_ms)
         _convert.put_time(proto.repair_to_time, stall.repair.to_ms)

@@ -6,6 +6,7 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable
 from heapq import nsmallest
 
+from tocsin.diagnostics import Advice
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
@@ -279,7 +280,7 @@ async def candidates(state: State, scope: JobScope, pace: TimeSlice) -> SortedNa
     return found
 
 
-def _fix_of_stuck(state: State, stuck: list[Stuck]) -> str:
+def _fix_of_stuck(state: State, stuck: list[Stuck]) -> Advice:
     run = next((each.run for each in stuck if each.can_restart), None)
     return advice.for_waiting(state, stuck[0].run) if run is None else advice.for_stuck(state, run)
 
@@ -297,7 +298,7 @@ def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
         before_upgrade=row.is_earlier,
         running=row.is_running,
         created_jobs=row.entry.created if row.entry else (),
-        fix=row.fix or advice.for_row(state, row),
+        fix=str(row.fix or advice.for_row(state, row)),
     )
     put_time(work.since_time, row.time_ms)
     if row.period is not None:

@@ -21,7 +21,7 @@ from tocsin_node.service.runs.changes import JOBS_LISTED_MAX
 _M = TypeVar("_M", bound=Message)
 _Overview = overview_pb2.GetOverviewResponse
 _Forecast = overview_pb2.GetForecastResponse
-_FIXES = {each.name: each.fix for each in vars(kinds).values() if isinstance(each, kinds.Kind)}
+_FIXES = {each.name: str(each.fix) for each in vars(kinds).values() if isinstance(each, kinds.Kind)}
 
 
 def queue(rows: list[queue_pb2.Queue]) -> queue_pb2.Queue:
