@@ -97,7 +97,7 @@ async def test_search_retry_and_cancel_runs(site, page, inspect, click, confirm)
     await expect(rows.filter(has_text="train")).to_contain_text("Cancelled")
 
     await click("Deliveries", "link")
-    await expect(rows.last).to_contain_text("Dead letter: data/dbt-build")
+    await expect(rows.last).to_contain_text("Failed run: data/dbt-build")
     await expect(rows.filter(has_not_text="data/pager")).to_have_count(0)
     await inspect("deliveries")
 

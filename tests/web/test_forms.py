@@ -15,6 +15,7 @@ from tests.support.web_cluster import web_cluster
 from tests.test_job_definition import SAMPLES, message_of
 from tocsin import After, Cron, Every, Job, Need, Notify, Param
 from tocsin._convert.job import from_job
+from tocsin._specs.job_fields import FIELDS
 from tocsin._specs.job_words import document_of
 from tocsin._specs.subscription_words import event_names
 from tocsin.types import OverlapPolicy
@@ -329,7 +330,18 @@ async def test_an_edit_keeps_a_subscriptions_events_and_other_settings(web, edit
     assert NotifyPayload.from_json_bytes(edited.payload).webhook == replace(HOOK, secret="other")
     assert (edited.notify, edited.priority) == (job.notify, 8)
     review = await editor.text("/editor/review", form | {"on_overdue": "", "on_auto_paused": ""})
-    assert "also sends overdue and auto_paused" in html.unescape(review)
+    assert "also sends Overdue run and Automatic pause" in html.unescape(review)
+
+
+def test_the_form_offers_every_event_that_a_job_file_can_name():
+    (field,) = (each for each in FIELDS if each.key == "notify_on")
+    assert subscription_form.EVENTS.keys() == set(field.kind.names)
+
+
+async def test_an_address_in_place_of_a_destination_gets_advice(editor):
+    form = await editor.form("/subscriptions/new?namespace=red")
+    problems = await editor.problems(form | {"job": "red/mail", "destination": "ops@example.com"})
+    assert "enter the name of a destination" in problems["destination"]
 
 
 async def test_the_problems_of_a_subscription_are_at_their_fields(web):

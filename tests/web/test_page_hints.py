@@ -110,11 +110,12 @@ async def test_central_paging_watches_a_job_while_it_is_scraped(tmp_path, monkey
                 Job(name="blue/ops", handler="broken", queue="blue", notify=Notify(["dead_letter"]))
             )
             await ended(web, await web.client.trigger("red/bill"))
-            assert await warned() == [not has_series] * 4
-            assert ("Central paging" in await page(web, "/jobs/red/bill")) is has_series
+            assert await warned() == [True, *[not has_series] * 3]
+            assert "Central paging" not in await page(web, "/jobs/red/bill")
 
             (server,) = web.cluster.servers.values()
             server._services.stalls.central_paging._scrape_ms -= central_paging.UNSCRAPED_MS
             assert await warned() == [True] * 4
             list(server.metrics.registry.collect())  # as a scrape does
+            assert ("Central paging" in await page(web, "/jobs/red/bill")) is has_series
             assert await warned() == [not has_series] * 4

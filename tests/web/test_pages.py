@@ -154,7 +154,7 @@ async def test_a_subscription_shows_its_options_and_why_it_is_blocked(web):
         )
     await web.client.trigger("red/chat")
     text = await text_of(web, "/subscriptions")
-    assert "overdue, recovered, unblocked" in text
+    assert ">Problems<" in text
     assert "Once per streak of 3, summary every 5m" in text
     assert "no worker offers handler" in text
     assert "The cluster" in text

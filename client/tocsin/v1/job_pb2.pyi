@@ -2613,7 +2613,7 @@ class Subscribers(_message.Message):
     SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
     CENTRAL_PAGING_FIELD_NUMBER: _builtins.int
     central_paging: _builtins.bool
-    """Central paging is on: the node has `metrics.jobs`, and was scraped or started in the last 10
+    """Central paging is on: the node has `metrics.jobs`, and was scraped in the last 10
     minutes. `ListStalls` then leaves out the kinds `unwatched` and `blocked_unwatched`.
     """
     @_builtins.property

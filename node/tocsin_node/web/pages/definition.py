@@ -19,6 +19,7 @@ from tocsin_node.admission import Violations, job_spec
 from tocsin_node.admission.fields import duration_text
 from tocsin_node.config import Config
 from tocsin_node.service import _convert
+from tocsin_node.web.pages import event_words
 
 _WORK = ("command", "args", "http", "payload")
 _SHOWN_ELSEWHERE = ("schedules", "after", "needs", "description", "labels", "exclude", "params")
@@ -92,7 +93,7 @@ def _options_of(need: job_pb2.Need) -> str:
 def events_of(subscription: job_pb2.Job) -> str:
     notify = from_job(subscription).notify
     assert notify is not None
-    return ", ".join(event_names(notify)).replace("_", " ").capitalize()
+    return event_words.listed(event_names(notify))
 
 
 def target_of(subscription: job_pb2.Job) -> str:

@@ -17,7 +17,7 @@ from tocsin._transport.retry import new_request_id
 from tocsin.errors import FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import namespace_of
-from tocsin_node.web.pages import failed, history, trigger, undone
+from tocsin_node.web.pages import event_words, failed, history, trigger, undone
 from tocsin_node.web.pages.cluster import list_stalls
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
@@ -167,7 +167,8 @@ def _subscribers(found: job_pb2.GetJobResponse) -> list[tuple[Any, str]] | None:
     if found.job.HasField("notify"):
         return None
     return [
-        (each, ", ".join(map(_event_name, each.events))) for each in found.subscribers.subscriptions
+        (each, event_words.listed(map(_event_name, each.events)))
+        for each in found.subscribers.subscriptions
     ]
 
 

@@ -18,7 +18,7 @@ from markupsafe import Markup
 from tocsin._display import ORDINARY, escape, last_line, params_text, render, shorten
 from tocsin._input.sizes import shown_size
 from tocsin._specs.job_words import input_words
-from tocsin_node.web.pages import links, undone_buttons
+from tocsin_node.web.pages import event_words, links, undone_buttons
 
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 # A message may begin with the name of a job, node or host, so only these words are capitalised.
@@ -154,6 +154,7 @@ TEMPLATES.filters.update(
     shorten=shorten,
     arguments=_arguments,
     params_text=params_text,
+    event_label=event_words.label_of,
     scheduled=lambda run: run.nominal_time if run.HasField("nominal_time") else run.due_time,
     axis_top=_axis_top,
     job_of=lambda run: run.rpartition("/")[0],

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import re
 import shlex
 from collections import defaultdict
 from collections.abc import Mapping
@@ -17,12 +16,12 @@ from typing import Any
 
 from tocsin._owner_labels import USER, with_owner
 from tocsin._specs import subscription_defaults as defaults
-from tocsin._specs.job_fields import FIELDS
 from tocsin._specs.job_words import document_of
 from tocsin._specs.subscription_words import event_names
-from tocsin._specs.values import Choice
-from tocsin.types import EventKind, Job, Notify, RetryPolicy
+from tocsin.types import Job, Notify, RetryPolicy
+from tocsin.types._event_groups import event_kinds
 from tocsin.workers.notify_payload import HANDLER, NotifyPayload, NotifyPayloadError, Webhook
+from tocsin_node.web.pages.event_words import CHOICES, PROBLEMS, grouped, label_of
 from tocsin_node.web.pages.form_fields import (
     REQUIRED,
     Draft,
@@ -37,19 +36,12 @@ from tocsin_node.web.pages.form_fields import (
 _PLAIN = ("description", "queue", "max_attempts", "notify_after_failures")
 _FLAGS = ("notify_only_with_output", "notify_include_output", "notify_include_labels")
 _TARGETS = ("destination", "url", "url_secret", "program")  # the choices of `to`, and their fields
-_KINDS = next(field.kind for field in FIELDS if field.key == "notify_on")
-assert isinstance(_KINDS, Choice)
-_HINTS = dict(re.findall(r"([A-Z_]+): (.*?)(?=\n\s*[A-Z_]+: |\Z)", EventKind.__doc__ or "", re.S))
-# Each event that can be subscribed to, with its description.
-EVENTS = {
-    name: re.sub(
-        r"; see [\w.]*\w", "", " ".join(_HINTS.get(name.upper(), "").replace("`", "").split())
-    )
-    for name in _KINDS.names
-    if name not in _KINDS.groups
-}
+EVENTS = {choice.name: choice for choice in CHOICES}
 ALARMS = [name for name in EVENTS if name.startswith("alarm_")]
-_UNSELECTED = ("attempt_failed", "succeeded", *ALARMS)
+_NO_DESTINATION = (
+    "enter the name of a destination, such as team-chat; "
+    "its address belongs in a file of that name on the sender's machine"
+)
 
 
 def new_form(namespace: str, queue: str) -> dict[str, str]:
@@ -57,7 +49,7 @@ def new_form(namespace: str, queue: str) -> dict[str, str]:
         name=f"{namespace}/",
         handler="unset",
         queue=queue,
-        notify=Notify([name.upper() for name in EVENTS if name not in _UNSELECTED]),
+        notify=Notify([PROBLEMS]),
         retry_policy=RetryPolicy(
             max_attempts=defaults.ATTEMPTS,
             initial_backoff=defaults.INITIAL_BACKOFF,
@@ -78,7 +70,7 @@ def form_of(document: Mapping[str, Any], job: Job) -> dict[str, str]:
     move(rest, form, "job", *_PLAIN, "notify_summary")
     form |= {key: "true" for key in _FLAGS if rest.pop(key, None)}
     form["stored_events"] = " ".join(rest.pop("notify_on", ()))
-    form |= {f"on_{name}": "true" for name in event_names(job.notify)}
+    form |= {f"on_{name}": "true" for name in grouped(event_names(job.notify))}
     form["notify_job"] = ", ".join(rest.pop("notify_job", ()))
     labels = rest.pop("notify_labels", {})
     form |= cells_of("notify_labels", [{"name": k, "value": v} for k, v in labels.items()])
@@ -137,11 +129,17 @@ def draft_of(form: Form) -> Draft:
 
 
 def _take_events(draft: Draft) -> None:
-    chosen = [name for name in EVENTS if draft.text(f"on_{name}")]
+    chosen = _chosen(draft.form)
     stored = [name for name in draft.text("stored_events").split() if name in EVENTS]
     if not chosen:
         draft.problems.append(Problem("notify_on", "choose at least one event"))
     draft.document["notify_on"] = stored if _received(stored) == set(chosen) else chosen
+
+
+def _chosen(form: Form) -> list[str]:
+    """The events of the ticked boxes, with those of a group in its place."""
+    ticked = [name for name in EVENTS if form.get(f"on_{name}")]
+    return [kind.lower() for kind in event_kinds(ticked)]
 
 
 def _take_labels(draft: Draft) -> None:
@@ -161,7 +159,8 @@ def _received(events: list[str]) -> set[str]:
 
 def event_warnings(form: Form, notify: Notify) -> list[str]:
     """Names the events that the chosen ones imply."""
-    implied = [name for name in event_names(notify) if not form.get(f"on_{name}")]
+    chosen = _chosen(form)
+    implied = [label_of(name) for name in event_names(notify) if name not in chosen]
     return [f"This choice of events also sends {' and '.join(implied)}"] if implied else []
 
 
@@ -182,7 +181,8 @@ def _take_target(draft: Draft, to: str) -> None:
     except NotifyPayloadError as error:
         key = error.field.removeprefix("webhook.").partition(".")[0]
         name = "headers" if key.endswith("headers") else key if key == "secret" else to
-        draft.problems.append(Problem(name, error.problem))
+        text = _NO_DESTINATION if name == "destination" else error.problem
+        draft.problems.append(Problem(name, text))
     except ValueError as error:
         draft.problems.append(Problem(to, str(error)))
     if payload is not None:

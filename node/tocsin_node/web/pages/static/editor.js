@@ -21,6 +21,13 @@ export function startEditor(form) {
     for (const field of $$("[data-with-rows]", form)) field.hidden = !$(".row", form.elements[field.dataset.withRows]);
   }
 
+  // These buttons act on what is stored, and would discard the form.
+  function showUnsaved() {
+    const isUnsaved = saved !== JSON.stringify(values());
+    for (const button of $$("[data-needs-saved] button")) button.disabled = isUnsaved;
+    for (const hint of $$("[data-while-unsaved]")) hint.hidden = !isUnsaved;
+  }
+
   async function preview() {
     if (!$("#preview")) return;
     const mine = ++latest;
@@ -82,6 +89,7 @@ export function startEditor(form) {
     changed();
   });
   form.addEventListener("input", showFields);
+  form.addEventListener("input", showUnsaved);
   form.addEventListener("input", debounced(preview));
   form.addEventListener("input", debounced(() => (offering = Promise.all([offering, offer()]))));
   form.addEventListener("submit", (event) => {
