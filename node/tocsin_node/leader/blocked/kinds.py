@@ -54,13 +54,13 @@ NAMESPACE_PAUSED = Kind(
 HELD = Kind(
     "held",
     "some runs are held by a pause",
-    Advice("once the reason for the pause is gone, run", Advice(command="tocsin job resume {job}")),
+    Advice("once the reason for the pause is gone, run", "tocsin job resume {job}"),
     about_job=True,
 )
 AUTO_PAUSED = Kind(
     "auto_paused",
     "a job was paused automatically after failures",
-    Advice("correct the job, then run", Advice(command="tocsin job resume {job}")),
+    Advice("correct the job, then run", "tocsin job resume {job}"),
     about_job=True,
 )
 HELD_UP = Kind(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Job, Run, utc_text
 from tocsin_node.core.rules.by_request import edits
 from tocsin_node.core.rules.pauses import holds
@@ -80,5 +81,5 @@ class RemovedWork:
                 run.origin.period,
                 name,
                 quiet=run.due_time_ms > self._now_ms,
-                fix=edits.MISFIT_FIX,
+                fix=Advice(edits.MISFIT_FIX),
             )
