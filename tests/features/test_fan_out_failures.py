@@ -246,6 +246,8 @@ async def test_a_worker_without_a_host_name_is_reported_while_a_job_leaves_it_ou
     assert nameless.worker_id in message
     await f.job(each_host=True, queue="other")
     assert await warnings() == []
+    await f.client.apply_job(Job(name="j", handler="not-served-here", each_host=True))
+    assert await warnings() == []
     await f.job(each_host=True)
     await f.client.delete_job("j")
     assert await warnings() == []

@@ -19,7 +19,7 @@ class Links:
     is loaded.
     """
 
-    __slots__ = ("deadline_queues", "each_host_queues", "pairs", "queue_jobs")
+    __slots__ = ("deadline_queues", "each_host_handlers", "pairs", "queue_jobs")
 
     def __init__(self) -> None:
         # By queue, the number of jobs in each namespace. Deleted jobs count while their record is
@@ -28,8 +28,9 @@ class Links:
         # How many references cross from one namespace to another. The key is the referring job's
         # namespace, then the namespace of the job that it refers to.
         self.pairs = Counter[tuple[str, str]]()
-        self.each_host_queues = Counter[str]()  # the number of `each_host` jobs on each queue
-        self.deadline_queues = Counter[str]()  # the same for jobs with a short start deadline
+        # By queue, the number of `each_host` jobs that have each handler.
+        self.each_host_handlers: dict[str, Counter[str]] = {}
+        self.deadline_queues = Counter[str]()  # by queue, the jobs with a short start deadline
 
     def add_jobs(self, jobs: list[Job], namespace: str | None) -> None:
         """Counts the queues of new jobs. `namespace` is their common namespace, or None."""
@@ -54,7 +55,10 @@ class Links:
 
     def count_kinds(self, spec: JobSpec, count: int) -> None:
         if spec.is_each_host:
-            _add(self.each_host_queues, spec.queue, count)
+            handlers = self.each_host_handlers.setdefault(spec.queue, Counter())
+            _add(handlers, spec.handler, count)
+            if not handlers:
+                del self.each_host_handlers[spec.queue]
         if spec.start_deadline_ms is not None and spec.start_deadline_ms <= SHORT_DEADLINE_MS:
             _add(self.deadline_queues, spec.queue, count)
 
@@ -66,10 +70,10 @@ class Links:
                 del self.pairs[pair]
 
 
-def _add(counts: Counter[str], queue: str, count: int) -> None:
-    counts[queue] += count
-    if not counts[queue]:
-        del counts[queue]
+def _add(counts: Counter[str], name: str, count: int) -> None:
+    counts[name] += count
+    if not counts[name]:
+        del counts[name]
 
 
 def foreign_jobs(name: str, spec: JobSpec) -> Iterator[str]:

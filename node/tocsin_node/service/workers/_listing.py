@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Collection, Mapping
 from heapq import heappop, heappush
 
 from tocsin.v1 import worker_pb2
@@ -69,7 +69,8 @@ async def list_workers(
     if request.with_counts and len(selection.queues) <= QUEUES_COUNTED_MAX:
         response.counts.states.update({"all": 0, **selection.states})
         async for counts in pace.parts(selection.queues.items()):
-            response.counts.queues.update(counts)
+            shown = (each for each in counts if visible is None or each[0] in visible)
+            response.counts.queues.update(dict(shown))
     while found:
         await pace.pause_if_expired()
         position, index = heappop(found)
@@ -82,8 +83,11 @@ async def list_workers(
             worker.worker_id, _, worker.instance_id = position.partition(_BETWEEN)
             worker.busy = holders.count(worker.instance_id)
         else:
-            each_host = replica.state.links.each_host_queues
+            each_host = replica.state.links.each_host_handlers
             worker = worker_proto(sessions.info(connected[index]), each_host)
+        if visible is not None:  # A shared worker may also serve other teams' queues.
+            for names in (worker.queues, worker.left_out_queues):
+                names[:] = [name for name in names if name in visible]
         if not page.takes(worker.ByteSize()):
             response.next_page_token = encode_token((0, after), *parameters)
             break
@@ -118,7 +122,10 @@ def _admit(request: worker_pb2.ListWorkersRequest) -> int:
     return size
 
 
-def worker_proto(worker: WorkerInfo, each_host_queues: Container[str] = ()) -> worker_pb2.Worker:
+def worker_proto(
+    worker: WorkerInfo, each_host: Mapping[str, Collection[str]] | None = None
+) -> worker_pb2.Worker:
+    """Converts a worker. `each_host` has the handlers of the `each_host` jobs on each queue."""
     proto = worker_pb2.Worker(
         worker_id=worker.worker_id,
         instance_id=worker.instance_id,
@@ -132,7 +139,10 @@ def worker_proto(worker: WorkerInfo, each_host_queues: Container[str] = ()) -> w
         labels=dict(worker.labels),
         host=worker.host,
     )
-    if not worker.host:
-        proto.left_out_queues.extend(each for each in worker.queues if each in each_host_queues)
+    if each_host and not worker.host:
+        handlers = frozenset(worker.handlers)
+        proto.left_out_queues.extend(
+            queue for queue in worker.queues if not handlers.isdisjoint(each_host.get(queue, ()))
+        )
     _convert.put_time(proto.last_heartbeat_time, worker.last_heartbeat_time_ms)
     return proto
