@@ -61,6 +61,18 @@ async def test_a_pipeline_shows_the_worst_state_of_each_day_in_dependency_order(
     assert await cells(p, "default/", day(1)) == found
 
 
+async def test_a_failed_backfill_blocks_the_job_after_it(p):
+    await p.to("03 07:00")
+    await p.job("bill", "0 2 * * *")
+    await p.client.apply_job(Job(name="report", handler="step", after=["bill"]))
+    p.broken.add("bill 02 02:00")
+    await p.client.backfill("bill", day(1), again=True)
+    await p.cluster.advance(30)
+    found = await cells(p, "bill", day(1))
+    assert [cell.state for cell in found["report"]] == ["succeeded", "", "succeeded"]
+    assert [cell.blocked_by for cell in found["report"]] == ["", found["bill"][1].run, ""]
+
+
 async def test_a_time_without_a_run_of_its_own_is_never_a_success(p):
     dates = [CalendarDates(first=day(1).date())]
     await p.client.apply_calendar(Calendar(name="holiday", dates=dates))

@@ -11,7 +11,7 @@ from itertools import islice, pairwise
 from tocsin.v1 import overview_pb2 as pb
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import DAY_MS, Condition, Job
+from tocsin_node.core.model import DAY_MS, Condition, Job, Run
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.pipelines.dependants import upstream_jobs
 from tocsin_node.core.store.state import State
@@ -106,7 +106,7 @@ def fill(
         if job.template.after and not row.scheduled:
             followers.append((job, states))
     yield from _mark_blocked(state, waiting[:DIAGNOSED_MAX], sees)
-    yield from _mark_unstarted(proto, followers)
+    yield from _mark_unstarted(state, proto, followers)
     evicted[:] = [(cell, run) for cell, run in evicted if cell.state != "deleted"]
 
 
@@ -139,7 +139,9 @@ def _mark_blocked(
         yield
 
 
-def _mark_unstarted(proto: pb.JobGrid, followers: list[tuple[Job, JobStates]]) -> Iterator[None]:
+def _mark_unstarted(
+    state: State, proto: pb.JobGrid, followers: list[tuple[Job, JobStates]]
+) -> Iterator[None]:
     """Marks the cells in which an `after` job has no run for an upstream time that needs repair."""
     rows = {row.job: row.cells for row in proto.rows}
     lacking: dict[tuple[str, int], int] = {}  # such a time, by job and column
@@ -153,15 +155,21 @@ def _mark_unstarted(proto: pb.JobGrid, followers: list[tuple[Job, JobStates]]) -
                     continue
                 cell = rows[job.name][at]
                 time_ms = lacking.get((after.job, at), above.time.ToMilliseconds())
+                cause = above.blocked_by if above.blocked else above.run
                 if (
                     cell.state in ("", "succeeded", "covered")
                     and not above.unscheduled
-                    and time_ms >= job.create_time_ms
+                    and _is_owed(job, time_ms, state.runs.get(cause))
                     and all(each.upstream != after.job for each in states.times(time_ms, time_ms))
                 ):
                     cell.blocked, lacking[job.name, at] = True, time_ms
-                    cell.blocked_by = above.blocked_by if above.blocked else above.run
+                    cell.blocked_by = cause
                 yield
+
+
+def _is_owed(job: Job, time_ms: int, upstream: Run | None) -> bool:
+    """Whether an `after` job existed at an upstream time, or when a backfill created its run."""
+    return max(time_ms, upstream.create_time_ms if upstream else 0) >= job.create_time_ms
 
 
 def _by_pipeline(members: dict[str, Member]) -> list[Member]:
