@@ -216,8 +216,11 @@ async def test_pause_backfill_delete_and_drain(site, page, click, confirm):
     await page.get_by_label("Description").fill("unsaved")
     await click("Review changes")
     await click("Keep editing")
+    page.once("dialog", lambda leaving: leaving.accept())
+    await click("Cancel", "link")
+    await page.wait_for_url("**/jobs/data/load")
     await client.trigger("data/load", delay="1d")  # The page is older than this timer.
-    await click("Delete job")
+    await click("Delete")
     await expect(page.locator("#question")).to_contain_text("1 future timer")
     await page.locator("dialog[open] .primary").click()
     await page.wait_for_url("**/jobs")

@@ -28,14 +28,18 @@ def cluster(tmp_path):
         scratch.stop()
 
 
+async def until_served(cluster, urls):
+    async def serving():
+        return all("dashboard at" in cluster.scratch.tail(node, 200) for node in urls)
+
+    await cluster.until("every node serves the dashboard", serving)
+
+
 async def test_create_follow_fix_and_fail_over(cluster, page, inspect, click, tmp_path):
     scratch, urls = cluster.scratch, load(cluster.scratch.config, env={}).web_urls()
     heading, log = page.locator("h1"), page.locator("#log-text")
 
-    async def serving():
-        return all("dashboard at" in scratch.tail(node, 200) for node in urls)
-
-    await cluster.until("every node serves the dashboard", serving)
+    await until_served(cluster, urls)
     async with cluster.client() as admin:
         await admin.apply_access(AccessPolicy(namespaces=[NamespacePolicy("billing", ["default"])]))
         ann = await admin.create_token("ann", ["editor:billing"])
@@ -119,7 +123,7 @@ cat invoices.csv"""
     await page.wait_for_url("**/login")
     await page.get_by_label("credential file").set_input_files(scratch.credentials)
     await click("Access log", "link")
-    await expect(page.locator("tr", has_text="RetryRuns")).to_contain_text("ann")
+    await expect(page.locator("tr", has_text="Retry runs")).to_contain_text("ann")
     await inspect("access")
 
     await page.goto(f"{urls[survivor]}/jobs")
@@ -128,3 +132,49 @@ cat invoices.csv"""
     await expect(page.locator("table")).to_contain_text("billing/export")
     await expect(page.get_by_text("New job")).to_have_count(0)
     await inspect("stale")
+
+
+async def test_a_form_is_saved_once_through_a_failover_and_a_lost_quorum(
+    cluster, page, click, console_errors
+):
+    scratch, urls = cluster.scratch, load(cluster.scratch.config, env={}).web_urls()
+    review, dates = page.locator("#review"), page.get_by_label("Dates", exact=True)
+
+    await until_served(cluster, urls)
+    async with cluster.client() as admin:
+        leader = await cluster.leader(admin)
+    survivor, third = sorted(urls.keys() - {leader})
+    await page.goto(f"{urls[survivor]}/calendars/new")
+    await page.get_by_label("credential file").set_input_files(scratch.credentials)
+    await dates.fill("2033-12-24")
+    await page.get_by_label("Name", exact=True).fill("holidays")
+    await click("Review changes")
+    await expect(review).to_be_visible()
+    scratch.kill(leader)
+    await click("Create calendar")
+    await page.wait_for_url("**/calendars/default/holidays")
+
+    await click("Edit", "link")
+    await dates.fill("2033-12-24\n2033-12-31")
+    await click("Review changes")
+    await expect(review.locator("ins")).to_contain_text("2033-12-31")
+    scratch.kill(third)
+    await click("Save")
+    await expect(review.locator("[data-failure]")).to_be_visible(timeout=60_000)
+    other = await page.context.new_page()
+    await other.goto(f"{urls[survivor]}/calendars/default/holidays")
+    await expect(other.get_by_text("Stale data.")).to_be_visible()
+    await expect(other.get_by_role("link", name="Edit")).to_have_count(0)
+    await other.close()
+
+    # The first try may be committed when the quorum returns. The second is then no conflict.
+    scratch.start_node(third)
+    async with cluster.client() as admin:
+        await cluster.leader(admin)
+        await click("Save")
+        await page.wait_for_url("**/calendars/default/holidays")
+        saved = await admin.get_calendar("holidays")
+    assert [str(each.first) for each in saved.dates] == ["2033-12-24", "2033-12-31"]
+    await page.goto("about:blank")
+    assert all(re.search(r"\b50[34]\b", each) for each in console_errors), console_errors
+    console_errors.clear()

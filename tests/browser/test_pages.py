@@ -143,7 +143,7 @@ async def test_timeline_backfill_and_editor(company, page, inspect, click):
     await inspect("traceback")
 
     await page.goto(f"{url}/jobs/{PAYMENTS}/backfill")
-    await expect(main).to_contain_text(f"{missed} occurrences will run")
+    await expect(main).to_contain_text(f"{missed} scheduled times will run")
     await inspect("backfill")
     await click("Start backfill")
     await click("Confirm")

@@ -70,9 +70,9 @@ def test_export_does_not_treat_a_payload_as_a_file_name(tmp_path):
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ("priority: 10", "priority: 10 is not in the range 0<=x<=9"),
-        ("priority: 1.5", "priority: '1.5' is not a valid integer"),
-        ("retry_factor: nan", "retry_factor: nan is not in the range"),
+        ("priority: 10", "priority: got 10, expected a whole number from 0 to 9"),
+        ("priority: 1.5", "priority: got '1.5', expected a whole number from 0 to 9"),
+        ("retry_factor: nan", "retry_factor: got nan, expected a number from 1 to 100"),
         ("overlap: default", "overlap: 'default' is not one of"),
         ("after: b:never", "after: got 'b:never', expected JOB"),
         ("on_excluded: skip", "on_excluded needs exclude"),

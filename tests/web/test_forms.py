@@ -167,6 +167,7 @@ def test_an_untouched_form_changes_nothing(job):
     page = TEMPLATES.get_template(f"{template}.html")
     values = {"view": view, "form": form, "rows": lambda key: rows_of(form, key), "etag": 0}
     values |= {"events": subscription_form.EVENTS, "alarms": [], "warnings": []}
+    values["stored_digest"] = ""
     text = "".join(page.blocks["content"](page.new_context(values)))
     assert "<i x" not in text
     assert document_of(module.draft_of(Fields(text).values).read()[0].job) == document
@@ -212,7 +213,7 @@ async def test_the_problems_of_every_stage_are_found_at_once(editor):
         "job": "enter a name",
         "command": "enter a value",
         "cron": "61",
-        "max_attempts": "'many' is not a valid integer",
+        "max_attempts": "got 'many', expected a whole number from 1 to 1000",
         "attempt_timeout": "99d",
         "queue": "not granted to namespace red",
         "exclude": "red/absent",

@@ -72,7 +72,7 @@ def read_calendars(text: str, source: str = "the file") -> list[CalendarDocument
         for parsed in definitions(text):
             tree = parsed.node.tree()
             if not parsed.faults and isinstance(tree, dict):
-                calendar = _calendar(tree, parsed.faults)
+                calendar = calendar_of(tree, parsed.faults)
                 empty = map(parsed.node.locate, _empty_values(tree, ""))
                 warnings = [*parsed.warnings, *empty]
                 documents.append(CalendarDocument(source, calendar, warnings, parsed.node))
@@ -96,7 +96,8 @@ def _empty_values(tree: Tree, path: str) -> Iterator[Fault]:
             yield from _empty_values(value, join(path, key))
 
 
-def _calendar(tree: Mapping[str, Tree], faults: list[Fault]) -> Calendar:
+def calendar_of(tree: Mapping[str, Tree], faults: list[Fault]) -> Calendar:
+    """Reads one calendar. The result is invalid if faults were added."""
     tree = known_keys(tree, _KEYS, "", faults)
     name = as_text(tree.get("name"), "name", faults)
     if not name:

@@ -64,13 +64,14 @@ class Number:
     whole: bool = True
 
     def parse(self, text: str) -> float:
+        noun = "a whole number" if self.whole else "a number"
+        expected = f"expected {noun} from {self.minimum} to {self.maximum}"
         try:
             number = int(text) if self.whole else float(text)
         except ValueError:
-            noun = "integer" if self.whole else "number"
-            raise SpecError(f"{text!r} is not a valid {noun}") from None
+            raise SpecError(f"got {text!r}, {expected}") from None
         if not self.minimum <= number <= self.maximum:
-            raise SpecError(f"{text} is not in the range {self.minimum}<=x<={self.maximum}")
+            raise SpecError(f"got {text}, {expected}")
         return number
 
     def write(self, number: float) -> float | None:

@@ -73,6 +73,8 @@ _STATES = click.Choice([state.lower() for state in RunState][1:], case_sensitive
 _CAUSES = click.Choice([cause.lower() for cause in RunCause][1:], case_sensitive=False)
 _NAME = click.argument("name", metavar="RUN|JOB", shell_complete=_complete.jobs_and_runs)
 
+_PART_TERMS = ("part=", "host=", "parent=", "child=")  # with these, a filter matches parts
+
 
 @click.group()
 @global_options
@@ -195,6 +197,8 @@ def list_(
             check_exists(client, parent, stale=stale)
             if key and "/" in parent:
                 suggest_param(client, parent, key, stale=stale)
+            if "text=" in wanted and not any(term in wanted for term in _PART_TERMS):
+                _output.note("note: parts were not searched; to find one, use --filter part=NAME")
     if limit and len(runs) > limit:
         runs = runs[:limit]
         _output.note(

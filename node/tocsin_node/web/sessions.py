@@ -90,9 +90,12 @@ async def _log_in(request: Request) -> Response:
     guards.require_own_page(request)
     body, state = await guards.read_object(request, LOGIN_BYTES_MAX), request.app.state
     parent = state.links.redeem(str(body["code"])) if "code" in body else body.get("token")
+    if not isinstance(parent, str) or not _TOKEN.fullmatch(parent):
+        message = "this is not a token; paste a token, or choose a credential file"
+        raise NotAllowed(message, reason="UNAUTHENTICATED")
     session = new_token()
     opening = access_pb2.OpenSessionRequest(sha256=token_hash(session).hex())
-    await state.backend.call(_well_formed(parent), opening)
+    await state.backend.call(parent, opening)
     return _with_cookie(request, session, SESSION_S)
 
 

@@ -8,6 +8,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from tocsin_node.web.pages import (
+    calendar_editor,
     calendars,
     cluster,
     deletion,
@@ -50,6 +51,10 @@ ROUTES = [
     Route("/runs/{namespace}/{job}/{run}", page(runs.run)),
     Route("/calendars", page(calendars.calendars)),
     Route("/calendars/{namespace}/{calendar}", page(calendars.calendar)),
+    Route("/calendars/new", page(calendar_editor.new)),
+    Route("/calendars/{namespace}/{calendar}/edit", page(calendar_editor.edit)),
+    Route("/calendar-editor/preview", calendar_editor.preview, methods=["POST"]),
+    Route("/calendar-editor/review", calendar_editor.review, methods=["POST"]),
     Route("/subscriptions", page(subscriptions.subscriptions)),
     Route("/subscriptions/new", page(editor.new_subscription)),
     Route("/queues", page(cluster.queues)),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -28,15 +29,16 @@ from tocsin.errors import (
 from tocsin.types import Job
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import namespace_of
-from tocsin_node.web import guards
 from tocsin_node.web.pages import form_choices, job_form, subscription_form
 from tocsin_node.web.pages.form_fields import Draft, Form, Invalid, Problem, rows_of
 from tocsin_node.web.pages.form_problems import STAND_INS, checked, of_refusal
+from tocsin_node.web.pages.form_requests import read_form, refusal
 from tocsin_node.web.pages.view import View
 
-FORM_BYTES_MAX = 2 * 1024 * 1024
-
-_PREVIEWED = ("job", "when", "cron", "every", "at", "fixed_delay", "tz", "exclude", "what", "more")
+_PREVIEWED = (
+    *("job", "when", "cron", "every", "at", "fixed_delay", "tz"),
+    *("exclude", "on_excluded", "what", "more"),
+)
 
 
 class Proposal(NamedTuple):
@@ -73,7 +75,21 @@ async def edit(view: View) -> Response:
         template, form = "editor", job_form.form_of(document)
     else:
         template, form = "subscription_editor", subscription_form.form_of(document, job)
-    return await _page(view, template, form, etag=job.etag, warnings=edit_warnings(job, job))
+    return await _page(
+        view,
+        template,
+        form,
+        etag=job.etag,
+        stored_digest=_digest(found.job),
+        warnings=edit_warnings(job, job),
+    )
+
+
+def _digest(job: job_pb2.Job) -> str:
+    """Identifies a definition. The etag does not, because a pause or a resume also changes it."""
+    definition = to_job(from_job(job))
+    definition.ClearField("etag")
+    return hashlib.sha256(definition.SerializeToString(deterministic=True)).hexdigest()
 
 
 async def _page(view: View, template: str, form: Form, **stored: Any) -> Response:
@@ -83,17 +99,24 @@ async def _page(view: View, template: str, form: Form, **stored: Any) -> Respons
         rows=partial(rows_of, form),
         events=subscription_form.EVENTS,
         alarms=subscription_form.ALARMS,
-        **{"etag": 0, "warnings": []} | stored,
+        **{"etag": 0, "stored_digest": "", "warnings": []} | stored,
     )
 
 
 async def choices(request: Request) -> Response:
-    """The queues and jobs to offer for the namespace in the form's name."""
+    """The queues, jobs and calendars to offer for the namespace in the form's name."""
     view = View(request)
-    form = await _read_form(view)
+    form = await read_form(view, "job")
     view.require("editor")
-    queues, jobs = await _queues(view, form), await form_choices.jobs_of(view, _namespace(form))
-    return JSONResponse({"namespace": _namespace(form), "jobs": jobs, **queues._asdict()})
+    namespace, queues = _namespace(form), await _queues(view, form)
+    return JSONResponse(
+        {
+            "namespace": namespace,
+            "jobs": await form_choices.jobs_of(view, namespace),
+            "calendars": await form_choices.calendars_of(view, namespace),
+            **queues._asdict(),
+        }
+    )
 
 
 async def _queues(view: View, form: Form) -> form_choices.Queues:
@@ -108,7 +131,7 @@ def _namespace(form: Form) -> str:
 
 async def preview(request: Request) -> Response:
     view = View(request)
-    form = await _read_form(view)
+    form = await read_form(view, "job")
     # The schedule can be previewed before the rest is filled in.
     shown = {key: STAND_INS[key] for key in ("command", "handler", "url")}
     shown |= {key: form.get(key, "") for key in _PREVIEWED}
@@ -148,7 +171,7 @@ async def review(request: Request) -> Response:
     A form that cannot be saved gets its problems as JSON, and any other the review as HTML.
     """
     view = View(request)
-    form = await _read_form(view)
+    form = await read_form(view, "job")
     try:
         queue = (await _queues(view, form)).default
         job, proposed, stored, warnings = await checked(form, partial(_proposal, view), queue=queue)
@@ -158,22 +181,23 @@ async def review(request: Request) -> Response:
         before = await _text(view, stored, old) if stored else None
         after = await _text(view, proposed, new)
     except Invalid as invalid:
-        return _refusal(form, invalid.problems)
+        return refusal(_noun(form), invalid.problems)
     except ApiError as error:
-        return _refusal(form, [Problem("", str(error))])
+        return refusal(_noun(form), [Problem("", str(error))])
     job.etag = stored.etag if stored else 0
     warnings += [f"{proposed.name}: {warning}" for warning in proposed.warnings]
     warnings += edit_warnings(from_job(stored), from_job(proposed)) if stored else []
     if "to" in form and (notify := from_job(proposed).notify):
         warnings += subscription_form.event_warnings(form, notify)
     past = "" if stored else long_past_warning(from_job(proposed), view.now)
-    diff = await view.compute(partial(changed_lines, before, after, context=1000))
+    diff = await view.compute(changed_lines, before, after)
     return await view.render(
         "_review",
         noun=_noun(form),
         name=proposed.name,
         exists=stored is not None,
-        conflict=str(job.etag) != form.get("etag", "0"),
+        conflict=_is_conflict(form, stored),
+        is_paused=stored is not None and stored.paused,
         diff=diff,
         warnings=warnings,
         past=past,
@@ -186,17 +210,11 @@ def _noun(form: Form) -> str:
     return "subscription" if "to" in form else "job"
 
 
-def _refusal(form: Form, problems: list[Problem]) -> Response:
-    title = f"This {_noun(form)} cannot be saved yet."
-    return JSONResponse({"title": title, "problems": [each._asdict() for each in problems]})
-
-
-async def _read_form(view: View) -> dict[str, str]:
-    await view.identify()  # before any parsing
-    form = await guards.read_object(view.request, FORM_BYTES_MAX)
-    if not all(isinstance(value, str) for value in form.values()):
-        raise InvalidArgument("form fields must be strings")
-    return form
+def _is_conflict(form: Form, stored: job_pb2.Job | None) -> bool:
+    """Whether somebody has changed or deleted the definition since the form was opened."""
+    if stored is None:
+        return form.get("etag", "0") != "0"
+    return str(stored.etag) != form.get("etag") and _digest(stored) != form.get("stored_digest")
 
 
 def _read(form: Form) -> tuple[Draft, Document, job_pb2.Job, list[str]]:

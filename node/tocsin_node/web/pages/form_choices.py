@@ -1,4 +1,4 @@
-"""The queues and jobs that the editor offers for a namespace."""
+"""The queues, jobs and calendars that the editor offers for a namespace."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ import contextlib
 from typing import NamedTuple
 
 from tocsin.errors import InvalidArgument, NotAllowed
-from tocsin.v1 import access_pb2, overview_pb2
+from tocsin.v1 import access_pb2, calendar_pb2, overview_pb2
 from tocsin.workers import notify_payload
 from tocsin_node.core.model import DEFAULT_NAMESPACE
 from tocsin_node.web.pages.view import View
 
 JOBS_OFFERED = 100
+CALENDARS_OFFERED = 20
 ADMIN_QUEUE = "admin-notifications"  # for subscriptions to all namespaces
 
 
@@ -23,7 +24,7 @@ class Queues(NamedTuple):
 def first_namespace(view: View) -> str:
     """The namespace that a new job starts in."""
     own = (name for name in view.granted_queues if view.has("editor", name))
-    return view.query("namespace") or next(own, DEFAULT_NAMESPACE)
+    return view.query("namespace") or view.caller.namespace or next(own, DEFAULT_NAMESPACE)
 
 
 async def queues_of(view: View, namespace: str, *, is_subscription: bool) -> Queues:
@@ -54,4 +55,14 @@ async def jobs_of(view: View, namespace: str) -> list[str]:
             request = overview_pb2.SearchJobsRequest(parent=namespace, page_size=JOBS_OFFERED)
             found = await view.scan(request)
             return [each.job.name for each in found.matches if not each.job.HasField("notify")]
+    return []
+
+
+async def calendars_of(view: View, namespace: str) -> list[str]:
+    if namespace and view.has("viewer", namespace):
+        with contextlib.suppress(InvalidArgument):
+            request = calendar_pb2.ListCalendarsRequest(
+                parent=namespace, page_size=CALENDARS_OFFERED
+            )
+            return [each.name for each in (await view.scan(request)).calendars]
     return []

@@ -49,6 +49,7 @@ def form_of(document: Mapping[str, Any]) -> dict[str, str]:
                 move(rest, form, *keys)
     move(rest, form, "job", *_PLAIN)
     form["exclude"] = ", ".join(rest.pop("exclude", ()))
+    form["on_excluded"] = "next" if rest.pop("on_excluded", "") == "next" else ""
     _show_dependencies(rest, form)
     _show_params(rest, form)
     _show_children(rest, form)
@@ -114,6 +115,8 @@ def draft_of(form: Form) -> Draft:
             draft.take(keys[0], required=True)
             draft.take(*keys[1:])
     draft.take_names("exclude")
+    if "exclude" in draft.document:
+        draft.take("on_excluded")
     _take_dependencies(draft)
     _take_params(draft)
     _take_children(draft)

@@ -6,7 +6,7 @@ import json
 import math
 import re
 from collections.abc import Iterable
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime, timedelta
 from typing import Any
 
 import jinja2
@@ -27,6 +27,10 @@ _OPENING = re.compile(
     r"|some|stranded|the|this|triggered|upstream|waits) "
 )
 _AWAITED = re.compile(r"(?<=[Ww]aits for run )(\w[\w.-]*/\w[\w.-]*/[\w.~@-]*[\w-])")
+# A time in a sentence, but not in a command, a filter or a name.
+_UTC_TIME = re.compile(r"(?<![\w=<>/@-])\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{1,6})?Z")
+_COMMAND = re.compile(r"\btocsin [a-z]")
+_SCHEDULED_RUN = re.compile(r"([^/]+/[^/]+)/(\d{8}T\d{6}Z)(?:@(.+))?")
 _WHY_FINAL = re.compile(r": (\d+ of \d+ attempts used|not retryable)")
 
 
@@ -57,6 +61,22 @@ def _relative(context: Context, value: Timestamp) -> str:
             amount = f"{round(abs(seconds) / size)} {unit}"
             return f"in {amount}" if seconds > 0 else f"{amount} ago"
     return "now"
+
+
+def _excluded_period(period: Any) -> str:
+    """A calendar's period, in the calendar's zone. One of whole days ends with its last day."""
+    first, _, start = period.local_from.partition(" ")
+    first_day = date.fromisoformat(first)
+    if not period.local_to:
+        return f"From {first_day:%a} {period.local_from}, without end"
+    following, _, end = period.local_to.partition(" ")
+    end_day = date.fromisoformat(following)
+    if not (start.startswith("00:00 ") and end.startswith("00:00 ")):
+        until = end if end_day == first_day else f"{end_day:%a} {period.local_to}"
+        return f"{first_day:%a} {period.local_from} until {until}"
+    last_day = end_day - timedelta(days=1)
+    days = dict.fromkeys(f"{day:%a} {day}" for day in (first_day, last_day))
+    return " through ".join(days)
 
 
 def _elapsed(value: Duration | float) -> str:
@@ -94,8 +114,43 @@ def _word(message: Any, field: str) -> str:
     return name.removeprefix(values[0].name.removesuffix("UNSPECIFIED")).lower()
 
 
-def _sentence(message: str) -> str:
+@jinja2.pass_context
+def _local_times(context: Context, message: str) -> str:
+    """A message of the cluster with its times in the user's zone. A command keeps its own."""
+
+    def local(found: re.Match[str]) -> str:
+        try:
+            return _local(context, datetime.fromisoformat(found[0]))
+        except ValueError:
+            return found[0]
+
+    command = _COMMAND.search(message)
+    end = command.start() if command else len(message)
+    return _UTC_TIME.sub(local, message[:end]) + message[end:]
+
+
+@jinja2.pass_context
+def _run_label(context: Context, name: str) -> str:
+    """A scheduled run by its job and local time. Any other run keeps its name."""
+    if (found := _SCHEDULED_RUN.fullmatch(name)) is None:
+        return name
+    job, scheduled, part = found.groups()
+    try:
+        label = f"{job} of {_local(context, datetime.fromisoformat(scheduled))}"
+    except ValueError:
+        return name
+    return f"{label}, part {part}" if part else label
+
+
+@jinja2.pass_context
+def _sentence(context: Context, message: str) -> str:
+    message = _local_times(context, message)
     return message[0].upper() + message[1:] if _OPENING.match(message) else message
+
+
+def _spaced(name: str) -> str:
+    """The name of a call, such as `ApplyAccess`, in words."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).capitalize()
 
 
 def _reason(reason: str) -> str:
@@ -139,10 +194,14 @@ TEMPLATES.filters.update(
     local=_local,
     relative=_relative,
     elapsed=_elapsed,
+    excluded_period=_excluded_period,
     attempt_seconds=_attempt_seconds,
     run_seconds=_run_seconds,
     word=_word,
     sentence=_sentence,
+    local_times=_local_times,
+    run_label=_run_label,
+    spaced=_spaced,
     reason=_reason,
     split_at_awaited=_AWAITED.split,
     split_at_urls=links.pieces,

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable
+from datetime import timedelta
+from typing import Any
 
 from starlette.responses import RedirectResponse, Response
 
@@ -12,12 +14,14 @@ from tocsin._convert.params import key_term
 from tocsin._specs.job_words import input_words
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.admission.due import AHEAD_MS_MAX
 from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 50
 CHILDREN_SHOWN = 20
 
+_PART_TERMS = ("part=", "host=", "parent=", "child=", "cause=CHILD")
 _WORD = re.compile(r'(?:[^\s"]|"[^"]*")+')
 _TERM = re.compile(r"[a-z_]+[=<>]|(?:label|param)\.\S+=|AND$|\*$")
 
@@ -27,17 +31,34 @@ async def search(view: View) -> Response:
     terms = [word if _TERM.match(word) else f"text={word}" for word in words]
     if state := view.query("show").upper():
         terms.append(f"state={state}")
+    terms = [term for term in terms if term != "*"]
     try:
-        found = await _find(view, [term for term in terms if term != "*"])
+        found = await _find(view, [*terms, "child=true"] if view.query("parts") else terms)
+        parts = await _named_parts(view, terms)
     except InvalidArgument as error:
         return await view.render(
-            "runs", found=run_pb2.ListRunsResponse(), problem=error, page_size=0
+            "runs", found=run_pb2.ListRunsResponse(), parts=[], problem=error, page_size=0
         )
-    return await view.render("runs", found=found, problem="", page_size=PAGE_SIZE)
+    return await view.render("runs", found=found, parts=parts, problem="", page_size=PAGE_SIZE)
 
 
-async def _find(view: View, terms: list[str]) -> object:
-    async def matching(*more: str) -> object:
+async def _named_parts(view: View, terms: list[str]) -> list[run_pb2.Run]:
+    """The newest parts whose own name has a word of the search, such as a customer's name.
+
+    A list of runs leaves out parts unless its filter has a term about them.
+    """
+    texts = (term.removeprefix("text=") for term in terms if term.startswith("text="))
+    words = [text.strip('"').casefold() for text in texts]
+    is_elsewhere = any(view.query(key) for key in ("page", "parts", "deliveries"))
+    if not words or is_elsewhere or any(term.startswith(_PART_TERMS) for term in terms):
+        return []
+    found = await _find(view, [*terms, "child=true"])
+    named = (run for run in found.runs if any(word in run.part.name.casefold() for word in words))
+    return list(named)[:CHILDREN_SHOWN]
+
+
+async def _find(view: View, terms: list[str]) -> Any:
+    async def matching(*more: str) -> Any:
         request = run_pb2.ListRunsRequest(
             parent=view.query("job") or view.query("namespace"),
             filter=" ".join([*terms, *more]),
@@ -80,9 +101,11 @@ async def run(view: View) -> Response:
         new_time, problem = view.instant("due"), ""
     except InvalidArgument as error:
         new_time, problem = None, str(error)
+    latest_time = view.now + timedelta(milliseconds=AHEAD_MS_MAX)
     return await view.render(
         "run",
         new_time=new_time,
+        latest_time=latest_time,
         problem=problem,
         run=found,
         key_term=key_term(found.key),

@@ -1,5 +1,5 @@
 // Buttons that call the HTTP API, for one item or for the selected rows.
-import { $, $$, on, post, setCookie, toast } from "./common.js";
+import { $, $$, on, post, setCookie, showFailure, toast } from "./common.js";
 import { refresh } from "./live.js";
 
 // A failed call keeps its request id, so clicking again cannot apply it twice.
@@ -46,9 +46,30 @@ export function confirmed(question, names = [], options = null) {
   $("#question").textContent = question;
   $("#affected").replaceChildren(...names.map((name) => Object.assign(document.createElement("li"), { textContent: name })));
   $("#affected").hidden = !names.length;
+  $("[data-failure]", dialog)?.remove();
+  // An option that changes the effect has its own question.
+  $("#options").onchange = () => ($("#question").textContent = $("#options [data-question]:checked")?.dataset.question ?? question);
+  return answered(dialog);
+}
+
+function answered(dialog) {
   dialog.returnValue = "";
   dialog.showModal();
   return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes" ? chosen() : null)));
+}
+
+// After a failure that may pass, the dialog opens again with the user's choices. Resolves to null if the user goes back.
+async function callConfirmed(rpc, body, fields) {
+  while (fields) {
+    try {
+      return await call(rpc, { ...body, ...fields });
+    } catch (error) {
+      if (!error.mayPass) throw error;
+      showFailure($("#confirm"), error.message);
+      fields = await answered($("#confirm"));
+    }
+  }
+  return null;
 }
 
 const counted = (count, noun) => `${Number(count).toLocaleString("en")} ${noun}${Number(count) === 1 ? "" : "s"}`;
@@ -70,8 +91,9 @@ on("click", "[data-rpc]:not([aria-busy])", async (button) => {
   button.setAttribute("aria-busy", "true");
   try {
     const fields = confirm ? await confirmed(confirm + (await planned(rpc, body)), [], optionsOf(button, rpc)) : {};
-    if (!fields) return button.removeAttribute("aria-busy");
-    const { run, repair, backfill, plan, dismissals = [] } = await call(rpc, { ...body, ...fields });
+    const answer = await (confirm ? callConfirmed(rpc, body, fields) : call(rpc, body));
+    if (!answer) return button.removeAttribute("aria-busy");
+    const { run, repair, backfill, plan, dismissals = [] } = answer;
     document.dispatchEvent(new Event("saved"));
     if (run || then) return location.assign(then || pageOf(run));
     button.closest("dialog")?.close();
@@ -81,8 +103,10 @@ on("click", "[data-rpc]:not([aria-busy])", async (button) => {
     await refresh();
   } catch (error) {
     const dialog = button.closest("dialog");
-    dialog?.close();
-    if (dialog && error.reason === "ETAG_MISMATCH") $("#editor").requestSubmit();
+    if (dialog?.id === "review" && error.reason === "ETAG_MISMATCH") {
+      dialog.close();
+      $("#editor").requestSubmit();
+    } else if (dialog?.open) showFailure(dialog, error.message);
     else toast(error.message, "failed");
   }
   button.removeAttribute("aria-busy");

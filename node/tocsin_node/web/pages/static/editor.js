@@ -1,15 +1,14 @@
-// The editor of jobs and subscriptions. The server renders the preview and the review, and escapes their text.
+// The editor of jobs, subscriptions and calendars. The server renders the preview and the review, and escapes their text.
+import { startChoices } from "./choices.js";
 import { $, $$, debounced, on, post } from "./common.js";
 import { showProblems } from "./forms.js";
 
 export function startEditor(form) {
   const values = () => Object.fromEntries(new FormData(form));
-  const { job, queue, etag } = form.elements;
   const changed = () => form.dispatchEvent(new Event("input"));
+  const offered = form.elements.queue ? startChoices(form) : null;
   let saved = JSON.stringify(values());
   let latest = 0;
-  let offeredFor;
-  let isQueueChosen = etag.value !== "0";
   let rowCount = $$(".row", form).length;
 
   function showFields() {
@@ -19,6 +18,7 @@ export function startEditor(form) {
       field.hidden = !choices.split(" ").includes(current[name] ?? "");
     }
     for (const field of $$("[data-with-rows]", form)) field.hidden = !$(".row", form.elements[field.dataset.withRows]);
+    for (const field of $$("[data-with-text]", form)) field.hidden = !current[field.dataset.withText].trim();
   }
 
   // These buttons act on what is stored, and would discard the form.
@@ -32,36 +32,16 @@ export function startEditor(form) {
     if (!$("#preview")) return;
     const mine = ++latest;
     try {
-      const html = await (await post("/editor/preview", values())).text();
+      const html = await (await post(`${form.dataset.path}/preview`, values())).text();
       if (mine === latest) $("#preview").innerHTML = html;
     } catch (error) {
       if (mine === latest) $("#preview").textContent = error.message;
     }
   }
 
-  // Offers the namespace's queues and jobs, and picks a queue until the user has chosen one.
-  async function offer() {
-    const { to, watch } = values();
-    const asked = { job: job.value.replace(/[^/]*$/, ""), to, watch };
-    const mine = JSON.stringify(asked);
-    if (mine === offeredFor) return;
-    offeredFor = mine;
-    const found = await post("/editor/choices", asked).then((answer) => answer.json(), () => null);
-    if (mine !== offeredFor) return;
-    if (!found) return (offeredFor = null); // The review reports a queue that is not granted.
-    const buttons = (found.granted ?? []).map((name) =>
-      Object.assign(document.createElement("button"), { type: "button", className: "button small", textContent: name }),
-    );
-    const words = buttons.length ? `Granted to ${found.namespace}:` : `No queue is granted to ${found.namespace}.`;
-    $("#granted").replaceChildren(found.granted ? words : "", ...buttons);
-    $("#jobs").replaceChildren(...found.jobs.filter((name) => name !== job.value).map((name) => new Option(name)));
-    if (!isQueueChosen) queue.value = found.default;
-  }
-
   async function review() {
-    await offering;
-    await offer();
-    const answer = await post("/editor/review", values());
+    await offered?.();
+    const answer = await post(`${form.dataset.path}/review`, values());
     if (answer.headers.get("Content-Type") === "application/json") {
       const { problems, title } = await answer.json();
       return showProblems(form, problems, title);
@@ -71,12 +51,6 @@ export function startEditor(form) {
     $("#review").showModal();
   }
 
-  on("click", "#granted button", (button) => ([queue.value, isQueueChosen] = [button.textContent, true]));
-  on("input", "[name=queue]", () => (isQueueChosen = true));
-  on("change", "[value=notify_all_namespaces]", () => {
-    job.value = `admin/${job.value.split("/").at(-1)}`;
-    changed();
-  });
   on("click", "[data-add]", (button) => {
     const template = $("template", button.parentNode);
     template.insertAdjacentHTML("beforebegin", template.innerHTML.replaceAll(".NEW.", `.${rowCount++}.`));
@@ -91,7 +65,6 @@ export function startEditor(form) {
   form.addEventListener("input", showFields);
   form.addEventListener("input", showUnsaved);
   form.addEventListener("input", debounced(preview));
-  form.addEventListener("input", debounced(() => (offering = Promise.all([offering, offer()]))));
   form.addEventListener("submit", (event) => {
     event.preventDefault();
     review().catch(({ message }) => showProblems(form, [{ message }]));
@@ -100,7 +73,6 @@ export function startEditor(form) {
   addEventListener("beforeunload", (event) => {
     if (saved !== JSON.stringify(values())) event.preventDefault();
   });
-  let offering = offer();
   showFields();
   preview();
 }

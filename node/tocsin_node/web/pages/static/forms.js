@@ -1,11 +1,11 @@
 // Shows a form's problems beside its fields. A problem has a `message`, and the name of its `field`.
-import { $, $$ } from "./common.js";
+import { $, $$, element, linked, on } from "./common.js";
 
-const element = (tag, properties) => Object.assign(document.createElement(tag), properties);
 const describedBy = (field) => field.getAttribute("aria-describedby")?.split(" ") ?? [];
 const focus = (field) => (field.matches("fieldset") ? $("input, button", field) : field).focus();
 const labelOf = (field) =>
   field.ariaLabel ?? field.closest("[role=radiogroup]")?.ariaLabel ?? (field.labels?.[0] ?? $("legend", field)).firstChild.textContent.trim();
+const summaries = new WeakMap(); // by form, the title and messages in its alert
 let count = 0;
 
 function mark(field, messages) {
@@ -37,11 +37,10 @@ function place(form, problems) {
   return [fields, [...rest].map(({ message }) => message)];
 }
 
-/** Replaces the problems shown, sums them up in the form's alert, and moves the focus to the first. */
-export function showProblems(form, problems, title = "") {
-  const [fields, messages] = place(form, problems);
-  const alert = $("[role=alert]", form);
-  alert.replaceChildren([title, ...messages].filter(Boolean).join("\n"));
+function summarise(form) {
+  const { title, messages } = summaries.get(form);
+  const [fields, alert] = [$$("[aria-invalid]", form), $("[role=alert]", form)];
+  alert.replaceChildren(...linked([title, ...messages].filter(Boolean).join("\n")));
   if (fields.length > 1 || (fields.length && title)) {
     alert.append(messages.length ? "\n" : title && " ", "Correct ");
     fields.forEach((field, index) => {
@@ -49,7 +48,23 @@ export function showProblems(form, problems, title = "") {
       alert.append(element("a", { href: "#", textContent: labelOf(field), onclick }), index < fields.length - 1 ? ", " : ".");
     });
   }
-  alert.hidden = !alert.textContent;
+  alert.hidden = !alert.textContent || !(fields.length || messages.length);
+}
+
+// A field that the user changes is no longer marked. The next submission checks it again.
+on("input", "form", (form, { target }) => {
+  if (!summaries.has(form)) return;
+  const isCorrected = (field) => field.name === target.name || field.contains(target) || field.closest("[hidden]");
+  $$("[aria-invalid]", form).filter(isCorrected).forEach(unmark);
+  summarise(form);
+});
+
+/** Replaces the problems shown, sums them up in the form's alert, and moves the focus to the first. */
+export function showProblems(form, problems, title = "") {
+  const [fields, messages] = place(form, problems);
+  const alert = $("[role=alert]", form);
+  summaries.set(form, { title, messages });
+  summarise(form);
   if (fields.length) {
     focus(fields[0]);
     fields[0].scrollIntoView({ block: "center" });

@@ -14,7 +14,10 @@ export function startLogin(form) {
 
   /** Accepts a bare token or the content of a credential file. */
   function logInWith(text, field) {
-    logIn({ token: /"token"\s*:\s*"([^"]*)"/.exec(text)?.[1] ?? text.trim().slice(0, 600) }, field);
+    const token = /"token"\s*:\s*"([^"]*)"/.exec(text)?.[1] ?? text.trim();
+    if (/^[!-~]{1,512}$/.test(token)) return logIn({ token }, field);
+    const message = field === "file" ? "This file has no token. Choose a credential file, whose name ends in .cred." : "This is not a token. Paste one that starts with tocsin_.";
+    showProblems(form, [{ field, message }]);
   }
 
   function useLink() {

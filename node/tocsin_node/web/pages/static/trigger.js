@@ -42,7 +42,8 @@ export function startTrigger(form) {
     $$("[data-kind=json]", form).forEach(checkJson);
     if (!form.checkValidity()) return showProblems(form, invalidFields(form));
     const body = bodyOf(form);
-    const warning = body.only.length ? form.dataset.partialWarning : form.dataset.warning;
+    const repeats = body.only.length ? form.dataset.partialWarning : form.dataset.warning;
+    const warning = `${body.args ? "" : form.dataset.argumentsWarning} ${repeats}`.trim();
     if (warning && !(await confirmed(`${warning} Trigger it?`))) return;
     const button = $(".primary", form);
     button.disabled = true;
