@@ -18,6 +18,7 @@ from tocsin.v1 import job_pb2
 FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
     13: {
         "DeleteJobRequest": ("removed_by",),
+        "DismissFailuresRequest": ("validate_only",),
         "Job": ("hold_key",),
         "Param": ("yesterday",),
     },

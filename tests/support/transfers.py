@@ -200,6 +200,7 @@ def view(state, namespace):
                 "runs_dismissed_until",
                 "updates",
                 "reminder_days",
+                "write_offs",
             )
         },
         "witnesses": {

@@ -15,6 +15,7 @@ from tocsin.types import (
     AttemptError,
     AttemptOutcome,
     Children,
+    DismissalRecord,
     Event,
     ItemResult,
     Part,
@@ -84,6 +85,9 @@ def from_run(message: run_pb2.Run) -> Run:
         host=message.host,
         only=tuple(message.only),
         children=read_optional(Children, message, "children"),
+        dismissed=message.dismissed,
+        dismissals=tuple(read(DismissalRecord, each) for each in message.dismissals),
+        undone=message.undone,
     )
 
 

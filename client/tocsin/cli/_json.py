@@ -69,6 +69,7 @@ MESSAGES: dict[type[object], type[Message]] = {
     types.RepairProblem: job_pb2.RepairProblem,
     types.RepairStep: job_pb2.RepairStep,
     types.Dismissal: job_pb2.Dismissal,
+    types.DismissalRecord: run_pb2.DismissalRecord,
     types.Children: run_pb2.Children,
     types.ClusterStatus: cluster_pb2.GetStatusResponse,
     types.Explanation: job_pb2.Explanation,

@@ -66,6 +66,9 @@ def sweep(
                 f"skipped {counted_runs(count)} whose key was cancelled; --include-cancelled-keys "
                 "retries such runs too"
             )
+        if count := result.dismissed_count:
+            data["dismissedCount"] = str(count)
+            _output.note(f"skipped {_advice.counted(count, 'dismissed run')}")
         if count := result.dropped_count:
             data["droppedCount"] = str(count)
             _output.note(

@@ -14,7 +14,7 @@ from tocsin._specs.times import shown_elapsed, shown_instant
 from tocsin.cli import _output
 from tocsin.cli._attempts import FailedAttempts, begins, snoozes
 from tocsin.errors import Unavailable, WaitTimeout
-from tocsin.types import Attempt, AttemptDetails, AttemptOutcome, Run, RunState
+from tocsin.types import Attempt, AttemptDetails, AttemptOutcome, DismissalRecord, Run, RunState
 
 if TYPE_CHECKING:
     from tocsin.cli._options import Settings
@@ -74,8 +74,10 @@ def print_run(run: Run) -> None:
                 run.state
                 + " (snoozed)" * run.snoozed
                 + " (listing)" * is_listing(run)
+                + " (dismissed)" * run.dismissed
                 + ", cancel requested" * (run.cancel_requested and not run.superseded),
             ),
+            *(("dismissed", shown_dismissal(each)) for each in run.dismissals),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
             *([("erased", "input and output, after limits.run_retention")] if run.erased else []),
             *([("archived", "it cannot be retried")] if run.archived else []),
@@ -114,6 +116,12 @@ def print_run(run: Run) -> None:
     )
     if run.attempts:
         print_attempts(run.attempts)
+
+
+def shown_dismissal(record: DismissalRecord) -> str:
+    """As in `globex by vera at 2027-01-02 09:00:00Z: account closed`."""
+    words = record.part, record.author and f"by {record.author}", f"at {shown_instant(record.time)}"
+    return " ".join(filter(None, words)) + (f": {record.note}" if record.note else "")
 
 
 def is_listing(run: Run) -> bool:

@@ -53,6 +53,7 @@ from tocsin.cli._runs import (
     is_listing,
     output_of,
     print_run,
+    shown_dismissal,
     took,
     wait_for,
 )
@@ -679,8 +680,10 @@ def retry(
     job definition, unless you pass --current, for example after correcting the command.
 
     With --filter, retries all matching runs except those that succeeded, missed their start
-    deadline, have a newer run with their key, or whose key was cancelled. The cluster does this in
-    batches and continues if this command is interrupted.
+    deadline, were dismissed, have a newer run with their key, or whose key was cancelled. The
+    cluster does this in batches and continues if this command is interrupted.
+
+    A dismissed run is retried only if it is the only one named. The command then asks first.
 
     Exit codes: 0 all accepted, 3 some runs were not found, 4 some were refused for another reason.
 
@@ -740,19 +743,34 @@ def retry(
         names = tuple(_run_or_newest(client, name) for name in names)
         if not bulk["current"]:
             _note_outdated(_readable(client, names))
+        is_confirmed = len(names) == 1 and _confirm_dismissed(client, names[0], yes=bulk["yes"])
         results = client.retry_runs(
             names,
             current_definition=bulk["current"],
             ignore_needs=bulk["ignore_needs"],
             downstream=bulk["downstream"],
+            even_if_dismissed=is_confirmed,
             check=False,
         )
     show_results(ctx, settings, results, done="requeued")
 
 
+def _confirm_dismissed(client: Client, name: str, *, yes: bool) -> bool:
+    """Whether the run was dismissed. If so, the command ends unless the user wants it anyway."""
+    run = next(_readable(client, [name]), None)
+    if run is None or not run.dismissed or run.parent or not run.end_time:
+        return False
+    records = (f" {shown_dismissal(each)}" for each in run.dismissals if not each.part)
+    _output.note(f"warning: {run.name} was dismissed{next(records, '')}")
+    if not yes:
+        refusal = "nothing was started: pass --yes to run dismissed work"
+        _output.confirm("Run it anyway?", refusal=refusal)
+    return True
+
+
 def _is_retried(run: Run, bulk: dict[str, Any]) -> bool:
     is_cancelled = run.key_cancelled and not bulk["include_cancelled_keys"]
-    return not (run.state == "SUCCEEDED" or run.superseded or is_cancelled)
+    return not (run.state == "SUCCEEDED" or run.superseded or run.dismissed or is_cancelled)
 
 
 def _readable(client: Client, names: Iterable[str]) -> Iterator[Run]:

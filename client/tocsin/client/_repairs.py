@@ -34,7 +34,8 @@ class RepairCalls(ServiceCalls):
 
         Args:
             parent: A job, or `NAMESPACE/`.
-            run: Repair only this run, if it is listed as undone.
+            run: Repair only this run. If it is not listed as undone but is running, its attempts
+                are restarted, or with `RUN@PART` only that part's.
             gap: Also run the times at which a job was deleted. First check that no other job has
                 done their work.
             relist: Make each run list its parts again, and leave out the names that have succeeded.
@@ -75,6 +76,7 @@ class RepairCalls(ServiceCalls):
         It covers the job, the jobs below it, and the times that those need. Each time that failed
         or was cancelled, skipped or missed runs with the current definition, upstream first. What
         needs those times then runs again once. Repeating the call runs only what still fails.
+        Dismissed times are left out.
 
         The repair continues in the cluster, and `cancel_backfill` stops it. To follow it, call
         this with `validate_only` until `in_progress` is false.
@@ -115,18 +117,20 @@ class RepairCalls(ServiceCalls):
         from_time: datetime | None = None,
         to_time: datetime | None = None,
         note: str = "",
+        validate_only: bool = False,
         request_id: str | None = None,
     ) -> Dismissed:
-        """Writes off a job's undone work, so that it is no longer listed.
+        """Writes off a job's undone work, so that it is no longer listed and will not run.
 
-        Work that fails again is listed again.
+        A repair of that work is stopped. Only `retry_runs` with `even_if_dismissed` restarts it.
 
         Args:
-            run: Dismiss only this run, and stop it if it is stuck.
-            part: Dismiss only this part or host, and stop it if it is stuck. It then counts as
-                tolerated, so its run can succeed and start the jobs that follow it.
+            run: Dismiss only this run, and stop it if it has not ended.
+            part: Dismiss only this part or host, and stop it. It then counts as tolerated,
+                so its run can succeed and start the jobs that follow it.
             from_time, to_time: Nominal times, both inclusive. Default: all up to now.
-            note: The reason, for the access log. At most 256 characters.
+            note: The reason, which everyone who may view the job can read. At most 256 characters.
+            validate_only: Return what would be dismissed, without changing anything.
 
         Raises:
             NotFound: The job does not exist.
@@ -143,11 +147,17 @@ class RepairCalls(ServiceCalls):
             run=run,
             part=part,
             note=note,
+            validate_only=validate_only,
         )
         await self._require_fields(request)
         done = await self._pool.call(lambda s: s.jobs.DismissFailures, request, within=self.timeout)
         dismissals = tuple(_convert.read(Dismissal, each) for each in done.dismissals)
-        return Dismissed(job=_convert.from_job(done.job), dismissals=dismissals)
+        return Dismissed(
+            job=_convert.from_job(done.job),
+            dismissals=dismissals,
+            dismissed_count=done.dismissed_count or len(dismissals),
+            repeated=done.repeated,
+        )
 
     async def dismiss_failures(
         self,

@@ -325,6 +325,7 @@ class RunCalls(WorkerCalls):
         current_definition: bool = False,
         ignore_needs: bool = False,
         downstream: bool = False,
+        even_if_dismissed: bool = False,
         request_id: str | None = None,
         check: bool = True,
     ) -> list[ItemResult]:
@@ -339,6 +340,7 @@ class RunCalls(WorkerCalls):
                 waiting for them.
             downstream: Also retry the runs that failed as `upstream-unmet` and need these.
                 Those keep their definitions.
+            even_if_dismissed: Retry the run although it was dismissed. It needs exactly one name.
             check: Raise if a run cannot be retried. With False, read each result's `ok`.
 
         Returns:
@@ -358,6 +360,7 @@ class RunCalls(WorkerCalls):
             current_definition=current_definition,
             ignore_needs=ignore_needs,
             downstream=downstream,
+            even_if_dismissed=even_if_dismissed,
             request_id=request_id or new_request_id(),
         )
         await self._require_fields(request)
@@ -451,7 +454,7 @@ class RunCalls(WorkerCalls):
         """Retries every failed or cancelled run that matches a filter, and returns the counts.
 
         The arguments are those of `cancel_matching` and `retry_runs`. Runs that missed their start
-        deadline are not retried, nor are those that a newer run of their key has superseded.
+        deadline are not retried, nor are dismissed ones, or those whose key has a newer run.
         Runs whose key was cancelled with `cancel_by_key` need `include_cancelled_keys`.
 
         Example:
@@ -493,6 +496,7 @@ async def _to_the_end(ask: Callable[[], Awaitable[Any]], progress: Progress | No
             dropped_count=getattr(response, "dropped_count", 0),
             superseded_count=getattr(response, "superseded_count", 0),
             cancelled_key_count=getattr(response, "cancelled_key_count", 0),
+            dismissed_count=getattr(response, "dismissed_count", 0),
         )
         if not response.in_progress:
             return change

@@ -44,6 +44,7 @@ from tocsin.types._jobs import (
     Applied,
 )
 from tocsin.types._runs import (
+    DismissalRecord,
     AttemptError,
     ProcessExit,
     AttemptDetails,
@@ -99,6 +100,7 @@ __all__ = [
     "Children",
     "ClusterStatus",
     "Dismissal",
+    "DismissalRecord",
     "Dismissed",
     "Event",
     "EventKind",

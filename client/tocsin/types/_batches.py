@@ -133,6 +133,7 @@ class WideChange:
         superseded_count: For a retry, the runs that were skipped because their keys have newer
             runs. They are not in `matched_count`.
         cancelled_key_count: The same, for the runs whose keys were cancelled.
+        dismissed_count: The same, for the runs that were dismissed.
         warnings: If nothing matched, the filter's parameters that no job declares. Each is also
             logged.
         timer_count: For a cancellation, how many of the runs were triggered for a time that had not
@@ -145,5 +146,6 @@ class WideChange:
     dropped_count: int = 0
     superseded_count: int = 0
     cancelled_key_count: int = field(default=0, repr=False)
+    dismissed_count: int = field(default=0, repr=False)
     warnings: tuple[str, ...] = ()
     timer_count: int | None = field(default=None, compare=False, repr=False)

@@ -42,6 +42,7 @@ class JobRepair:
             repaired. They are not in `Repair.run_count`.
         gap_count: Times that never ran because the job was deleted then. They are not run, and
             `Repair.notes` has their backfill. It is a lower bound for a long gap.
+        dismissed_count: Unsuccessful times that a person has dismissed. They are not run.
         left_out: None of its times is run, because the caller is not its operator.
         problems: The first 20 unsuccessful times, and the first 20 unknown ones.
     """
@@ -60,6 +61,7 @@ class JobRepair:
     problems: tuple[RepairProblem, ...] = ()
     following_count: int = 0
     gap_count: int = 0
+    dismissed_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -72,7 +74,7 @@ class Repair:
         jobs: The jobs that the caller may view, upstream first.
         run_count: The number of times that the repair runs.
         in_progress: Some of the times are running, or can start without further action.
-        complete: Every time has succeeded or is excluded, apart from those in a `gap_count`.
+        complete: Every time has succeeded or is excluded, apart from gaps and dismissed times.
         notes: What a repair cannot fix, such as a pause, and what to do about it.
         repeated: The `request_id` had already begun a repair, so this call changed nothing.
     """
@@ -104,6 +106,7 @@ class RepairStep:
         time_count: The number of times, or of triggered runs.
         parts: The first 10 unfinished parts or hosts.
         part_count: The number of unfinished parts or hosts.
+        key: The key of a triggered run, such as a timer.
     """
 
     job: str
@@ -115,6 +118,7 @@ class RepairStep:
     time_count: int = 1
     parts: tuple[str, ...] = ()
     part_count: int = 0
+    key: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -150,15 +154,23 @@ class RepairPlan:
 
 @dataclass(frozen=True, kw_only=True)
 class Dismissal:
-    """One run whose work was written off.
+    """A run, or other entry of undone work, that was written off.
 
     Attributes:
-        run: The run's name.
-        result: `dismissed`, `stopping` (an attempt has yet to end), or `succeeded` (the run has now
-            succeeded without the part).
-        time: Its nominal time. None for a triggered run.
+        run: The run's name. Empty for times without a run, and for an entry that only counts work.
+        result: `dismissed` (nothing was waiting or running), `cancelled` (it was waiting for its
+            first attempt), `interrupted` (it was waiting, but an attempt had already run),
+            `stopping` (an attempt has yet to end), or `succeeded` (the run has now succeeded
+            without the part).
+        time: Its nominal time, or the first of several. None for a triggered run.
         part: The part or host; empty if the whole run was dismissed.
-        followers: Up to 20 jobs that this success starts or releases.
+        followers: Up to 20 jobs that this success starts or releases. In a plan, those that start
+            if the run succeeds without the part.
+        to_time: The last of several times without a run.
+        count: For an entry that only counts older entries or dropped runs, their number.
+        key: The key of a triggered run, such as a timer.
+        parts, part_count: If a whole run was dismissed, up to 10 of its unfinished parts or hosts,
+            and their number.
     """
 
     run: str
@@ -166,6 +178,11 @@ class Dismissal:
     time: datetime | None = None
     part: str = ""
     followers: tuple[str, ...] = ()
+    to_time: datetime | None = None
+    count: int = 0
+    key: str = ""
+    parts: tuple[str, ...] = ()
+    part_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -174,8 +191,12 @@ class Dismissed:
 
     Attributes:
         job: The job afterwards.
-        dismissals: What `run` or `part` selected. Empty if no such work is listed.
+        dismissals: The first 1,000 entries that were dismissed.
+        dismissed_count: The number of entries. 0 if nothing was left to dismiss.
+        repeated: An earlier try of this request has dismissed the work, and no entry is reported.
     """
 
     job: Job
     dismissals: tuple[Dismissal, ...] = ()
+    dismissed_count: int = 0
+    repeated: bool = False

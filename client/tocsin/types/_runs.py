@@ -158,6 +158,28 @@ class Children:
 
 
 @dataclass(frozen=True, kw_only=True)
+class DismissalRecord:
+    """Who has dismissed some work of a job, when and why.
+
+    Attributes:
+        time: When.
+        author: The person's or token's name. Empty without access control.
+        note: The note that they gave.
+        part: The part or host, if only that was dismissed.
+        runs: Up to 20 runs. Empty if a period was dismissed.
+        from_time, to_time: That period. It may have no start.
+    """
+
+    time: datetime
+    author: str = ""
+    note: str = ""
+    part: str = ""
+    runs: tuple[str, ...] = ()
+    from_time: datetime | None = None
+    to_time: datetime | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
 class Run:
     """One execution of a job, made of one or more attempts.
 
@@ -230,6 +252,11 @@ class Run:
         snoozed: It is in RETRY_WAIT because its handler snoozed.
         snooze_count: How often it has snoozed since it was created or retried manually.
         first_snooze_time: When the first of those snoozes began, or None.
+        dismissed: A person has dismissed it, so only `retry_runs` with `even_if_dismissed` starts
+            it again.
+        dismissals: Who dismissed it or some of its parts, while the job keeps those records.
+        undone: Its work is on the list of undone work, not counting that it may be stuck. Only
+            `get_run` sets it.
     """
 
     name: str
@@ -288,6 +315,9 @@ class Run:
     snoozed: bool = field(default=False, repr=False)
     snooze_count: int = field(default=0, repr=False)
     first_snooze_time: datetime | None = field(default=None, repr=False)
+    dismissed: bool = field(default=False, compare=False, repr=False)
+    dismissals: tuple[DismissalRecord, ...] = field(default=(), compare=False, repr=False)
+    undone: bool = field(default=False, compare=False, repr=False)
 
     @property
     def job(self) -> str:

@@ -33,6 +33,7 @@ class UndoneWork:
         fix: The command that finishes it, or else what to check.
         stuck_for: For a stuck run, the time since `since_time`, by the cluster's clock.
         has_more: The job has later rows with the same `quiet`, which `rows_per_job` left out.
+        key: The key of a triggered run, such as a timer. Empty for a viewer.
     """
 
     job: str
@@ -54,3 +55,4 @@ class UndoneWork:
     fix: str = ""
     stuck_for: timedelta | None = None
     has_more: bool = False
+    key: str = ""

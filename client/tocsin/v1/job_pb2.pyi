@@ -1649,6 +1649,7 @@ class UndoneWork(_message.Message):
     FIX_FIELD_NUMBER: _builtins.int
     HAS_MORE_FIELD_NUMBER: _builtins.int
     STUCK_FOR_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job, as `{namespace}/{job}`."""
     kind: _builtins.str
@@ -1681,6 +1682,8 @@ class UndoneWork(_message.Message):
     """The command that finishes the work, or else what to check."""
     has_more: _builtins.bool
     """The job has later rows with the same `quiet`, which `rows_per_job` left out."""
+    key: _builtins.str
+    """The key of a triggered run, such as a timer. It needs the operator role."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The scheduled time. Unset for a triggered run."""
@@ -1731,10 +1734,11 @@ class UndoneWork(_message.Message):
         fix: _builtins.str = ...,
         has_more: _builtins.bool = ...,
         stuck_for: _duration_pb2.Duration | None = ...,
+        key: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "job", b"job", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "job", b"job", "key", b"key", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2528,6 +2532,7 @@ class GetJobResponse(_message.Message):
     FAILURES_FIELD_NUMBER: _builtins.int
     SUBSCRIBERS_FIELD_NUMBER: _builtins.int
     SINGLE_HOST_FIELD_NUMBER: _builtins.int
+    DISMISSALS_FIELD_NUMBER: _builtins.int
     single_host: _builtins.str
     """The host of all the workers that can run the job. Empty if they are on several, if there is no
     worker, or if a host is unknown. Also empty for a job that expects no run or has `each_host`, for
@@ -2549,6 +2554,10 @@ class GetJobResponse(_message.Message):
     def subscribers(self) -> Global___Subscribers:
         """Set for `with_subscribers`."""
 
+    @_builtins.property
+    def dismissals(self) -> _containers.RepeatedCompositeFieldContainer[_run_pb2.DismissalRecord]:
+        """The job's last 10 dismissals, newest first."""
+
     def __init__(
         self,
         *,
@@ -2557,10 +2566,11 @@ class GetJobResponse(_message.Message):
         failures: Global___Failures | None = ...,
         subscribers: Global___Subscribers | None = ...,
         single_host: _builtins.str = ...,
+        dismissals: _abc.Iterable[_run_pb2.DismissalRecord] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures", "job", b"job", "subscribers", b"subscribers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "failures", b"failures", "job", b"job", "single_host", b"single_host", "subscribers", b"subscribers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "dismissals", b"dismissals", "failures", b"failures", "job", b"job", "single_host", b"single_host", "subscribers", b"subscribers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5303,6 +5313,7 @@ class JobRepair(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     FOLLOWING_COUNT_FIELD_NUMBER: _builtins.int
     GAP_COUNT_FIELD_NUMBER: _builtins.int
+    DISMISSED_COUNT_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     failed_count: _builtins.int
@@ -5335,6 +5346,8 @@ class JobRepair(_message.Message):
     """Times that never ran because the job was deleted then. They are not run, and `Repair.notes` has
     their backfill. It is a lower bound for a long gap.
     """
+    dismissed_count: _builtins.int
+    """Unsuccessful times that a person has dismissed. They are not run."""
     @_builtins.property
     def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___RepairProblem]:
         """The first 20 times that failed or were cancelled, skipped or missed, and the first 20 unknown."""
@@ -5356,10 +5369,11 @@ class JobRepair(_message.Message):
         problems: _abc.Iterable[Global___RepairProblem] | None = ...,
         following_count: _builtins.int = ...,
         gap_count: _builtins.int = ...,
+        dismissed_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "failed_count", b"failed_count", "following_count", b"following_count", "gap_count", b"gap_count", "job", b"job", "left_out", b"left_out", "paused_count", b"paused_count", "problems", b"problems", "rerun_count", b"rerun_count", "restarted_count", b"restarted_count", "skipped_count", b"skipped_count", "succeeded_count", b"succeeded_count", "unfinished_count", b"unfinished_count", "unknown_count", b"unknown_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_count", b"cancelled_count", "dismissed_count", b"dismissed_count", "failed_count", b"failed_count", "following_count", b"following_count", "gap_count", b"gap_count", "job", b"job", "left_out", b"left_out", "paused_count", b"paused_count", "problems", b"problems", "rerun_count", b"rerun_count", "restarted_count", b"restarted_count", "skipped_count", b"skipped_count", "succeeded_count", b"succeeded_count", "unfinished_count", b"unfinished_count", "unknown_count", b"unknown_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5414,8 +5428,8 @@ class RepairUndoneRequest(_message.Message):
     parent: _builtins.str
     """Required. A job, as `{namespace}/{job}`, or a namespace."""
     run: _builtins.str
-    """Repair only the entry of this run. The name of a part means its run. A run that is not listed
-    as undone is left alone.
+    """Repair only the entry of this run. If it is not listed as undone but is running, its attempts
+    are restarted, or with `RUN@PART` only that part's. Otherwise a part's name means its run.
     """
     gap: _builtins.bool
     """Also run the times at which a job was deleted. Another job may have done their work.
@@ -5554,6 +5568,7 @@ class RepairStep(_message.Message):
     PART_COUNT_FIELD_NUMBER: _builtins.int
     ACTION_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     run: _builtins.str
@@ -5570,6 +5585,8 @@ class RepairStep(_message.Message):
     """
     reason: _builtins.str
     """Why it is refused or left alone, and what to do instead. Otherwise why it is undone."""
+    key: _builtins.str
+    """The key of a triggered run, such as a timer."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The first nominal time. Unset for a triggered run."""
@@ -5594,10 +5611,11 @@ class RepairStep(_message.Message):
         part_count: _builtins.int = ...,
         action: _builtins.str = ...,
         reason: _builtins.str = ...,
+        key: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "from_time", b"from_time", "job", b"job", "part_count", b"part_count", "parts", b"parts", "reason", b"reason", "run", b"run", "time_count", b"time_count", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "from_time", b"from_time", "job", b"job", "key", b"key", "part_count", b"part_count", "parts", b"parts", "reason", b"reason", "run", b"run", "time_count", b"time_count", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5614,6 +5632,7 @@ class DismissFailuresRequest(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     PART_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     request_id: _builtins.str
@@ -5621,15 +5640,19 @@ class DismissFailuresRequest(_message.Message):
     same ID has no further effect.
     """
     run: _builtins.str
-    """Dismiss only the entry of this run, and stop the run if it is stuck. `RUN@PART` also sets
-    `part`.
+    """Dismiss only this run. If it has not ended, it is stopped, even if it is not listed as undone.
+    `RUN@PART` also sets `part`.
     """
     part: _builtins.str
-    """Dismiss only this part or host, in each selected entry that has it. It is stopped if it is
-    stuck, and then counts as tolerated, so its run can succeed and start the jobs that follow it.
+    """Dismiss only this part or host, in each selected entry that has it. It is stopped, and then counts
+    as tolerated, so its run can succeed and start the jobs that follow it.
     """
     note: _builtins.str
-    """Why the work is written off, for the access log. At most 256 printable characters."""
+    """Why the work is written off. Everyone who may view the job can read it. At most 256 printable
+    characters.
+    """
+    validate_only: _builtins.bool
+    """Return what would be dismissed, without changing anything. It needs command schema 13."""
     @_builtins.property
     def from_time(self) -> _timestamp_pb2.Timestamp:
         """The earliest nominal time, inclusive. Default: no limit."""
@@ -5648,10 +5671,11 @@ class DismissFailuresRequest(_message.Message):
         run: _builtins.str = ...,
         part: _builtins.str = ...,
         note: _builtins.str = ...,
+        validate_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "name", b"name", "note", b"note", "part", b"part", "request_id", b"request_id", "run", b"run", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "name", b"name", "note", b"note", "part", b"part", "request_id", b"request_id", "run", b"run", "to_time", b"to_time", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5663,23 +5687,31 @@ class DismissFailuresResponse(_message.Message):
 
     JOB_FIELD_NUMBER: _builtins.int
     DISMISSALS_FIELD_NUMBER: _builtins.int
+    DISMISSED_COUNT_FIELD_NUMBER: _builtins.int
+    REPEATED_FIELD_NUMBER: _builtins.int
+    dismissed_count: _builtins.int
+    """The number of entries. 0 if nothing was left to dismiss, and if `repeated` is set."""
+    repeated: _builtins.bool
+    """An earlier request with this ID has dismissed the work."""
     @_builtins.property
     def job(self) -> Global___Job:
         """The job afterwards."""
 
     @_builtins.property
     def dismissals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dismissal]:
-        """What `run` or `part` selected. Empty if no such work is listed, and for a repeated request."""
+        """The first 1,000 entries that were dismissed. Those that were waiting or running come first."""
 
     def __init__(
         self,
         *,
         job: Global___Job | None = ...,
         dismissals: _abc.Iterable[Global___Dismissal] | None = ...,
+        dismissed_count: _builtins.int = ...,
+        repeated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dismissals", b"dismissals", "job", b"job"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dismissals", b"dismissals", "dismissed_count", b"dismissed_count", "job", b"job", "repeated", b"repeated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5687,7 +5719,7 @@ Global___DismissFailuresResponse: _TypeAlias = DismissFailuresResponse  # noqa: 
 
 @_typing.final
 class Dismissal(_message.Message):
-    """One run whose work was written off. All fields are output only."""
+    """A run, or other entry of undone work, that was written off. All fields are output only."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5696,21 +5728,43 @@ class Dismissal(_message.Message):
     PART_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
     FOLLOWERS_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
+    PART_COUNT_FIELD_NUMBER: _builtins.int
     run: _builtins.str
-    """The run's name."""
+    """The run's name. Empty for times without a run, and for an entry that only counts work."""
     part: _builtins.str
     """The part or host; empty if the whole run was dismissed."""
     result: _builtins.str
-    """`dismissed`, `stopping` (an attempt has yet to end), or `succeeded` (the run has now
-    succeeded without the part).
+    """`dismissed` (nothing was waiting or running), `cancelled` (it was waiting for its first attempt),
+    `interrupted` (it was waiting, but an attempt had already run), `stopping` (an attempt has yet to
+    end), or `succeeded` (the run has now succeeded without the part).
     """
+    count: _builtins.int
+    """For an entry that only counts older entries or dropped runs, their number."""
+    key: _builtins.str
+    """The key of a triggered run, such as a timer."""
+    part_count: _builtins.int
+    """The number of those parts or hosts."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
-        """Its nominal time. Unset for a triggered run."""
+        """Its nominal time, or the first of several. Unset for a triggered run."""
 
     @_builtins.property
     def followers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 20 jobs that this success starts or releases."""
+        """Up to 20 jobs that this success starts or releases. For `validate_only` with `part`, those that
+        start if the run succeeds.
+        """
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """The last of several times without a run."""
+
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """If a whole run was dismissed, up to 10 of its unfinished parts or hosts."""
 
     def __init__(
         self,
@@ -5720,10 +5774,15 @@ class Dismissal(_message.Message):
         part: _builtins.str = ...,
         result: _builtins.str = ...,
         followers: _abc.Iterable[_builtins.str] | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
+        count: _builtins.int = ...,
+        key: _builtins.str = ...,
+        parts: _abc.Iterable[_builtins.str] | None = ...,
+        part_count: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["followers", b"followers", "part", b"part", "result", b"result", "run", b"run", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "followers", b"followers", "key", b"key", "part", b"part", "part_count", b"part_count", "parts", b"parts", "result", b"result", "run", b"run", "time", b"time", "to_time", b"to_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -574,6 +574,9 @@ class Run(_message.Message):
     SNOOZED_FIELD_NUMBER: _builtins.int
     SNOOZE_COUNT_FIELD_NUMBER: _builtins.int
     FIRST_SNOOZE_TIME_FIELD_NUMBER: _builtins.int
+    DISMISSED_FIELD_NUMBER: _builtins.int
+    DISMISSALS_FIELD_NUMBER: _builtins.int
+    UNDONE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """`{namespace}/{job}/{run}`. The last part is a nominal time such as `20261129T070000Z`,
     `manual-{request_id}`, `after-{last part of the upstream run}.{uid of the upstream job}` or
@@ -682,6 +685,10 @@ class Run(_message.Message):
     """It is in RETRY_WAIT because its handler snoozed."""
     snooze_count: _builtins.int
     """How often it has snoozed. RetryRuns resets this and `first_snooze_time`."""
+    dismissed: _builtins.bool
+    """A person has dismissed it. Only a retry of this one run, with `even_if_dismissed`, starts it again."""
+    undone: _builtins.bool
+    """Its work is on the list of undone work, not counting that it may be stuck. Only GetRun sets it."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The occurrence's nominal time, in whole seconds. Unset for a triggered run. A run that
@@ -753,6 +760,10 @@ class Run(_message.Message):
     def first_snooze_time(self) -> _timestamp_pb2.Timestamp:
         """When it first snoozed. Unset if it has not."""
 
+    @_builtins.property
+    def dismissals(self) -> _containers.RepeatedCompositeFieldContainer[Global___DismissalRecord]:
+        """Who dismissed the run or some of its parts, oldest first. A job keeps its last 50 such records."""
+
     def __init__(
         self,
         *,
@@ -812,14 +823,71 @@ class Run(_message.Message):
         snoozed: _builtins.bool = ...,
         snooze_count: _builtins.int = ...,
         first_snooze_time: _timestamp_pb2.Timestamp | None = ...,
+        dismissed: _builtins.bool = ...,
+        dismissals: _abc.Iterable[Global___DismissalRecord] | None = ...,
+        undone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["children", b"children", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "due_time", b"due_time", "end_time", b"end_time", "event", b"event", "first_snooze_time", b"first_snooze_time", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "part", b"part", "start_deadline_time", b"start_deadline_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "first_snooze_time", b"first_snooze_time", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "overtakes_retry", b"overtakes_retry", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "snooze_count", b"snooze_count", "snoozed", b"snoozed", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archived", b"archived", "attempt_count", b"attempt_count", "attempts", b"attempts", "awaits_needs", b"awaits_needs", "before_restore", b"before_restore", "blocked_by", b"blocked_by", "cancel_requested", b"cancel_requested", "cause", b"cause", "checkpoint_size", b"checkpoint_size", "children", b"children", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "create_time", b"create_time", "deferred", b"deferred", "dismissals", b"dismissals", "dismissed", b"dismissed", "due_time", b"due_time", "end_time", b"end_time", "erased", b"erased", "event", b"event", "first_snooze_time", b"first_snooze_time", "hand_retry_count", b"hand_retry_count", "handler", b"handler", "host", b"host", "idempotency_key", b"idempotency_key", "job_version", b"job_version", "kept", b"kept", "key", b"key", "key_cancelled", b"key_cancelled", "max_attempts", b"max_attempts", "name", b"name", "next_attempt_time", b"next_attempt_time", "nominal_time", b"nominal_time", "only", b"only", "outdated", b"outdated", "output_dropped", b"output_dropped", "overtakes_retry", b"overtakes_retry", "params", b"params", "parent", b"parent", "part", b"part", "payload", b"payload", "progress", b"progress", "queue", b"queue", "refused_report_count", b"refused_report_count", "repeated", b"repeated", "replaced", b"replaced", "result", b"result", "revision", b"revision", "shortened", b"shortened", "snooze_count", b"snooze_count", "snoozed", b"snoozed", "start_deadline_time", b"start_deadline_time", "state", b"state", "state_reason", b"state_reason", "superseded", b"superseded", "uncounted_drains_left", b"uncounted_drains_left", "undone", b"undone", "upstream", b"upstream"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Run: _TypeAlias = Run  # noqa: Y015
+
+@_typing.final
+class DismissalRecord(_message.Message):
+    """Who has dismissed some work of a job, when and why. All fields are output only."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_FIELD_NUMBER: _builtins.int
+    AUTHOR_FIELD_NUMBER: _builtins.int
+    NOTE_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    RUNS_FIELD_NUMBER: _builtins.int
+    FROM_TIME_FIELD_NUMBER: _builtins.int
+    TO_TIME_FIELD_NUMBER: _builtins.int
+    author: _builtins.str
+    """The person's or token's name. Empty without access control."""
+    note: _builtins.str
+    """The note that they gave."""
+    part: _builtins.str
+    """The part or host, if only that was dismissed."""
+    @_builtins.property
+    def time(self) -> _timestamp_pb2.Timestamp:
+        """When."""
+
+    @_builtins.property
+    def runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to 20 runs. Empty if a period was dismissed."""
+
+    @_builtins.property
+    def from_time(self) -> _timestamp_pb2.Timestamp:
+        """The start of that period, if it has one."""
+
+    @_builtins.property
+    def to_time(self) -> _timestamp_pb2.Timestamp:
+        """Its end."""
+
+    def __init__(
+        self,
+        *,
+        time: _timestamp_pb2.Timestamp | None = ...,
+        author: _builtins.str = ...,
+        note: _builtins.str = ...,
+        part: _builtins.str = ...,
+        runs: _abc.Iterable[_builtins.str] | None = ...,
+        from_time: _timestamp_pb2.Timestamp | None = ...,
+        to_time: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "time", b"time", "to_time", b"to_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "from_time", b"from_time", "note", b"note", "part", b"part", "runs", b"runs", "time", b"time", "to_time", b"to_time"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DismissalRecord: _TypeAlias = DismissalRecord  # noqa: Y015
 
 @_typing.final
 class ArchiveReach(_message.Message):
@@ -1523,6 +1591,7 @@ class RetryRunsRequest(_message.Message):
     IGNORE_NEEDS_FIELD_NUMBER: _builtins.int
     DOWNSTREAM_FIELD_NUMBER: _builtins.int
     INCLUDE_CANCELLED_KEYS_FIELD_NUMBER: _builtins.int
+    EVEN_IF_DISMISSED_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Required. 1 to 64 characters from `[A-Za-z0-9_-]`. For 24 hours, repeating the request with the
     same ID has no further effect. Optional with `validate_only`.
@@ -1550,6 +1619,10 @@ class RetryRunsRequest(_message.Message):
     """
     include_cancelled_keys: _builtins.bool
     """With `filter`, also retry the runs that are `key_cancelled`. Default: they are skipped."""
+    even_if_dismissed: _builtins.bool
+    """Retry the run although it was dismissed. It needs exactly one name. Default: a named run that was
+    dismissed is rejected with RUN_DISMISSED. A filter always skips such runs.
+    """
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1,000 run names. Leave empty to use `filter`."""
@@ -1566,10 +1639,11 @@ class RetryRunsRequest(_message.Message):
         ignore_needs: _builtins.bool = ...,
         downstream: _builtins.bool = ...,
         include_cancelled_keys: _builtins.bool = ...,
+        even_if_dismissed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_definition", b"current_definition", "downstream", b"downstream", "filter", b"filter", "ignore_needs", b"ignore_needs", "include_cancelled_keys", b"include_cancelled_keys", "names", b"names", "parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_definition", b"current_definition", "downstream", b"downstream", "even_if_dismissed", b"even_if_dismissed", "filter", b"filter", "ignore_needs", b"ignore_needs", "include_cancelled_keys", b"include_cancelled_keys", "names", b"names", "parent", b"parent", "request_id", b"request_id", "validate_only", b"validate_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1588,6 +1662,7 @@ class RetryRunsResponse(_message.Message):
     DROPPED_COUNT_FIELD_NUMBER: _builtins.int
     SUPERSEDED_COUNT_FIELD_NUMBER: _builtins.int
     CANCELLED_KEY_COUNT_FIELD_NUMBER: _builtins.int
+    DISMISSED_COUNT_FIELD_NUMBER: _builtins.int
     matched_count: _builtins.int
     """For a filter, the number of runs that have matched so far."""
     changed_count: _builtins.int
@@ -1604,6 +1679,8 @@ class RetryRunsResponse(_message.Message):
     """
     cancelled_key_count: _builtins.int
     """Like `superseded_count`, for the runs that were skipped because they are `key_cancelled`."""
+    dismissed_count: _builtins.int
+    """Like `superseded_count`, for the runs that were skipped because they are `dismissed`."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemResult]:
         """One result per name, in request order. Empty for a filter."""
@@ -1628,10 +1705,11 @@ class RetryRunsResponse(_message.Message):
         dropped_count: _builtins.int = ...,
         superseded_count: _builtins.int = ...,
         cancelled_key_count: _builtins.int = ...,
+        dismissed_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_key_count", b"cancelled_key_count", "changed_count", b"changed_count", "downstream", b"downstream", "dropped_count", b"dropped_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results", "superseded_count", b"superseded_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled_key_count", b"cancelled_key_count", "changed_count", b"changed_count", "dismissed_count", b"dismissed_count", "downstream", b"downstream", "dropped_count", b"dropped_count", "in_progress", b"in_progress", "matched_count", b"matched_count", "matched_jobs", b"matched_jobs", "results", b"results", "superseded_count", b"superseded_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1707,12 +1785,15 @@ class ItemResult(_message.Message):
     STATUS_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
+    EFFECT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The name as given in the request."""
     warning: _builtins.str
     """What to check about an item that was accepted."""
     advice: _builtins.str
     """For a run that CancelRuns has accepted, how to get its work done after all."""
+    effect: _builtins.str
+    """For such a run, what becomes of its work. It is also set for `validate_only`."""
     @_builtins.property
     def status(self) -> _status_pb2.Status:
         """OK, or why the item was rejected, such as RUN_NOT_FOUND or RUN_FINISHED."""
@@ -1724,10 +1805,11 @@ class ItemResult(_message.Message):
         status: _status_pb2.Status | None = ...,
         warning: _builtins.str = ...,
         advice: _builtins.str = ...,
+        effect: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "name", b"name", "status", b"status", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "effect", b"effect", "name", b"name", "status", b"status", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -38,6 +38,7 @@ class Reason(enum.StrEnum):
     PARTS_CHANGED = "PARTS_CHANGED"  # the job's current definition has different parts from the run
     PARAMS_CHANGED = "PARAMS_CHANGED"  # the job's current definition rejects the run's parameters
     KEY_CHANGED = "KEY_CHANGED"  # the job's current definition would take the run out of its line
+    RUN_DISMISSED = "RUN_DISMISSED"
     RUN_UNWANTED = "RUN_UNWANTED"  # the job's current definition would not create the run as it is
     HOST_TAKEN = "HOST_TAKEN"  # the host name belongs to another principal
     HOST_NOT_FOUND = "HOST_NOT_FOUND"

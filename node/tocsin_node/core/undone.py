@@ -201,6 +201,18 @@ class Remainder(Record, frozen=True):
     pieces: tuple[Period, ...]
 
 
+class WriteOff(Record, frozen=True):
+    """Who has dismissed some runs of a job, or else a period."""
+
+    time_ms: int
+    author: str  # empty without access control
+    note: str
+    runs: tuple[str, ...] = ()
+    part: str = ""  # if only this part of each run was dismissed
+    from_ms: int = 0  # 0 if the period has no start, and so also selects triggered runs
+    to_ms: int = 0
+
+
 def split_of(spec: JobSpec) -> str:
     """Identifies how a definition divides a run. Part names mean the same under an equal split."""
     fan_out = spec.fan_out

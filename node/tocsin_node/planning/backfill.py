@@ -65,7 +65,9 @@ def candidates(state: State, order: Order, after_ms: int) -> Iterator[Candidate]
                 and exclusion.excluded(time_ms // SECOND_MS)
             )
             is_done = results.get(time_ms) is RunState.SUCCEEDED  # through `--again`
-            yield time_ms, kept, not (is_excluded or is_done)
+            job = state.job(order.job)
+            is_dismissed = job is not None and rules.is_dismissed(state, job, time_ms)
+            yield time_ms, kept, not (is_excluded or is_done or is_dismissed)
 
 
 def piece(state: State, change: BulkOperation, room: int) -> BackfillRuns | AdvanceWide | None:

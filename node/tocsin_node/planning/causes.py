@@ -14,6 +14,7 @@ from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Run, RunState, namespace_of
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines.needs import unmet_cause
+from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import advice
 from tocsin_node.planning.needs import Gap, Judge, Why, time_text
@@ -139,7 +140,7 @@ class Causes:
     def repair(self, blockage: Blockage, last_ms: int) -> RepairPeriod | None:
         """The period that `fix` repairs; None if it is another command."""
         gap = blockage.gap
-        if gap.why not in _REPAIRED:
+        if gap.why not in _REPAIRED or self._is_dismissed(gap):
             return None
         return RepairPeriod(gap.time_ms, last_ms, gap.why is Why.FAILED)
 
@@ -150,6 +151,8 @@ class Causes:
             last_ms: The end of a repair that is also meant for other runs.
         """
         gap, waiter = blockage.gap, blockage.waiter
+        if gap.why in _REPAIRED and self._is_dismissed(gap):
+            return advice.for_dismissed_input(gap.job, waiter)
         if gap.why in _REPAIRED:
             last_ms = last_ms or self.last_ms(blockage)
             alike_ms = gap.last_ms or gap.time_ms
@@ -161,6 +164,10 @@ class Causes:
             Why.UNKNOWN: override,
             Why.PAUSED: Advice(command=f"tocsin job resume {gap.job}"),
         }.get(gap.why, Advice())
+
+    def _is_dismissed(self, gap: Gap) -> bool:
+        job = self.state.job(gap.job)
+        return job is not None and written_off.has_time(self.state, job, gap.time_ms)
 
     def explain(self, run: Run, sees: Sees) -> str:
         """The wait reason of a run that waits for its needs."""

@@ -11,6 +11,7 @@ from tocsin_node.core.model import SECOND_MS, Job, Need, OnExcluded, Run
 from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules.pipelines import backfill
 from tocsin_node.core.rules.pipelines import needs as rules
+from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import windows
 from tocsin_node.planning.causes import is_waiting
@@ -207,7 +208,8 @@ def unmet_because_of(
             waiting = (run.name for run in rules.waiting_runs(state, job))
             for name in [*state.failed.get(job, ()), *waiting]:
                 run = state.runs.get(name)
-                if run is not None and name not in seen and _needs(judge, run, cause):
+                is_open = run is not None and not written_off.has_run(state, run)
+                if run and is_open and name not in seen and _needs(judge, run, cause):
                     seen.add(name)
                     queue.append(run)
                     yield name if rules.unmet_cause(run) else ""

@@ -21,9 +21,9 @@ from tocsin_node.core.rerun import RerunJob
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import params, recreating
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.pipelines import repairs, reruns, unrepaired
+from tocsin_node.core.rules.pipelines import repairs, reruns
 from tocsin_node.core.rules.pipelines.backfill import Order
-from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.rules.undone_work import undone, written_off
 from tocsin_node.core.store import after_results
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import advice, exclusions, gaps, graph, windows
@@ -65,8 +65,8 @@ class Findings:
     earlier: list[int] = field(default_factory=list)  # that earlier repairs ran, in order
     lacking: set[int] = field(default_factory=set)  # times that have not succeeded
     unfinished: set[int] = field(default_factory=set)
+    dismissed: set[int] = field(default_factory=set)  # they are neither lacking nor run
     rekeyed_count: int = 0  # times whose successful parts would run again in a new run
-    dismissed_count: int = 0  # unsuccessful times that a person has written off
 
 
 @dataclass(slots=True)
@@ -281,10 +281,15 @@ class Survey:
             above = (self.jobs[name] for name in _follows(job) if name in self.jobs)
             inherited = {ms for each in above for ms in each.times}
             found.counts["following"] = len(inherited - found.lacking)
+            self._note_following(job, inherited & found.dismissed)
             found.times = sorted(inherited.union(found.times))
         if full or found.counts.total() or found.times:
             self.jobs[job.name] = found
             self._note_job(found, full)
+
+    def _note_following(self, job: Job, dismissed: set[int]) -> None:
+        if dismissed:  # Work may be repeated, so `NOTES_MAX` must not hide this.
+            self.notes[advice.for_dismissed_followers(job.name, len(dismissed))] = None
 
     def _affected(self, job: Job) -> Span | None:
         """A span that holds each time of a job that needs a repaired time."""
@@ -370,6 +375,10 @@ class Survey:
             up = self.jobs.get(each.upstream)
             if not is_stale and up and each.time_ms in up.unfinished:
                 kind, run = "unfinished", None  # That job's run will start it again.
+        if kind in _UNSUCCESSFUL and self._is_dismissed(job, each):
+            found.counts["dismissed"] += 1
+            found.dismissed.add(each.time_ms)
+            return
         if kind == "succeeded" and is_stale:
             kind = "rerun"
         elif kind == "unfinished":
@@ -390,18 +399,17 @@ class Survey:
             found.rekeyed_count += self._repeats_parts(job, each, run, is_stale=is_stale)
             if kind in _UNSUCCESSFUL and not is_stale:
                 self._warn_if_outdated(job, each, run)
-                found.dismissed_count += self._was_dismissed(job, each)
             if is_stale:
                 found.stale.append(each.time_ms)
             elif not is_scheduled:
                 self._run_after_again(found, each, run)
 
-    def _was_dismissed(self, job: Job, each: TimeState) -> bool:
-        return (
-            each.state in ("failed", "cancelled")
-            and unrepaired.is_dismissed(self.state, job.name, each.time_ms)
-            and undone.entry_at(self.state, job.name, each.time_ms, each.upstream) is None
-        )
+    def _is_dismissed(self, job: Job, each: TimeState) -> bool:
+        if each.state in ("skipped", "missed"):
+            return self.state.job(job.name) is not None and written_off.has_time(
+                self.state, job, each.time_ms
+            )
+        return written_off.has_result(self.state, job.name, each.time_ms, each.upstream)
 
     def _warn_if_outdated(self, job: Job, each: TimeState, run: Run | None) -> None:
         if len(self.notes) >= NOTES_MAX:
@@ -474,8 +482,6 @@ class Survey:
                 "succeeded there again, with new idempotency keys"
             )
             self.notes[warning] = None  # Work may be repeated, so `NOTES_MAX` must not hide this.
-        if count := found.dismissed_count:
-            self.notes[advice.for_dismissed_times(name, count)] = None
         if found.left_out and any(counts[kind] for kind in TO_RUN):
             self._note(f"{name} is left out, because you are not its operator")
         if holds.is_holding(self.state, name) and found.lacking:

@@ -176,6 +176,7 @@ ANSWERS: Mapping[str, Answer] = {
     "RUN_STARTED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_NOT_TRIGGERED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_IS_CHILD": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
+    "RUN_DISMISSED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "RUN_UNWANTED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "KEY_CHANGED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),
     "PARAMS_CHANGED": Answer(code_pb2.FAILED_PRECONDITION, _nothing),

@@ -155,6 +155,8 @@ def _work(step: RepairStep) -> str:
     """As in `pay/bill 2027-01-02 01:00:00Z (globex)`."""
     if step.from_time is None:
         words = step.run or step.job
+        if step.key:
+            words = f"{step.job} {step.key} ({step.run.rpartition('/')[2]})"
     elif step.from_time == step.to_time:
         words = f"{step.job} {shown_instant(step.from_time)}"
     else:

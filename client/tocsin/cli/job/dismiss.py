@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import difflib
-from collections.abc import Iterator, Sequence
+import functools
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import click
 
 from tocsin import _advice, _failed_runs
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.errors import ApiError, NotFound
-from tocsin.types import Dismissal, Job, UndoneWork
+from tocsin.errors import ApiError, FailedPrecondition, NotFound
+from tocsin.types import Dismissal, Dismissed, Job, UndoneWork
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -27,13 +29,28 @@ PARTS_SHOWN = 3
 
 _COUNTED = {"older": "older item", "dropped": "failed triggered run", "retried": "triggered run"}
 
+# By `Dismissal.result`.
+_BEGUN = "interrupted", "stopping"
+_PLANNED = {
+    "cancelled": ", and cancel it before it starts",
+    "interrupted": ", and cancel its further attempts",
+    "stopping": ", and stop its attempt",
+}
+_DONE = {
+    "cancelled": "; it was waiting, and will not start",
+    "interrupted": "; an attempt had already run, and may have had its effect",
+    "stopping": "; its attempt is being stopped, and may already have had its effect",
+}
+
 
 @click.command()
 @click.argument("name", shell_complete=_complete.jobs)
 @click.option("--run", metavar="RUN", default="", help="Dismiss only this run.")
 @click.option("--part", metavar="NAME", default="", help="Dismiss only this part or host.")
-@click.option("--note", metavar="TEXT", default="", help="The reason, for the access log.")
+@click.option("--note", metavar="TEXT", default="", help="The reason, shown with the work.")
 @range_options("Start of the range; a date means midnight UTC.  [default: the first failed time]")
+@click.option("--dry-run", is_flag=True, help="Only print the plan.")
+@_plan.yes_option
 @global_options
 @pass_settings
 def dismiss(
@@ -46,47 +63,116 @@ def dismiss(
     note: str,
     from_time: datetime | None,
     to_time: datetime | None,
+    dry_run: bool,
+    yes: bool,
 ) -> None:
-    """Write off a job's undone work, so that it is no longer listed.
+    """Write off a job's undone work, so that it is no longer listed and will not run.
+
+    The command prints its plan, and asks at a terminal. It stops any repair of that work. Only
+    `tocsin run retry` of one dismissed run starts it again.
 
     With --part, the part counts as tolerated in each listed run that lacks it. Such a run can then
     succeed, and start the jobs that follow it. Otherwise nothing starts: the times stay failed,
     and runs that need them still wait.
 
-    A stuck run or part is stopped only if --run or --part selects it. Triggered runs are dismissed
-    unless --from is given, and the count of dropped runs is reset unless a range is given.
+    A run that hangs is stopped only if --run names it, or if it is stuck and --part selects it.
+    Triggered runs are dismissed unless --from is given, and the count of dropped runs is reset
+    unless a range is given.
 
     \b
     Examples:
       tocsin job dismiss pay/bill --part globex --note 'account closed'
       tocsin job dismiss pay/bill --run pay/bill/20261129T010000Z
-      tocsin job dismiss data/report --through 2026-11-07
+      tocsin job dismiss data/report --through 2026-11-07 --dry-run
     """
     if from_time and to_time and to_time < from_time:
         raise click.UsageError("--from is after the end of the range")
     with settings.client() as client:
-        before = None if run or part else _listed(client, name)
-        done = client.dismiss(
-            name, run=run, part=part, from_time=from_time, to_time=to_time, note=note
+        request = functools.partial(
+            client.dismiss,
+            name,
+            run=run,
+            part=part,
+            from_time=from_time,
+            to_time=to_time,
+            note=note,
         )
-        if not (run or part):
-            after = _listed(client, done.job.name)
-            if after is not None:
-                _note_dismissed(before or (), after)
-                _note_stuck(after)
-        elif part and not done.dismissals:
+        if dry_run:
+            done = request(validate_only=True)
+            _review(done, yes=True)
+        else:
+            _review_if_possible(request, yes=yes)
+            done = request()
+        if part and not (done.dismissals or done.repeated):
             _refuse_if_mistyped(client, done.job.name, part)
-    job, data = done.job, as_json(done.job)
-    if run or part:
-        data["dismissals"] = [as_json(each) for each in done.dismissals]
-        which = f"part {part}" if part else f"run {run}"
-        nothing = f"nothing to dismiss: {which} is not listed as undone in {job.name}"
-        if part and job.active_run_count:
-            nothing += "; a failed part is listed once its run has ended or is stuck"
-        text = "\n".join(map(_effect, done.dismissals)) or nothing
+        if not (run or part or dry_run):
+            _note_stuck(client, done.job.name)
+    lines = list(_outcome(done, run, part, dry_run=dry_run))
+    data = as_json(done.job) | {
+        "dismissals": [as_json(each) for each in done.dismissals],
+        "dismissedCount": str(done.dismissed_count),
+        "dryRun": dry_run,
+    }
+    _output.show_object(
+        settings,
+        lambda: data,
+        name=done.job.name,
+        text=lambda: click.echo("\n".join(map(_output.safe, lines))),
+    )
+
+
+def _review_if_possible(request: Callable[..., Dismissed], *, yes: bool) -> None:
+    try:
+        plan = request(validate_only=True)
+    except FailedPrecondition as error:
+        if error.reason != "SCHEMA_TOO_OLD":
+            raise
+        step = "dismiss the selected work; a list of it needs the cluster's upgrade to be finished"
+        _plan.review([step], yes=yes)
     else:
-        text = _what_is_left(job)
-    _output.show_object(settings, lambda: data, name=job.name, text=lambda: click.echo(text))
+        _review(plan, yes=yes)
+
+
+def _review(plan: Dismissed, *, yes: bool) -> None:
+    steps = [_step(plan.job.name, each) for each in plan.dismissals[:ROWS_SHOWN]]
+    if more := plan.dismissed_count - len(steps):
+        steps.append(f"and {more} more")
+    has_begun = any(each.result in _BEGUN for each in plan.dismissals)
+    warnings = ["an attempt has already started, and may have had its effect"] * has_begun
+    _plan.review(steps, yes=yes, warnings=warnings)
+
+
+def _step(job: str, planned: Dismissal) -> str:
+    what = f"{planned.part} of {job}" if planned.part else job
+    text = f"dismiss {what} {_work(planned)}{_PLANNED.get(planned.result, '')}"
+    if planned.followers:
+        text += f"; if the run then succeeds, {_starting(planned.followers)}"
+    return text
+
+
+def _outcome(done: Dismissed, run: str, part: str, *, dry_run: bool) -> Iterator[str]:
+    job = done.job
+    if done.repeated:
+        yield f"{job.name}: an earlier try of this request has dismissed the work"
+    elif not done.dismissed_count:
+        yield _nothing(job, run, part)
+    elif dry_run:
+        yield f"{job.name}: would dismiss {_advice.counted(done.dismissed_count, 'item')}"
+    else:
+        shown = done.dismissals[:ROWS_SHOWN]
+        yield from map(_effect, shown)
+        if more := done.dismissed_count - len(shown):
+            yield f"and {more} more"
+
+
+def _nothing(job: Job, run: str, part: str) -> str:
+    if not (run or part):
+        return f"nothing to dismiss: no such work is listed as undone in {job.name}"
+    which = f"part {part}" if part else f"run {run}"
+    text = f"nothing to dismiss: {which} is not listed as undone in {job.name}"
+    if part and job.active_run_count and not run:
+        text += "; if its run has not ended, add --run"
+    return text
 
 
 def _refuse_if_mistyped(client: Client, job: str, part: str) -> None:
@@ -101,70 +187,54 @@ def _refuse_if_mistyped(client: Client, job: str, part: str) -> None:
 
 def _effect(done: Dismissal) -> str:
     """As in `2027-01-02 01:00:00Z succeeded without globex; pay/report starts`."""
-    work = shown_instant(done.time) if done.time else done.run
     if done.result == "succeeded":
-        starts = "starts" if len(done.followers) == 1 else "start"
-        then = f"; {', '.join(done.followers)} {starts}" if done.followers else ""
-        return f"{work} succeeded without {done.part}{then}"
-    text = f"{work}: dismissed {done.part}" if done.part else f"{work}: dismissed"
-    if done.result == "stopping":
-        text += "; its attempt is being stopped, and may already have had its effect"
-    return text
+        then = f"; {_starting(done.followers)}" if done.followers else ""
+        return f"{_work(done)} succeeded without {done.part}{then}"
+    text = f"{_work(done)}: dismissed {done.part}".rstrip()
+    return text + _DONE.get(done.result, "")
 
 
-def _what_is_left(job: Job) -> str:
-    text = f"{job.name} now has {_times(job)}"
-    if job.dead_letter_count:
-        text += f", and {_failed_runs.counted(job.failed_run_count)} still failed"
-    return text
+def _starting(jobs: Sequence[str]) -> str:
+    return f"{', '.join(jobs)} {'starts' if len(jobs) == 1 else 'start'}"
 
 
-def _listed(client: Client, job: str) -> list[UndoneWork] | None:
-    """None if the list cannot be read."""
+def _work(done: Dismissal) -> str:
+    if done.count:
+        return _advice.counted(done.count, "older item")
+    text = _shown_times(done.time, done.to_time) if done.time else _shown_run(done.run, done.key)
+    return f"{text} ({shown_parts(done)})" if done.part_count else text
+
+
+def _note_stuck(client: Client, job: str) -> None:
     with contextlib.suppress(ApiError):
-        return list(client.list_undone(client._parent_of(job)))
-    return None
-
-
-def _note_dismissed(before: Sequence[UndoneWork], after: Sequence[UndoneWork]) -> None:
-    """Names the rows that have left the list, since a job or a range can select more than meant."""
-    left = {(row.run, shown_work(row)) for row in after}
-    gone = [row for row in before if (row.run, shown_work(row)) not in left]
-    for row in gone[:ROWS_SHOWN]:
-        some = "some of " if any(_is_rest_of(each, row) for each in after) else ""
-        parts = f" ({shown_parts(row)})" if row.part_count else ""
-        _output.note(f"dismissed {some}{shown_work(row)}{parts}")
-    if len(gone) > ROWS_SHOWN:
-        _output.note(f"dismissed {_advice.counted(len(gone) - ROWS_SHOWN, 'more row')}")
-
-
-def _is_rest_of(rest: UndoneWork, row: UndoneWork) -> bool:
-    """Whether `rest` is what a range has left of a row for several times."""
-    if not (rest.from_time and row.from_time and row.to_time):
-        return False
-    is_same_work = (rest.run, rest.kind) == (row.run, row.kind)
-    return is_same_work and row.from_time <= rest.from_time <= row.to_time
-
-
-def _note_stuck(rows: Sequence[UndoneWork]) -> None:
-    stuck = [work for work in rows if work.kind == "stuck" and not work.quiet]
-    for work in stuck[:JOBS_SHOWN]:
-        _output.note(
-            f"a stuck run is still listed; to stop it and write it off: "
-            f"{_advice.dismiss(work.job, work.run)}"
-        )
+        stuck = (work for work in client.list_undone(job, skip_quiet=True) if work.kind == "stuck")
+        for work in islice(stuck, JOBS_SHOWN):
+            _output.note(
+                f"a stuck run is still listed; to stop it and write it off: "
+                f"{_advice.dismiss(work.job, work.run)}"
+            )
 
 
 def shown_work(row: UndoneWork) -> str:
     if row.kind in _COUNTED:
         return _advice.counted(row.count, _COUNTED[row.kind])
     if row.from_time is None:
-        return row.run.rpartition("/")[2]
-    first = shown_instant(row.from_time)
-    return first if row.to_time == row.from_time else f"{first} to {shown_instant(row.to_time)}"
+        return _shown_run(row.run, row.key)
+    return _shown_times(row.from_time, row.to_time)
 
 
-def shown_parts(row: UndoneWork) -> str:
+def _shown_run(run: str, key: str) -> str:
+    """A timer is known by its key, but several runs can have one key."""
+    last_part = run.rpartition("/")[2]
+    return f"{key} ({last_part})" if key else last_part
+
+
+def _shown_times(first: datetime, last: datetime | None) -> str:
+    text = shown_instant(first)
+    return text if last in (None, first) else f"{text} to {shown_instant(last)}"
+
+
+def shown_parts(row: UndoneWork | Dismissal) -> str:
     if not row.parts:
         return _advice.counted(row.part_count, "part") if row.part_count else ""
     shown = row.parts[:PARTS_SHOWN]
@@ -187,7 +257,3 @@ def shown_result(job: Job) -> str:
     if job.failed_run_count > (job.last_run_state == "FAILED"):
         result += f", {job.failed_run_count} still failed"
     return result
-
-
-def _times(job: Job) -> str:
-    return f"{job.unrepaired_count} unrepaired time{'s' * (job.unrepaired_count != 1)}"

@@ -40,6 +40,7 @@ _LEFT = {
     "unknown_count": "unknown",
     "paused_count": "paused",
     "gap_count": "not run while the job was deleted",
+    "dismissed_count": "dismissed",
 }
 
 
@@ -73,10 +74,12 @@ def repair(
     It finishes what `tocsin job list --undone` shows, with the current definitions. It repeats no
     success and changes no idempotency key. A stuck attempt is stopped and retried. The jobs that
     follow then start. A run that has listed its parts keeps that list, unless you give --relist.
+    With --run, it also restarts a run that hangs but does not count as stuck yet.
 
     With --from, it instead runs each time in the range that failed or was cancelled, skipped or
-    missed. That covers the job, the jobs below it, and the times that those need, for up to 100
-    jobs. Whatever needs a repaired time runs again, even if it had succeeded.
+    missed, unless it was dismissed. That covers the job, the jobs below it, and the times that
+    those need, for up to 100 jobs. Whatever needs a repaired time runs again, even if it had
+    succeeded.
 
     The command reports until nothing more can run, and exits with 10 if work then remains. The
     repair continues in the cluster if you interrupt it, and is safe to repeat.
@@ -182,6 +185,8 @@ def _step(job: JobRepair) -> str:
 
 def _planned(found: Repair) -> str:
     lines = [f"would run {_times(found.run_count)}"]
+    for job in (each for each in found.jobs if each.dismissed_count):
+        lines.append(f"{job.job}: {job.dismissed_count} dismissed, and left out")
     for job in (each for each in found.jobs if each.unknown_count):
         lines += [f"{job.job}: {job.unknown_count} unknown", *_problems(job, "unknown")]
     return "\n".join(lines)

@@ -105,6 +105,7 @@ class RetryRuns(Command, frozen=True, tag=15):
     ignore_needs: Annotated[bool, Since(6)] = False
     # Those of `names` that must not take the current definition; see planning/outdated.py.
     barred: Annotated[tuple[str, ...], Since(12)] = ()
+    even_if_dismissed: Annotated[bool, Since(13)] = False
 
 
 class NeededTimes(Record, frozen=True):
@@ -303,7 +304,7 @@ class DismissFailures(Command, frozen=True, tag=247):
     name: str
     from_ms: int | None  # inclusive; None: no limit
     to_ms: int | None
-    note: Annotated[str, Since(12)] = ""  # for the access log
+    note: Annotated[str, Since(12)] = ""
     remainders: Annotated[tuple[Remainder, ...], Since(12)] = ()
     # Work from before an offboarding stays, because the caller cannot see it. So do all triggered
     # runs without an entry, of which the leader has dismissed the others by name.
@@ -318,9 +319,10 @@ class DismissRuns(Command, frozen=True, tag=249):
     request: RequestKey  # only the last command of a request has its id
     name: str  # the job
     runs: tuple[str, ...]
-    stuck: tuple[str, ...] = ()  # those of `runs` that the leader found stuck
+    stuck: tuple[str, ...] = ()  # those of `runs` that the leader found unfinished, to cancel
     part: str = ""
-    note: str = ""  # for the access log
+    note: str = ""
+    is_step: Annotated[bool, Since(13)] = False  # of a period's dismissal, which gets the record
 
 
 class CountedTimes(Record, frozen=True):

@@ -60,6 +60,7 @@ from tocsin_node.core.store.undone import UndoneTable
 from tocsin_node.core.store.updates import Misfits
 from tocsin_node.core.store.usage import Usage
 from tocsin_node.core.store.versions import PastVersions
+from tocsin_node.core.undone import WriteOff
 
 
 class FeatureState:
@@ -147,6 +148,7 @@ class FeatureState:
         "wide_active",
         "withheld",
         "witnesses",
+        "write_offs",
         "zone_rules",
         "zones",
     )  # fmt: skip
@@ -202,6 +204,7 @@ class FeatureState:
         self.unlisted_until: dict[str, int] = {}
         # By job, the time before which its triggered runs must have ended to count as dismissed.
         self.runs_dismissed_until: dict[str, int] = {}
+        self.write_offs: dict[str, tuple[WriteOff, ...]] = {}  # by job, oldest first
 
         # -- fan-out
         self.roster = Roster()

@@ -14,6 +14,7 @@ from tocsin_node.core.model import Chain, Dropped, EventKind, LastRun, ReminderD
 from tocsin_node.core.silence import PauseTimes, Withheld
 from tocsin_node.core.store.last_runs import put_last_runs
 from tocsin_node.core.store.state import State
+from tocsin_node.core.undone import WriteOff
 
 
 class JobTable(NamedTuple):
@@ -54,4 +55,9 @@ JOB_TABLES = (
     JobTable("runs_dismissed_until", tuple[str, int]),
     JobTable("updates", Update),
     JobTable("reminder_days", ReminderDay),
+    JobTable(
+        "write_offs",
+        tuple[str, tuple[WriteOff, ...]],
+        size=lambda row: sum(len(each.note) + 100 * (1 + len(each.runs)) for each in row[1]),
+    ),
 )

@@ -40,6 +40,14 @@ from tocsin_node.core.store.retention import RESULTS_MAX
 from tocsin_node.core.store.state import State
 
 
+def last_result(state: State, job: Job, time_ms: int) -> RunState | None:
+    """Like `ResultReader.at`, but it ignores unfinished `backfill --again` runs."""
+    run = state.runs.get(f"{job.name}/{utc_name(time_ms)}")
+    if run is not None and run.state not in FINAL_STATES:
+        return run.state
+    return _result(state, job, time_ms, run)
+
+
 class ResultReader:
     """Looks up the results of one job's occurrences.
 

@@ -24,6 +24,7 @@ from tocsin_node.core.rules.hooks import stops
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store import places
 from tocsin_node.core.store.lines import Place, place_of
 from tocsin_node.core.store.state import State
@@ -86,6 +87,7 @@ class JobWork:
 class Options(NamedTuple):
     gap: bool = False  # run the times at which the job was deleted
     relist: bool = False  # make each run list its parts again
+    part: str = ""  # of the named run, the only one to restart before it is stuck
 
 
 class JobPlanner:
@@ -107,7 +109,7 @@ class JobPlanner:
     ) -> None:
         self._state, self._job, self._caller = state, job, caller
         self._room = room
-        self._gap, self._relist = options
+        self._gap, self._relist, self._part = options
         self._busy = finishing.Busy(state, job)
         self._continuing = long_repairs.of_job(state, job)
         self._times = UndoneTimes(state, job)
@@ -117,6 +119,8 @@ class JobPlanner:
         self._removed = stuck.removed
         self._stuck: dict[str, list[Stuck]] = {}
         for each in stuck.of(job):
+            if written_off.has_run(state, state.runs.get(each.whole, each.run)):
+                continue
             if not (caller.is_hidden(state, each.run) or self._removed.has(job, each.whole)):
                 self._stuck.setdefault(each.whole, []).append(each)
         self.work = JobWork(job)
@@ -137,6 +141,8 @@ class JobPlanner:
                 continue  # It lists again like a run without a row.
             without_row.discard(row.run)
             stuck = unlisted.pop(row.run, [])
+            if only is not None and self._part and not stuck:
+                stuck = self._hanging(row.run)
             if any(each.can_restart for each in stuck):
                 yield self._of_stuck(stuck)
             elif only is None and _needs_decision(row):
@@ -144,11 +150,16 @@ class JobPlanner:
             else:
                 yield (yield from self._of_row(row))
         for whole, stuck in unlisted.items():
-            if only is None or whole in only:
+            if only is None:
                 yield self._of_stuck(stuck)
+            elif whole in only:
+                is_blamed = any(each.can_restart for each in stuck)
+                yield self._of_stuck(stuck if is_blamed else self._hanging(whole) or stuck)
         for name in sorted(set(only or ()).difference(self._stuck)):
             if self._relist and name in without_row:
                 yield self._of_counted_retry(name) or self._of_unlisted(name)
+            elif name in without_row:
+                yield self._of_counted_retry(name) or self._of_unfinished(name)
             else:
                 yield self._of_counted_retry(name)
 
@@ -157,6 +168,34 @@ class JobPlanner:
             if not self._removed.has(self._job, row.run):
                 yield row
         yield from self._removed.rows(self._job)
+
+    def _of_unfinished(self, name: str) -> Step | None:
+        """The step for a named run that is neither listed nor stuck."""
+        if hanging := self._hanging(name):
+            return self._of_stuck(hanging)
+        run = self._state.runs.get(name)
+        if run is None or checks.ended(run) or self._caller.is_hidden(self._state, run):
+            return None
+        if run.cancel_requested or not (run.hand_retry_count or run.stage.is_restarting):
+            return None
+        row = Row(run.job, Kind.STUCK, run.create_time_ms, period=run.origin.period, run=name)
+        return self._waiting(row, run)
+
+    def _hanging(self, name: str) -> list[Stuck]:
+        """The running attempts of a named run, which a person judges to hang.
+
+        An attempt of a repair is left out, so that repeating the request stops nothing.
+        """
+        state, whole = self._state, self._state.runs.get(name)
+        if whole is None or whole.cancel_requested or self._caller.is_hidden(state, whole):
+            return []
+        parts = map(state.runs.__getitem__, sorted(state.families.children.get(name, ())))
+        return [
+            Stuck(run, run.lease.grant_time_ms, Why.RUNNING)
+            for run in (whole, *parts)
+            if run.lease is not None and not (run.hand_retry_count or run.stage.must_stop)
+            if self._part in ("", run.part_name)
+        ]
 
     def _of_unlisted(self, name: str) -> Step | None:
         """The step for a named run to list again. A cancelled triggered run has no row."""

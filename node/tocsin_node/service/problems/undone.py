@@ -13,6 +13,7 @@ from tocsin_node.admission import Violations
 from tocsin_node.core.model import LISTING, Job, Run, namespace_of
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Kind
 from tocsin_node.leader.blocked.stuck import Stuck, StuckRuns, Why
@@ -252,6 +253,8 @@ class Reader:
             by_run.setdefault(each.whole, []).append(each)
         found = {}
         for name, stuck in by_run.items():
+            if written_off.has_run(self._state, self._state.runs.get(name, stuck[0].run)):
+                continue  # Its attempt is being stopped.
             shown = [each for each in stuck if not each.is_quiet] or stuck
             first, parts = shown[0], tuple(filter(None, (each.run.part_name for each in shown)))
             found[name] = Row(
@@ -264,6 +267,7 @@ class Reader:
                 parts,
                 len(parts),
                 quiet=first.is_quiet,
+                is_running=all(each.run.stage.is_restarting for each in shown),
                 fix=_fix_of_stuck(self._state, shown),
             )
         return found
@@ -305,8 +309,10 @@ def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
         put_time(work.nominal_time, row.period.nominal_time_ms)
         put_time(work.from_time, row.period.from_ms)
         put_time(work.to_time, row.period.to_ms)
-    run = state.runs.get(row.run)
-    if run is not None and caller.has(Role.OPERATOR, namespace_of(row.job)):
+    if not caller.has(Role.OPERATOR, namespace_of(row.job)):
+        return work
+    work.key = undone.key_of(state, row)
+    if (run := state.runs.get(row.run)) is not None:
         work.error = _error(state, run, row)[:ERROR_CHARS_MAX].partition("\n")[0]
     return work
 

@@ -78,7 +78,7 @@ def host(rows: list[worker_pb2.Host]) -> worker_pb2.Host:
 def swept(responses: list[Any]) -> Message:
     """Sums the responses to CancelRuns or RetryRuns with a filter."""
     own = (
-        ["dropped_count", "superseded_count", "cancelled_key_count"]
+        ["dropped_count", "superseded_count", "cancelled_key_count", "dismissed_count"]
         if isinstance(responses[0], run_pb2.RetryRunsResponse)
         else ["timer_count"]
     )

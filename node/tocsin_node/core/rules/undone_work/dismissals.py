@@ -1,7 +1,7 @@
 """Writes off undone work. A dismissal removes exactly the rows that it selects, and adds none.
 
 A period selects the times in it. Without a start, it also selects the triggered runs that had ended
-by its end. by_request/dismissing.py selects single runs and parts.
+by its end. by_request/dismissing.py selects single runs and parts, and stops repairs.
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ from msgspec.structs import replace
 
 from tocsin_node.core import endings, schemas
 from tocsin_node.core.command import DismissFailures
-from tocsin_node.core.model import Disposal, Period, Range, changed, namespace_of
+from tocsin_node.core.model import Disposal, Job, Period, Range, changed, namespace_of
 from tocsin_node.core.model.periods import includes, span
-from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.events import failed_runs, outcomes
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pipelines import unrepaired
@@ -25,13 +24,13 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Remainder, narrowed, outside, with_parts
 
 
-def dismiss(state: State, command: DismissFailures) -> Result:
-    if (known := checks.known_request(state, command.request, {}, command.name)) is not None:
-        return known
-    if (job := state.job(command.name)) is None:
-        return checks.no_job(command.name)
-    to_ms = state.time_ms if command.to_ms is None else command.to_ms
-    period = span(command.from_ms or 0, to_ms, 1)
+def period_of(state: State, command: DismissFailures) -> Period:
+    return span(command.from_ms or 0, state.time_ms if command.to_ms is None else command.to_ms, 1)
+
+
+def dismiss(state: State, job: Job, command: DismissFailures) -> None:
+    period = period_of(state, command)
+    to_ms = period.to_ms
     # What entered the list up to this time stays, as the caller cannot see it.
     hidden_ms = state.access.offboarded_ms(namespace_of(job.name)) if command.keeps_earlier else -1
     if (command.from_ms, command.to_ms) == (None, None):
@@ -40,9 +39,24 @@ def dismiss(state: State, command: DismissFailures) -> Result:
     if not (period.from_ms or command.keeps_earlier):
         _dismiss_triggered_runs(state, job.name, to_ms)
     outcomes.dismiss(state, job.name, period.from_ms, to_ms)
+    if state.schema >= schemas.FINAL_DISMISSALS:
+        _mark_runs(state, job.name, period, keeps_earlier=command.keeps_earlier)
     _remove(state, job.name, period, command.remainders, keeps_earlier=command.keeps_earlier)
-    checks.remember(state, command.request, job.name)
-    return Applied()
+
+
+def _mark_runs(state: State, job: str, period: Period, *, keeps_earlier: bool) -> None:
+    """Marks the selected work that the period alone would not show to be dismissed."""
+    for entry in undone.all_entries(state, job):
+        if not (entry.run and selects_whole(period, entry)):
+            continue
+        if keeps_earlier and undone.precedes_offboarding(state, job, entry.run, entry.time_ms):
+            continue
+        if (own := entry.period) is None:
+            run = state.runs.get(entry.run)
+            if run is not None and checks.ended(run):
+                put_quietly(state, changed(run, disposal=Disposal.DISMISS))
+        elif not includes(period, own):  # Its run also covers other times.
+            unrepaired.mark(state, job, own.from_ms, own.to_ms, is_dismissed=True)
 
 
 def _dismiss_dropped_runs(state: State, job: str, hidden_ms: int) -> None:
@@ -112,14 +126,14 @@ def _left_by(entry: Entry, period: Period) -> list[Entry]:
     """What is left of an entry once a period is dismissed."""
     if entry.repeats:
         return folding.outside(entry, period)
-    if _selects_whole(period, entry):
+    if selects_whole(period, entry):
         return []
     if entry.lacks_run and entry.touches(period):
         return outside(entry, period.from_ms - 1, period.to_ms + 1)
     return [entry]
 
 
-def _selects_whole(period: Period, entry: Entry) -> bool:
+def selects_whole(period: Period, entry: Entry) -> bool:
     if entry.period is None:
         return not period.from_ms and entry.time_ms <= period.to_ms
     if entry.run:

@@ -9,6 +9,8 @@ what enters and leaves, and no others write `State.undone`:
     same_work.py      when one run makes up for another
     dismissals.py     what a person writes off
 
+written_off.py tells afterwards which work is dismissed.
+
 docs/internals/undone.md has the design.
 """
 

@@ -54,7 +54,7 @@ from tocsin_node.core.undone import Entry, Kind, Policy, with_parts
 RETRIES_MAX = 100  # a job with this many entries only counts the triggered runs that it retries
 SEARCHED_MAX = 20  # finished runs that are searched for the success of a later time
 STOPPED = "it was stopped while stuck"
-NOT_NEEDED = Disposal.DISMISS, Disposal.WITHDRAW
+NOT_NEEDED = Disposal.DISMISS, Disposal.WITHDRAW, Disposal.ABANDON
 
 _KINDS = {RunState.FAILED: Kind.FAILED, RunState.CANCELLED: Kind.CANCELLED}
 
