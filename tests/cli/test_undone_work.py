@@ -143,7 +143,9 @@ def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsi
     assert tocsin("job dismiss p/load --from 2027-03-30").exit_code == 0
     job = client.get_job("p/load")
     assert (job.unrepaired_count, job.last_unrepaired_time) == (1, day(29))
-    client.repair("p/load", day(31), day(31))  # A dismissed time that fails again is listed again.
+    assert client.repair("p/load", day(31), day(31)).run_count == 0
+    (newest,) = client.list_runs("p/load", "state=FAILED")
+    client.retry_runs([newest.name], even_if_dismissed=True)  # It fails, and is listed again.
     tocsin.advance("1m")
     client.update_job("p/load", payload=Job.json(broken=[]))
     tocsin.advance("40d")

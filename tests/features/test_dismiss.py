@@ -162,7 +162,7 @@ async def test_run_dismisses_one_entry_and_starts_nothing(billing):
     billing.failing |= {(1, "globex"), (2, "globex"), (None, "globex")}
     await billing.start()
     await billing.until(2)
-    first, second = [(await billing.client.trigger(BILL)).name for _ in range(2)]
+    first, second = [(await billing.client.trigger(BILL, again=True)).name for _ in range(2)]
     await billing.cluster.advance("1m")
     for run in run_of(1), first:
         (done,) = (await billing.client.dismiss(BILL, run=run)).dismissals

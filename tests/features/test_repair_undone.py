@@ -172,16 +172,17 @@ async def test_a_run_that_gave_up_waiting_for_the_repaired_time_runs_once(billin
     assert await billing.listed() == []
 
 
-async def test_the_advice_for_a_needed_time_that_has_left_the_list_keeps_its_keys(billing):
+async def test_the_advice_for_a_needed_time_that_was_dismissed_runs_nothing(billing):
     billing.failing.add((1, "globex"))
     await billing.start(report={"cron": "5 * * * *", "needs": [Need(BILL)]}, keep_runs=1)
     await billing.until(1, 30)
     billing.tocsin(f"job dismiss {BILL}")
-    assert f"tocsin run retry {run_of(1)}" in billing.tocsin("job get pay/report")
+    kept = billing.tocsin("job get pay/report")
     await evict(billing, 1)
-    shown = billing.tocsin("job get pay/report")
-    assert f"check what run {run_of(1)} has done" in shown
-    assert f"tocsin job repair {BILL} --from" not in shown
+    for shown in kept, billing.tocsin("job get pay/report"):
+        assert f"that work of {BILL} was dismissed" in shown
+        assert "tocsin run retry" not in shown
+        assert f"tocsin job repair {BILL}" not in shown
 
 
 async def test_no_repair_is_advised_for_a_time_that_a_later_success_has_settled(billing):

@@ -250,7 +250,7 @@ def _note_unsuccessful(client: Client, counted: Backfill) -> None:
     if count := sum(each.failed_count + each.cancelled_count for each in audits):
         _output.note(
             f"warning: this leaves out {_times(count)} that failed or were cancelled; "
-            "tocsin job repair runs those too"
+            "tocsin job repair runs those too, unless they were dismissed"
         )
 
 
