@@ -290,6 +290,8 @@ async def test_successes_and_their_output_are_sent_only_on_request(editor):
     form = await editor.form("/jobs/red/mail/edit")
     assert all(map(form.get, boxes))
     assert "Nothing has changed" in await editor.text("/editor/review", form)
+    job = await editor.save(form | {"on_succeeded": ""})  # The other two boxes are then hidden.
+    assert (job.notify.only_with_output, job.notify.include_output) == (False, False)
 
 
 async def test_a_subscription_selects_and_includes_labels(editor):

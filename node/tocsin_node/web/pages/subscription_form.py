@@ -34,7 +34,8 @@ from tocsin_node.web.pages.form_fields import (
 )
 
 _PLAIN = ("description", "queue", "max_attempts", "notify_after_failures")
-_FLAGS = ("notify_only_with_output", "notify_include_output", "notify_include_labels")
+_SUCCESS_FLAGS = ("notify_only_with_output", "notify_include_output")
+_FLAGS = (*_SUCCESS_FLAGS, "notify_include_labels")
 _TARGETS = ("destination", "url", "url_secret", "program")  # the choices of `to`, and their fields
 EVENTS = {choice.name: choice for choice in CHOICES}
 ALARMS = [name for name in EVENTS if name.startswith("alarm_")]
@@ -111,7 +112,9 @@ def _target_fields(payload: NotifyPayload) -> dict[str, str]:
 def draft_of(form: Form) -> Draft:
     draft = Draft(form)
     draft.take_name()
-    draft.take(*_PLAIN, *_FLAGS)
+    draft.take(*_PLAIN, "notify_include_labels")
+    if draft.text("on_succeeded"):
+        draft.take(*_SUCCESS_FLAGS)
     _take_events(draft)
     _take_labels(draft)
     if draft.text("watch") == "notify_all_namespaces":
