@@ -18,6 +18,7 @@ from tocsin.v1 import overview_pb2
 from tocsin_node.core.command import RelayEvents
 from tocsin_node.core.rules.events import notifications
 from tocsin_node.leader import incidents
+from tocsin_node.service.problems import reminders
 from tocsin_node.shards.copies import receiver, wiring
 
 ALL = Job(name="admin/all", handler="send", queue="alerts", notify=Notify(all_namespaces=True))
@@ -117,6 +118,26 @@ async def test_events_of_new_shards_and_moved_namespaces_arrive_once(tmp_path):
             await admin.delete_job("admin/all", cancel_active_runs=True)
             for shard in cluster.shards:
                 assert not (await cluster.state(shard)).subscriptions
+
+
+async def test_another_shard_reminds_of_its_jobs_until_the_subscription_is_deleted(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("tocsin_node.core.rules.events.reminders.DAY_MS", 200)
+    for name in "LOOK_MS", "SETTLE_MS":
+        monkeypatch.setattr(reminders, name, 100)
+    async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
+        await add_team(cluster, admin, "a", 1)
+        await admin.create_job(ALL)
+        async with working(cluster) as (events, _):
+            await run(admin, "a/job")
+            await until(lambda: ("reminder", ALL.name) in events)
+        sent = [each.event async for each in admin.list_runs(ALL.name)]
+        assert {(*each.problem_jobs,) for each in sent if each.kind == "REMINDER"} == {("a/job",)}
+
+        await admin.delete_job(ALL.name, cancel_active_runs=True)
+        state = await cluster.state(1)
+        await until(lambda: not state.reminder_days)
 
 
 async def test_events_wait_for_home_and_those_without_room_are_counted(tmp_path, monkeypatch):

@@ -130,13 +130,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A job has not succeeded in time or cannot be planned"
-          description: See tocsin job list --filter alert=true.
+          description: tocsin doctor names the job, and what to do.
       - alert: TocsinRunsFailed
         expr: sum by (job, queue) (increase(tocsin_runs_total{outcome="failed"}[10m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Queue {{ $labels.queue }} has new dead letters"
-          description: See tocsin job list --filter dead_letters=true.
+          description: See tocsin job list --undone.
       - alert: TocsinNotificationsDropped
         expr: max by (job, shard) (tocsin_dropped_events) > max by (job, shard) (tocsin_dropped_events offset 15m)
         labels: {severity: warning}
