@@ -249,8 +249,8 @@ def test_a_moved_time_says_where_it_went(m: Machine) -> None:
     excluding(m, OnExcluded.NEXT)
     due = "2027-01-15T08:00:55Z"
     ahead = texts(told(m, T0 + 30_000))
-    assert f"moves excluded occurrences to the next allowed time: {due}" in ahead
-    assert f"the occurrence is due at {due}" in ahead
+    assert f"moves excluded times to the next allowed time: {due}" in ahead
+    assert f"the run is due at {due}" in ahead
     m.now_ms += 55_000
     m.done(m.fire())
     story = told(m, T0 + 30_000)

@@ -223,7 +223,7 @@ async def test_changing_a_calendar_plans_its_jobs_anew_and_says_how_far_it_is(on
     await store(one, crons=EVERYTHING)
     await reached(one)
     left = await get_job(one)
-    assert left.exclusion_note.startswith("no occurrences remain")
+    assert left.exclusion_note.startswith("no scheduled times remain")
     assert left.finished
     assert not left.HasField("next_fire_time")
 
@@ -271,7 +271,7 @@ async def test_a_change_goes_on_under_the_next_leader(
     stubs = three.stubs[await three.leader()]
     change = (await reached(stubs)).change
     assert (change.total_count, change.done_count) == (10, 10)
-    assert (await get_job(stubs, "j9")).exclusion_note.startswith("no occurrences remain")
+    assert (await get_job(stubs, "j9")).exclusion_note.startswith("no scheduled times remain")
 
 
 async def test_a_preview_of_a_job_tells_what_is_skipped_and_what_is_moved(one: Stubs) -> None:
@@ -302,7 +302,7 @@ async def test_a_preview_warns_when_nothing_shown_will_run(one: Stubs) -> None:
     assert warning.endswith("the next allowed time is 20261207T020000Z")
     await store(one, crons=EVERYTHING)
     (warning,) = (await one.jobs.PreviewFireTimes(request)).warnings
-    assert warning.startswith("no occurrences remain")
+    assert warning.startswith("no scheduled times remain")
     request.exclusions[:] = ["nobody"]
     assert (await refusal(one.jobs.PreviewFireTimes(request))).reason == "CALENDAR_NOT_FOUND"
 

@@ -1,5 +1,7 @@
 """Lists tell triggered runs apart."""
 
+from datetime import UTC, datetime, timedelta
+
 from tests.support.web_steps import page, web  # noqa: F401
 from tocsin import Job
 
@@ -21,6 +23,8 @@ async def test_rows_show_the_id_and_to_operators_the_arguments(web):
         assert ">manual-booking-1<" in text
         assert "acme" not in text
     assert "acme" in await page(web, "/runs/red/remind/manual-booking-1?move=1&due=never")
-    assert "will be due in" in await page(
-        web, "/runs/red/remind/manual-booking-1?move=1&due=2999-01-01"
-    )
+    moving = "/runs/red/remind/manual-booking-1?move=1&due="
+    assert "will be due in" in await page(web, f"{moving}{datetime.now(UTC).date() + timedelta(9)}")
+    too_late = await page(web, f"{moving}2999-01-01")
+    assert "Enter a time before" in too_late
+    assert "Move to" not in too_late

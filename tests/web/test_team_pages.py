@@ -4,7 +4,8 @@ from datetime import UTC, datetime
 from types import SimpleNamespace
 from zoneinfo import ZoneInfo
 
-from tests.support.web_cluster import web_cluster
+from tests.support.web_cluster import web_cluster, working
+from tocsin import Job, Permanent, Worker
 from tocsin_node.web.pages.rendering import TEMPLATES
 
 
@@ -59,3 +60,20 @@ def test_messages_have_local_times_and_commands_keep_theirs():
     assert shown("2030-13-31T17:00:00Z", "local_times") == "2030-13-31T17:00:00Z"
     assert shown("a/b/20300131T170000Z@eu", "run_label") == "a/b of Feb 1, 02:00:00, part eu"
     assert shown("a/b/manual-x", "run_label") == "a/b/manual-x"
+
+
+async def test_a_long_part_name_leaves_room_for_its_error(tmp_path):
+    error = "card declined by the issuer of this card"
+
+    async def bill(ctx):
+        raise Permanent(error)
+
+    async with web_cluster(tmp_path) as web:
+        worker = Worker(web.config.path)
+        worker.add_handler("bill", bill)
+        await web.client.create_job(Job(name="bill", handler="bill", parts=["c" * 63]))
+        async with working(worker):
+            run = await (await web.client.trigger("bill")).wait()
+        assert run.children.failed == ("c" * 63,)
+        assert len(run.children.error.message) <= 80
+        assert error.encode() in (await web.http("/runs")).content

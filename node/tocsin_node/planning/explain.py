@@ -45,8 +45,8 @@ from tocsin_node.schedule import describe, exclusion_of, jitter_ms, load_zone, p
 NEIGHBOUR_MS_MAX = 400 * 24 * 3_600 * SECOND_MS  # search range for the previous occurrence
 
 _OUTCOME_WORDS = {
-    Outcome.RUN: "a run was created for this occurrence",
-    Outcome.MISSED: "missed: the occurrence was noticed too late and the misfire policy is to skip",
+    Outcome.RUN: "a run was created for this time",
+    Outcome.MISSED: "missed: it was noticed too late, and the job skips late times (misfire: skip)",
 }
 _SKIP_WORDS = {
     "overlap": "skipped: another run of the job was active, and its overlap policy is to skip",
@@ -182,9 +182,7 @@ def explain(
     steps += _clock_changes(history, span, time_ms)
     steps += _exclusions(job, history.specs[span.version], history.calendars[span.version], time_ms)
     if found is None:
-        text = (
-            "the ledger is missing this occurrence; run tocsin job audit to check for other faults"
-        )
+        text = "the ledger is missing this time; run tocsin job audit to check for other faults"
         return Story(time_ms, time_ms, None, "", (*steps, Step("none", text)))
     run_name = _run_of(state, job, found, time_ms)
     run = state.runs.get(run_name)
@@ -256,7 +254,7 @@ def _no_occurrence(history: JobHistory, span: Span, time_ms: int) -> Iterator[St
             yield from _notes(schedule, time_ms, fires[0].time_ms, anchor_ms)
             nearest.append(f"{_utc(fires[0].time_ms)} ({fires[0].local_time})")
     if nearest:
-        yield Step("none", f"the nearest occurrences are {', '.join(dict.fromkeys(nearest))}")
+        yield Step("none", f"the nearest scheduled times are {', '.join(dict.fromkeys(nearest))}")
 
 
 def _clock_changes(history: JobHistory, span: Span, time_ms: int) -> Iterator[Step]:
@@ -278,7 +276,7 @@ def _exclusions(
         allowed_s = exclusion.next_allowed(time_s)
         moved = "there is none" if allowed_s is None else _utc(allowed_s * SECOND_MS)
         yield Step(
-            "exclusion", f"{job.name} moves excluded occurrences to the next allowed time: {moved}"
+            "exclusion", f"{job.name} moves excluded times to the next allowed time: {moved}"
         )
 
 
@@ -293,8 +291,8 @@ def _undecided(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms
     if job.paused:
         note = f" ({job.pause_note})" if job.pause_note else ""
         text = (
-            f"the job is paused{note}, so occurrences after {_utc(job.mark_time_ms)} are not "
-            "processed; its misfire policy applies when it is resumed"
+            f"the job is paused{note}, so times after {_utc(job.mark_time_ms)} are not "
+            "processed; after a resume they count as late, and its misfire setting applies"
         )
         return Story(time_ms, None, None, "", (Step("wait", text, job.version),))
     spec = job.spec
@@ -315,7 +313,7 @@ def _undecided(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms
         return Story(time_ms, None, None, "", (Step("none", text, job.version),))
     excluded = tuple(_exclusions(job, spec, calendars, time_ms))
     if excluded and spec.on_excluded is OnExcluded.SKIP:
-        text = "it will be recorded as skipped when the next occurrence is processed"
+        text = "it will be recorded as skipped when the next scheduled time is processed"
         return Story(time_ms, time_ms, None, "", (*excluded, Step("wait", text, job.version)))
     due_ms = time_ms + jitter_ms(job.name, spec.jitter_ms)
     if excluded:
@@ -324,7 +322,7 @@ def _undecided(job: Job, calendars: Sequence[CalendarSpec], time_ms: int, now_ms
             return Story(time_ms, time_ms, None, "", excluded)
         due_ms += allowed_s * SECOND_MS - time_ms
     when = "is due and about to be processed" if due_ms <= now_ms else f"is due at {_utc(due_ms)}"
-    steps = (*excluded, Step("wait", f"the occurrence {when}", job.version))
+    steps = (*excluded, Step("wait", f"the run {when}", job.version))
     return Story(time_ms, time_ms, None, "", steps)
 
 
@@ -341,7 +339,7 @@ def _run_of(state: State, job: Job, found: Range, time_ms: int) -> str:
 def _decision_step(found: Range, time_ms: int, run: Run | None) -> Step:
     own = found.outcome is Outcome.RUN
     if found.outcome is Outcome.COALESCED:
-        words = f"coalesced into run {found.run}"
+        words = f"merged into run {found.run}"
     elif found.outcome is Outcome.SKIPPED:
         words = _SKIP_WORDS.get(found.reason, f"skipped: {found.reason}")
     elif own and found.reason == REASON:

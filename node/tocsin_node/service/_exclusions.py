@@ -52,15 +52,15 @@ def note_of(state: State, job: Job) -> str:
         )
         if next(times, None) is None:
             return ""
-        return "no occurrences remain: the job's calendars exclude all future times"
+        return "no scheduled times remain: the job's calendars exclude all future times"
     found = excluded(
         job.template.exclusions, state.calendars_of(job.template), job, job.next_time_ms
     )
     if found is None:
         return ""
     if found.moved_to_ms is None:
-        return f"all occurrences in the lookahead period are excluded: {found.note}"
-    return f"the next occurrence is moved: {found.note}"
+        return f"all scheduled times that were checked are excluded: {found.note}"
+    return f"the next run is moved: {found.note}"
 
 
 def excluded(
@@ -116,7 +116,7 @@ def all_excluded_warning(
         calendars=tuple(calendars),
     )
     if plan.next_time_ms is None:
-        return "no occurrences remain: the calendars exclude all future times"
+        return "no scheduled times remain: the calendars exclude all future times"
     shown = utc_name(plan.next_time_ms)
     if excluded(names, calendars, policy, plan.next_time_ms) is not None:
         return f"all times shown are excluded, and so are those up to {shown} at least"

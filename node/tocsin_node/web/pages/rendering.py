@@ -18,6 +18,7 @@ from markupsafe import Markup
 from tocsin._display import ORDINARY, escape, last_line, params_text, render, shorten
 from tocsin._input.sizes import shown_size
 from tocsin._specs.job_words import input_words
+from tocsin_node.core.endings import CHILDREN_FAILED
 from tocsin_node.web.pages import event_words, links, undone_buttons
 
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
@@ -155,7 +156,7 @@ def _spaced(name: str) -> str:
 
 def _reason(reason: str) -> str:
     """A run's reason, in a form that cannot be taken for an error's message."""
-    return _WHY_FINAL.sub(r" (\1)", reason)
+    return _WHY_FINAL.sub(r" (\1)", reason).replace(f"{CHILDREN_FAILED}: ", "", 1)
 
 
 def _counted(count: float, noun: str = "") -> str:
