@@ -60,6 +60,7 @@ if typing.TYPE_CHECKING:
         TimedOut,
         TocsinError,
         Unavailable,
+        Unimplemented,
         WaitTimeout,
     )
     from tocsin.params import Param, ParamType
@@ -274,6 +275,7 @@ __all__ = [
     "TzdataStatus",
     "Unavailable",
     "UndoneWork",
+    "Unimplemented",
     "WaitTimeout",
     "Weekday",
     "WideChange",

@@ -1,4 +1,4 @@
-"""What keeps jobs from running, and what one node reports about its own health."""
+"""What is wrong with jobs, and what one node reports about its own health."""
 
 from __future__ import annotations
 
@@ -68,21 +68,23 @@ class Advice:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Stall:
-    """A cause that keeps a job from running until someone acts.
+class Problem:
+    """One thing that is wrong with a job.
 
     Attributes:
-        kind: `queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an
-            edit), `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held`, `auto_paused`,
-            `withheld` (after an offboarding), `held_up` (by one of its runs) or `key_held` (by a
-            failed run). Later releases may add kinds.
-        subject: The queue, namespace or job that needs attention.
-        message: A description of the cause.
-        fix: A command or action that removes it.
-        run_count: The waiting runs that it affects. It counts among the first 1,000 for an edited
-            job, and among the first 100 for `needs_unmet`.
-        runs: The names of up to 5 of them.
-        since_time: When the first of them was due, or when the upstream job failed.
+        kind: `undone` (the job owes work), `blocked` (its work cannot proceed) or `overdue` (it has
+            missed `finish_within` or `must_succeed_within`).
+        cause: Such as `failed`, `no_worker` or `finish_within`. Later releases may add causes.
+        subject: The queue, namespace or job to act on.
+        message: A description of the problem.
+        advice: What to do.
+        urgent: It pages, and fails `tocsin doctor --team`. False for quiet rows of undone work, for
+            a pause or a missing worker that no run waits for, and during a silent pause.
+        undone_count: For `undone`, the number of items.
+        run_count: For `blocked`, the waiting runs that it affects. It counts among the first 1,000
+            for an edited job, and among the first 100 for `needs_unmet`.
+        runs: The names of up to 5 of them. For `finish_within`, the oldest run that is overdue.
+        since_time: When the first of them was due, or else when the problem began.
         blocked_by: The run that is the root cause, if it is still kept.
         repair_from_time, repair_to_time: The period to repair, if a repair of `subject` removes the
             cause.
@@ -91,9 +93,12 @@ class Stall:
     """
 
     kind: str
+    cause: str
     subject: str
     message: str
-    fix: str = ""
+    advice: Advice = Advice()
+    urgent: bool = False
+    undone_count: int = 0
     run_count: int = 0
     runs: tuple[str, ...] = ()
     since_time: datetime | None = None
@@ -104,16 +109,43 @@ class Stall:
 
 
 @dataclass(frozen=True, kw_only=True)
-class StallGroup:
-    """Jobs that are blocked by the same cause.
+class ProblemGroup:
+    """Jobs that have the same problem.
 
     Attributes:
-        stall: The cause, with the runs of all the jobs.
-        job_count: 0 for a pause that no run waits for.
+        problem: The problem, with the runs of all the jobs. It is urgent if it is for any of them.
+        job_count: 0 for a pause that affects no job.
+        jobs: The names of up to 5 of them. Empty if the caller may not view them.
+        effects: For undone work, the jobs that it blocks. An effect has no advice if the repair of
+            that work ends it.
+    """
+
+    problem: Problem
+    job_count: int
+    jobs: tuple[str, ...]
+    effects: tuple[ProblemGroup, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class SetupWarning:
+    """Jobs whose setup has the same risk.
+
+    Attributes:
+        kind: `unwatched` (no subscription watches their undone work), `blocked_unwatched`
+            (subscriptions that leave out `blocked`), `short_lease`, `ignored_shebang`,
+            `unusable_shebang`, `bash_syntax`, `only_comments`, `own_location`, `outdated_defaults`
+            or `single_host`. Later releases may add kinds.
+        subject: The host for `single_host`, and otherwise the namespace.
+        message: A description of the risk.
+        advice: What to do.
+        job_count: The number of jobs.
         jobs: The names of up to 5 of them. Empty if the caller may not view them.
     """
 
-    stall: Stall
+    kind: str
+    subject: str
+    message: str
+    advice: Advice
     job_count: int
     jobs: tuple[str, ...]
 

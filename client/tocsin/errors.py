@@ -18,6 +18,7 @@ Exception
     │   ├── Conflict             read again, then retry
     │   ├── RevisionCompacted    restart the watch
     │   ├── NotAllowed           check the token and its roles
+    │   ├── Unimplemented        upgrade the nodes
     │   ├── Overloaded           retry later
     │   ├── OutcomeUnknown       retry with the same request ID
     │   ├── DeadlineExceeded     retry with the same request ID
@@ -298,6 +299,10 @@ class DeadlineExceeded(ApiError):
     """No response arrived within the client's timeout. A write may still have succeeded."""
 
 
+class Unimplemented(ApiError):
+    """The node does not know the call, because it has an earlier release than the client."""
+
+
 class Unavailable(ApiError):
     """No node could serve the call within the client's timeout."""
 
@@ -434,6 +439,7 @@ _BY_CODE: Mapping[str, type[ApiError]] = {
     "RESOURCE_EXHAUSTED": Overloaded,
     "UNAUTHENTICATED": NotAllowed,
     "UNAVAILABLE": Unavailable,
+    "UNIMPLEMENTED": Unimplemented,
 }
 
 

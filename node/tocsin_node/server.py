@@ -234,10 +234,10 @@ class Server:
             namespaces = self.config.metrics.namespaces
             self._services.usage_metrics.export(self.metrics, namespaces=namespaces)
             self._services.job_series.export(self.metrics)
-            self.metrics.registry.register(self._services.stalls.central_paging)
+            self.metrics.registry.register(self._services.warnings.central_paging)
             series = partial(expiry.series, self.group.replica)
             self.metrics.export_while_leading(series, every_s=expiry.EXPORT_S)
-            self.metrics.export_while_leading(self._services.stalls.series, every_s=60.0)
+            self.metrics.export_while_leading(self._services.problems.series, every_s=60.0)
         by_name = register_services(self._services, self.shards.service, server)
         routing = self.shards.routing
         routing.local = LocalCalls(by_name, self._router, self.guard, self._queue, routing.checks)

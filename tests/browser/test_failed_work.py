@@ -9,7 +9,7 @@ from tests.support.dashboard import dashboard
 from tests.support.nights import HOURLY, Nights
 from tests.web.test_failures import ONCE, site  # noqa: F401
 from tocsin import Cron, Job, Snooze, Worker
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 
 # ruff: noqa: F811
 

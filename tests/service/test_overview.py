@@ -10,7 +10,8 @@ import pytest
 from tocsin import Calendar, Cron, Every, Job, OnExcluded, OverlapPolicy, Permanent, Worker
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2, overview_pb2, overview_pb2_grpc
-from tocsin_node.service.overview import _scans, service
+from tocsin_node.service import _scans
+from tocsin_node.service.overview import service
 
 
 @pytest.fixture

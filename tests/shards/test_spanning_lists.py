@@ -27,10 +27,9 @@ from tocsin.shards import allow_partial
 from tocsin.v1 import overview_pb2
 from tocsin_node.core.movement import ArrivalStep, Step
 from tocsin_node.core.transfer import installing, purging
-from tocsin_node.service import _pages
+from tocsin_node.service import _pages, _scans
 from tocsin_node.service.jobs import _history
 from tocsin_node.service.methods import METHODS, Scope
-from tocsin_node.service.overview import _scans
 from tocsin_node.shards.moving.driver import Driver
 from tocsin_node.shards.spanning import pages as merging
 from tocsin_node.shards.spanning import parts, span, totals

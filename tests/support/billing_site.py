@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.dashboard import FOREVER_S, dashboard
 from tocsin import Cron, Job, Permanent, Snooze, Worker
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 
 CUSTOMERS = ["acme", "globex", "initech"]
 

@@ -10,7 +10,7 @@ from tests.support.api import DEADLINE_S
 from tests.support.web_cluster import web_cluster, working
 from tocsin import Job, Permanent, Snooze, Worker
 from tocsin.cli import cli
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 
 
 @pytest.fixture

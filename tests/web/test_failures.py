@@ -11,7 +11,7 @@ import pytest
 from tests.support.dashboard import Pages, dashboard
 from tocsin import Cron, Job, Notify, RetryPolicy, Worker
 from tocsin.v1 import job_pb2, overview_pb2
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 from tocsin_node.web.pages import attention
 
 ONCE = {"retry_policy": RetryPolicy(max_attempts=1)}

@@ -12,7 +12,7 @@ from tests.support.dashboard import FOREVER_S
 from tests.support.web_steps import ended, page, tocsin
 from tests.web.test_failures import problems, site  # noqa: F401
 from tocsin import Cron, Job, Notify, Permanent, Worker
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 from tocsin_node.service.warnings import central_paging
 from tocsin_node.web.pages import links
 

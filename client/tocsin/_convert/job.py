@@ -26,7 +26,7 @@ from tocsin._convert.reader import read, read_optional
 from tocsin._convert.run import status_reason
 from tocsin._items import items
 from tocsin.calendar import OnExcluded
-from tocsin.diagnostics import Outlook, Stall
+from tocsin.diagnostics import Outlook, Problem
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
     After,
@@ -273,17 +273,9 @@ def from_job(message: job_pb2.Job) -> Job:
         dropped_event_count=message.dropped_event_count,
         last_dropped_event_time=optional_time(message, "last_dropped_event_time"),
         dead_letter_count=message.dead_letter_count,
-        dropped_run_count=message.dropped_run_count,
-        last_dropped_run_time=optional_time(message, "last_dropped_run_time"),
-        failed_run_count=message.failed_run_count,
-        failed_runs_outdated=message.failed_runs_outdated,
-        first_failed_run_time=optional_time(message, "first_failed_run_time"),
-        unrepaired_count=message.unrepaired_count,
-        first_unrepaired_time=optional_time(message, "first_unrepaired_time"),
-        last_unrepaired_time=optional_time(message, "last_unrepaired_time"),
         waits_for=message.waits_for,
         only_deferred=message.only_deferred,
-        stalls=tuple(read(Stall, each) for each in message.stalls),
+        problems=tuple(read(Problem, each) for each in message.problems),
         exclusions=tuple(message.exclusions),
         on_excluded=from_enum(job_pb2.OnExcluded, message.on_excluded, OnExcluded),
         exclusion_note=message.exclusion_note,

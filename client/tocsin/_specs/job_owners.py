@@ -59,7 +59,7 @@ def _delete_or_retire(client: Client, job: Job, cause: PauseCause) -> Job | None
         if error.reason != "SCHEMA_TOO_OLD":
             raise
     # Until an upgrade is complete, a job with work is only paused, and a later deploy deletes it.
-    if job.undone_count and (job.failed_run_count or not job.effective_latest_only):
+    if job.undone_count and (not job.effective_latest_only or _owes_triggered_run(client, job)):
         return job
     try:
         client.delete_job(job.name, etag=job.etag)
@@ -117,3 +117,9 @@ def delete_warnings(job: Job) -> list[str]:
         f"{job.name} belongs to the application {app}; its next deploy brings it back "
         "unless you remove it from the code"
     ]
+
+
+def _owes_triggered_run(client: Client, job: Job) -> bool:
+    """A latest-only job lists at most one time, so its first two rows tell."""
+    rows = client.list_undone(job.name, skip_quiet=True, rows_per_job=2)
+    return any(row.from_time is None for row in rows)

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from tocsin.diagnostics import Stall
+from tocsin.diagnostics import Problem
 from tocsin.errors import ApiError
 from tocsin.types import Applied, Job
 
@@ -39,8 +39,8 @@ def review_edits(client: Client, answers: Iterable[Applied], *, dry_run: bool = 
 
 def stranded_warnings(job: Job) -> list[str]:
     return [
-        f"{job.name}: {_runs(stall)} {stall.message}; to move them, run: {stall.fix}"
-        for stall in _stranded(job)
+        f"{job.name}: {_runs(problem)} {problem.message}; to move them, run: {problem.advice}"
+        for problem in _stranded(job)
     ]
 
 
@@ -57,11 +57,11 @@ def grouped(warnings: Iterable[tuple[str, Iterable[str]]]) -> list[str]:
     return lines
 
 
-def _stranded(job: Job) -> list[Stall]:
-    return [stall for stall in job.stalls if stall.kind == "stranded"]
+def _stranded(job: Job) -> list[Problem]:
+    return [problem for problem in job.problems if problem.cause == "stranded"]
 
 
-def _runs(stall: Stall) -> str:
-    names = ", ".join(name.rpartition("/")[2] for name in stall.runs)
-    more = ", ..." if stall.run_count > len(stall.runs) else ""
-    return f"{stall.run_count} {'run' if stall.run_count == 1 else 'runs'} ({names}{more})"
+def _runs(problem: Problem) -> str:
+    names = ", ".join(name.rpartition("/")[2] for name in problem.runs)
+    more = ", ..." if problem.run_count > len(problem.runs) else ""
+    return f"{problem.run_count} {'run' if problem.run_count == 1 else 'runs'} ({names}{more})"

@@ -28,7 +28,7 @@ from tocsin._specs.subscription_words import (
     watches_only_alarms,
 )
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output, _plan, _stalls, _stranded
+from tocsin.cli import _complete, _output, _plan, _problems, _stranded
 from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
@@ -377,7 +377,7 @@ def list_(settings: Settings, /, *, namespace: str) -> None:
         spare=("JOBS", "DROPPED", "WAITING", "EVENTS"),
     )
     if settings.output in ("table", "wide"):
-        _stalls.note_blocked(found)
+        _problems.note(found)
 
 
 @notification.command(short_help="Show a subscription.")
@@ -406,7 +406,7 @@ def get(settings: Settings, /, *, name: str) -> None:
         ("state", "paused: it receives no events" if found.paused else "on"),
         ("waiting", str(found.active_run_count)),
         *([("wait reason", found.waits_for)] if found.waits_for else []),
-        *_stalls.fields(found),
+        *_problems.fields(found),
         ("failed", str(found.dead_letter_count)),
         ("dropped", dropped),
     ]

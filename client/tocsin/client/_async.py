@@ -22,12 +22,12 @@ from tocsin.client._jobs import JobCalls
 from tocsin.client._keys import KeyCalls
 from tocsin.client._logs import LogCalls
 from tocsin.client._occurrences import OccurrenceCalls
+from tocsin.client._problems import ProblemCalls
 from tocsin.client._queues import QueueCalls
 from tocsin.client._recovery import RecoveryCalls
 from tocsin.client._repairs import RepairCalls
 from tocsin.client._runs import RunCalls
 from tocsin.client._shards import ShardCalls
-from tocsin.client._stalls import StallCalls
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._usage import UsageCalls
 from tocsin.client._workers import WorkerCalls
@@ -49,7 +49,7 @@ class AsyncClient(
     CalendarCalls,
     QueueCalls,
     UsageCalls,
-    StallCalls,
+    ProblemCalls,
     GraphCalls,
     FenceCalls,
     WorkerCalls,

@@ -167,10 +167,10 @@ class RepairCalls(ServiceCalls):
         *,
         request_id: str | None = None,
     ) -> Job:
-        """Stops listing a job's failed times as unrepaired, and returns the job.
+        """Writes off a job's undone work, and returns the job.
 
         The times stay failed, and one that fails again is listed again. Without a period, this also
-        resets `failed_run_count` and `dropped_run_count`.
+        covers its triggered runs.
 
         Args:
             from_time, to_time: Nominal times, both inclusive. Default: all up to now.
@@ -179,7 +179,7 @@ class RepairCalls(ServiceCalls):
             NotFound: The job does not exist.
 
         Example:
-            >>> client.dismiss_failures("report").unrepaired_count
+            >>> client.dismiss_failures("report").undone_count
             0
         """
         done = await self.dismiss(name, from_time=from_time, to_time=to_time, request_id=request_id)

@@ -56,13 +56,13 @@ async def _check(source: Source, run: Run, reporter: _Reporter) -> None:
         job = await source.get_job(run.job)
     except ApiError:
         return  # The wait does not depend on this.
-    stalls = {(each.kind, each.subject): each for each in job.stalls if each.run_count}
-    for key, stall in stalls.items():
+    problems = {(each.cause, each.subject): each for each in job.problems if each.run_count}
+    for key, problem in problems.items():
         if key not in reporter.logged:
             log.warning(
                 "still waiting for %s: %s; to fix: %s",
                 run.name,
-                escape(stall.message),
-                escape(stall.fix),
+                escape(problem.message),
+                escape(str(problem.advice)),
             )
-    reporter.logged = set(stalls)
+    reporter.logged = set(problems)

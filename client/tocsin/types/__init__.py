@@ -15,7 +15,7 @@ from typing import Any
 from tocsin._losses import Losses
 from tocsin._needs import JobTimes, Need
 from tocsin.calendar import OnExcluded, WideChangeProgress
-from tocsin.diagnostics import Stall
+from tocsin.diagnostics import Advice, Problem
 from tocsin.params import Param
 from tocsin.schedule import Schedule
 from tocsin.types._enums import (

@@ -129,7 +129,7 @@ class WideChange:
         matched_jobs: With `validate_only`, the count for each of the 100 jobs with the most
             matches, most first.
         dropped_count: For a retry, the failed triggered runs that are no longer kept, over the jobs
-            that the filter can match. See `Job.dropped_run_count`.
+            that the filter can match.
         superseded_count: For a retry, the runs that were skipped because their keys have newer
             runs. They are not in `matched_count`.
         cancelled_key_count: The same, for the runs whose keys were cancelled.

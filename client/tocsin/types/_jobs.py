@@ -11,7 +11,7 @@ from tocsin import _parts, _values
 from tocsin._items import items
 from tocsin._needs import Need
 from tocsin.calendar import OnExcluded
-from tocsin.diagnostics import Outlook, Stall
+from tocsin.diagnostics import Outlook, Problem
 from tocsin.params import Param
 from tocsin.schedule import Schedule
 from tocsin.types._enums import (
@@ -102,7 +102,7 @@ class Incident:
 
     Attributes:
         id: The same in a BLOCKED event and in the UNBLOCKED event that ends it.
-        kind: The kind of cause, as in `Stall.kind`.
+        kind: The kind of cause, as in `Problem.cause`.
         subject: The queue, namespace or job that needs attention. Empty if the subscription may not
             see it.
         message: A description of the cause.
@@ -295,19 +295,8 @@ class Job:
             unfinished runs.
         last_dropped_event_time: Output only. When an event was last dropped.
         dead_letter_count: Output only. The number of retained runs that ended as FAILED.
-        dropped_run_count: Output only. Failed triggered runs that are no longer kept, and so cannot
-            be retried. `dismiss_failures` resets it.
-        last_dropped_run_time: Output only. When such a run was last dropped.
-        unrepaired_count: Output only. For a job in a pipeline, the scheduled times that failed, and
-            were neither repaired nor dismissed.
-        first_unrepaired_time: Output only. The earliest of those times.
-        last_unrepaired_time: Output only. The latest of those times.
-        failed_run_count: Output only. Failed triggered runs that were neither retried nor
-            dismissed.
-        first_failed_run_time: Output only. When the earliest of those runs failed.
-        failed_runs_outdated: Output only. Whether some of them have an earlier definition.
         waits_for: Output only. Why its oldest waiting run has not started. Only `get_job` sets it.
-        stalls: Output only. What keeps the job from running until someone acts.
+        problems: Output only. Its undone work, what blocks it, and its missed deadlines.
         warnings: Output only. Likely mistakes in the definition. Only the calls that create or
             change one job set it.
         uid: Output only. The log index of the job's creation.
@@ -432,16 +421,8 @@ class Job:
     dropped_event_count: int = 0
     last_dropped_event_time: datetime | None = None
     dead_letter_count: int = 0
-    dropped_run_count: int = 0
-    last_dropped_run_time: datetime | None = None
-    failed_run_count: int = 0
-    first_failed_run_time: datetime | None = None
-    failed_runs_outdated: bool = False
-    unrepaired_count: int = 0
-    first_unrepaired_time: datetime | None = None
-    last_unrepaired_time: datetime | None = None
     waits_for: str = ""
-    stalls: tuple[Stall, ...] = field(default=(), compare=False)
+    problems: tuple[Problem, ...] = field(default=(), compare=False)
     warnings: tuple[str, ...] = field(default=(), compare=False)
     uid: int = 0
     etag: int = 0

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+
+from tocsin.diagnostics import Advice
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,12 +27,14 @@ class UndoneWork:
         parts: Up to 100 unfinished parts or hosts. Empty once their names have been erased.
         part_count: The number of unfinished parts or hosts.
         quiet: It is shown, but neither pages nor fails `doctor`.
-        before_upgrade: It failed before every node ran 0.9.0. It is quiet.
+        before_upgrade: It failed before every node ran 0.9.0. Such a time is quiet, unless it is
+            the job's newest result.
         running: A retry or repair of it is unfinished.
         since_time: When it entered the list, or last failed. For a stuck run, when it started.
         created_jobs: For a gap, up to 5 jobs that the deleting deploy created. They may have done
             the work.
-        fix: The command that finishes it, or else what to check.
+        fix: `advice` as one line of text.
+        advice: The command that finishes it, or else what to check.
         stuck_for: For a stuck run, the time since `since_time`, by the cluster's clock.
         has_more: The job has later rows with the same `quiet`, which `rows_per_job` left out.
         key: The key of a triggered run, such as a timer. Empty for a viewer.
@@ -53,6 +57,7 @@ class UndoneWork:
     since_time: datetime | None = None
     created_jobs: tuple[str, ...] = ()
     fix: str = ""
+    advice: Advice = field(default_factory=Advice)
     stuck_for: timedelta | None = None
     has_more: bool = False
     key: str = ""

@@ -436,16 +436,8 @@ class Job(_message.Message):
     HOLD_KEY_FIELD_NUMBER: _builtins.int
     MAX_CONCURRENT_PER_KEY_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_COUNT_FIELD_NUMBER: _builtins.int
-    DROPPED_RUN_COUNT_FIELD_NUMBER: _builtins.int
-    LAST_DROPPED_RUN_TIME_FIELD_NUMBER: _builtins.int
-    UNREPAIRED_COUNT_FIELD_NUMBER: _builtins.int
-    FIRST_UNREPAIRED_TIME_FIELD_NUMBER: _builtins.int
-    LAST_UNREPAIRED_TIME_FIELD_NUMBER: _builtins.int
-    FAILED_RUN_COUNT_FIELD_NUMBER: _builtins.int
-    FIRST_FAILED_RUN_TIME_FIELD_NUMBER: _builtins.int
-    FAILED_RUNS_OUTDATED_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
-    STALLS_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
     EXCLUSIONS_FIELD_NUMBER: _builtins.int
     ON_EXCLUDED_FIELD_NUMBER: _builtins.int
     EXCLUSION_NOTE_FIELD_NUMBER: _builtins.int
@@ -572,20 +564,6 @@ class Job(_message.Message):
     """
     dead_letter_count: _builtins.int
     """Output only. The number of retained runs that ended as FAILED."""
-    dropped_run_count: _builtins.int
-    """Output only. The number of failed triggered runs that were evicted or lost their input, and so
-    cannot be retried. DismissFailures resets it.
-    """
-    unrepaired_count: _builtins.int
-    """Output only. For a job in a pipeline, the number of scheduled times that failed, and were neither
-    repaired nor dismissed. A run that covers several times counts once.
-    """
-    failed_run_count: _builtins.int
-    """Output only. The number of failed triggered runs, and runs after them, that were neither retried
-    nor dismissed. It leaves out those that are `superseded`, `key_cancelled` or dropped.
-    """
-    failed_runs_outdated: _builtins.bool
-    """Output only. Whether those runs include one that is `outdated`. Up to 100 are examined."""
     waits_for: _builtins.str
     """Output only. Why the job's oldest waiting run has not started, and whether the limit on pending
     runs affects the job, as text. Only GetJob sets it.
@@ -789,25 +767,10 @@ class Job(_message.Message):
         """
 
     @_builtins.property
-    def last_dropped_run_time(self) -> _timestamp_pb2.Timestamp:
-        """Output only. When such a run was last dropped."""
-
-    @_builtins.property
-    def first_unrepaired_time(self) -> _timestamp_pb2.Timestamp:
-        """Output only. The earliest of those times."""
-
-    @_builtins.property
-    def last_unrepaired_time(self) -> _timestamp_pb2.Timestamp:
-        """Output only. The latest of those times."""
-
-    @_builtins.property
-    def first_failed_run_time(self) -> _timestamp_pb2.Timestamp:
-        """Output only. When the earliest of those runs failed."""
-
-    @_builtins.property
-    def stalls(self) -> _containers.RepeatedCompositeFieldContainer[Global___Stall]:
-        """Output only. What keeps the job from running until someone acts. Set by GetJob, ListJobs,
-        SearchJobs and UpdateJob. With `validate_only`, the stalls that the job would have.
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
+        """Output only. What is wrong with the job: its undone work, what blocks it, and its missed deadlines.
+        Set by GetJob, ListJobs and SearchJobs. UpdateJob sets only what blocks it, or with
+        `validate_only`, what would.
         """
 
     @_builtins.property
@@ -973,16 +936,8 @@ class Job(_message.Message):
         hold_key: _builtins.bool | None = ...,
         max_concurrent_per_key: _builtins.int = ...,
         dead_letter_count: _builtins.int = ...,
-        dropped_run_count: _builtins.int = ...,
-        last_dropped_run_time: _timestamp_pb2.Timestamp | None = ...,
-        unrepaired_count: _builtins.int = ...,
-        first_unrepaired_time: _timestamp_pb2.Timestamp | None = ...,
-        last_unrepaired_time: _timestamp_pb2.Timestamp | None = ...,
-        failed_run_count: _builtins.int = ...,
-        first_failed_run_time: _timestamp_pb2.Timestamp | None = ...,
-        failed_runs_outdated: _builtins.bool = ...,
         waits_for: _builtins.str = ...,
-        stalls: _abc.Iterable[Global___Stall] | None = ...,
+        problems: _abc.Iterable[Global___Problem] | None = ...,
         exclusions: _abc.Iterable[_builtins.str] | None = ...,
         on_excluded: Global___OnExcluded.ValueType = ...,
         exclusion_note: _builtins.str = ...,
@@ -1038,9 +993,9 @@ class Job(_message.Message):
         idle_allowance: _duration_pb2.Duration | None = ...,
         late_error_run: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "finish_within", b"finish_within", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "create_time", b"create_time", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "finish_within", b"finish_within", "fixed_delay", b"fixed_delay", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "jitter", b"jitter", "last_dropped_event_time", b"last_dropped_event_time", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "must_succeed_within", b"must_succeed_within", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "parts", b"parts", "priority", b"priority", "resume_time", b"resume_time", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "dropped_run_count", b"dropped_run_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "failed_run_count", b"failed_run_count", "failed_runs_outdated", b"failed_runs_outdated", "finish_within", b"finish_within", "finished", b"finished", "first_failed_run_time", b"first_failed_run_time", "first_unrepaired_time", b"first_unrepaired_time", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "hidden_undone_count", b"hidden_undone_count", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_dropped_run_time", b"last_dropped_run_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "last_unrepaired_time", b"last_unrepaired_time", "late_error_run", b"late_error_run", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retired", b"retired", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "stalls", b"stalls", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "unrepaired_count", b"unrepaired_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only", "_hold_key", b"_hold_key", "_latest_only", b"_latest_only", "_min_parts", b"_min_parts", "_priority", b"_priority", "_skipped_run_count", b"_skipped_run_count", "active_run_count", b"active_run_count", "after", b"after", "alert", b"alert", "attempt_timeout", b"attempt_timeout", "catchup_count", b"catchup_count", "catchup_limit", b"catchup_limit", "catchup_run_count", b"catchup_run_count", "concurrency_key", b"concurrency_key", "content_type", b"content_type", "create_time", b"create_time", "dead_letter_count", b"dead_letter_count", "deferred_run_count", b"deferred_run_count", "description", b"description", "dropped_event_count", b"dropped_event_count", "due_allowance", b"due_allowance", "each_host", b"each_host", "effective_latest_only", b"effective_latest_only", "etag", b"etag", "exclusion_note", b"exclusion_note", "exclusions", b"exclusions", "finish_within", b"finish_within", "finished", b"finished", "fixed_delay", b"fixed_delay", "handler", b"handler", "has_earlier_defaults", b"has_earlier_defaults", "held", b"held", "held_for_removal", b"held_for_removal", "held_for_restore", b"held_for_restore", "held_run_count", b"held_run_count", "hidden_undone_count", b"hidden_undone_count", "hold_key", b"hold_key", "host_wait", b"host_wait", "idle_allowance", b"idle_allowance", "inferred", b"inferred", "jitter", b"jitter", "keep_runs", b"keep_runs", "labels", b"labels", "last_dropped_event_time", b"last_dropped_event_time", "last_run", b"last_run", "last_run_state", b"last_run_state", "last_run_time", b"last_run_time", "last_success_time", b"last_success_time", "late_error_run", b"late_error_run", "latest_only", b"latest_only", "lease_duration", b"lease_duration", "mark_time", b"mark_time", "max_concurrent_per_key", b"max_concurrent_per_key", "max_concurrent_runs", b"max_concurrent_runs", "max_parallel", b"max_parallel", "max_runs", b"max_runs", "min_parts", b"min_parts", "misfire_grace", b"misfire_grace", "misfire_policy", b"misfire_policy", "must_succeed_within", b"must_succeed_within", "name", b"name", "needs", b"needs", "needs_timeout", b"needs_timeout", "next_deferred_time", b"next_deferred_time", "next_fire_time", b"next_fire_time", "notify", b"notify", "occurrence_run_count", b"occurrence_run_count", "on_excluded", b"on_excluded", "only_deferred", b"only_deferred", "outdated_defaults", b"outdated_defaults", "overlap_policy", b"overlap_policy", "params", b"params", "parts", b"parts", "pause_after_failures", b"pause_after_failures", "pause_note", b"pause_note", "paused", b"paused", "paused_by", b"paused_by", "payload", b"payload", "payload_hidden", b"payload_hidden", "priority", b"priority", "problems", b"problems", "queue", b"queue", "quiet_undone_count", b"quiet_undone_count", "resume_time", b"resume_time", "retired", b"retired", "retry_policy", b"retry_policy", "run_allowance", b"run_allowance", "schedules", b"schedules", "silent", b"silent", "skipped_from_time", b"skipped_from_time", "skipped_run_count", b"skipped_run_count", "skipped_timer_count", b"skipped_timer_count", "skipped_to_time", b"skipped_to_time", "start_deadline", b"start_deadline", "start_paused", b"start_paused", "stop_on_failure", b"stop_on_failure", "tolerate", b"tolerate", "uid", b"uid", "uncounted_drains", b"uncounted_drains", "undone_count", b"undone_count", "update_time", b"update_time", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__effective_latest_only: _TypeAlias = _typing.Literal["effective_latest_only"]  # noqa: Y015
     _WhichOneofArgType__effective_latest_only: _TypeAlias = _typing.Literal["_effective_latest_only", b"_effective_latest_only"]  # noqa: Y015
@@ -1318,17 +1273,46 @@ class Notify(_message.Message):
 Global___Notify: _TypeAlias = Notify  # noqa: Y015
 
 @_typing.final
-class Stall(_message.Message):
-    """A cause that keeps a job from running until someone acts. Only the leader knows the workers, so a
-    read with `stale_ok` may omit the stalls that are due to them.
+class Advice(_message.Message):
+    """What to do about a problem: a thing to check, a command, or both. As text, they are joined by ": "."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHECK_FIELD_NUMBER: _builtins.int
+    COMMAND_FIELD_NUMBER: _builtins.int
+    check: _builtins.str
+    """What to check or do. If there is a command, this comes first and ends in words that introduce it."""
+    command: _builtins.str
+    """A whole command, which repeats no success and changes no idempotency key."""
+    def __init__(
+        self,
+        *,
+        check: _builtins.str = ...,
+        command: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "command", b"command"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Advice: _TypeAlias = Advice  # noqa: Y015
+
+@_typing.final
+class Problem(_message.Message):
+    """One thing that is wrong with a job. Only the leader knows the workers, so a read with `stale_ok`
+    may omit the problems that are due to them.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     KIND_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
     SUBJECT_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
-    FIX_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
+    URGENT_FIELD_NUMBER: _builtins.int
+    UNDONE_COUNT_FIELD_NUMBER: _builtins.int
     RUN_COUNT_FIELD_NUMBER: _builtins.int
     RUNS_FIELD_NUMBER: _builtins.int
     SINCE_TIME_FIELD_NUMBER: _builtins.int
@@ -1337,34 +1321,48 @@ class Stall(_message.Message):
     REPAIR_TO_TIME_FIELD_NUMBER: _builtins.int
     REPAIRS_FAILURE_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """`queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an edit),
-    `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held`, `auto_paused`, `withheld` (after
-    an offboarding), `held_up` (by one of its runs), `key_held` (by a failed run; see `Job.hold_key`)
-    or `blocked` (any other cause, known or not).
-    `ListStallsRequest` describes the kinds that its options return instead, such as
-    `blocked_unwatched`. Later releases may add kinds.
+    """`undone` (the job owes work), `blocked` (its work cannot proceed) or `overdue` (it has missed a
+    deadline).
+    """
+    cause: _builtins.str
+    """For `undone`: the `UndoneWork.kind` of its first row, `hidden` (see `Job.hidden_undone_count`) or
+    `earlier_team` (only admins get it).
+    For `blocked`: `queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an
+    edit), `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held`, `auto_paused`, `withheld`
+    (after an offboarding), `held_up` (by one of its runs), `key_held` (by a failed run; see
+    `Job.hold_key`), `planning`, `delivery_failing` and `delivery_limited` (of a subscription), or
+    `blocked` (any other cause, known or not).
+    For `overdue`: `finish_within` or `must_succeed_within`. Later releases may add causes.
     """
     subject: _builtins.str
-    """The queue, namespace or job that needs attention."""
+    """The queue, namespace or job to act on."""
     message: _builtins.str
-    """A description of the cause."""
-    fix: _builtins.str
-    """A command or action that removes it."""
+    """A description of the problem."""
+    urgent: _builtins.bool
+    """It pages, and fails `tocsin doctor --team`. False for quiet rows of undone work, for a pause or a
+    missing worker that no run waits for, and during a silent pause.
+    """
+    undone_count: _builtins.int
+    """For `undone`, the number of items. They are all quiet, or none is."""
     run_count: _builtins.int
-    """The waiting runs that it affects. It counts among the first 1,000 for an edited job, and among
-    the first 100 for `needs_unmet`.
+    """For `blocked`, the waiting runs that it affects. It counts among the first 1,000 for an edited
+    job, and among the first 100 for `needs_unmet`.
     """
     blocked_by: _builtins.str
     """The run that is the root cause, if it is still kept."""
     repairs_failure: _builtins.bool
     """The first time to repair failed, and was not just cancelled, skipped or missed."""
     @_builtins.property
+    def advice(self) -> Global___Advice:
+        """What to do."""
+
+    @_builtins.property
     def runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The names of up to 5 of them."""
+        """The names of up to 5 of them. For `finish_within`, the oldest run that is overdue."""
 
     @_builtins.property
     def since_time(self) -> _timestamp_pb2.Timestamp:
-        """When the first of them was due, or when the upstream job failed. Otherwise unset."""
+        """When the first of them was due, or else when the problem began. Unset if that is unknown."""
 
     @_builtins.property
     def repair_from_time(self) -> _timestamp_pb2.Timestamp:
@@ -1378,9 +1376,12 @@ class Stall(_message.Message):
         self,
         *,
         kind: _builtins.str = ...,
+        cause: _builtins.str = ...,
         subject: _builtins.str = ...,
         message: _builtins.str = ...,
-        fix: _builtins.str = ...,
+        advice: Global___Advice | None = ...,
+        urgent: _builtins.bool = ...,
+        undone_count: _builtins.int = ...,
         run_count: _builtins.int = ...,
         runs: _abc.Iterable[_builtins.str] | None = ...,
         since_time: _timestamp_pb2.Timestamp | None = ...,
@@ -1389,143 +1390,108 @@ class Stall(_message.Message):
         repair_to_time: _timestamp_pb2.Timestamp | None = ...,
         repairs_failure: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["repair_from_time", b"repair_from_time", "repair_to_time", b"repair_to_time", "since_time", b"since_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "repair_from_time", b"repair_from_time", "repair_to_time", b"repair_to_time", "since_time", b"since_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_by", b"blocked_by", "fix", b"fix", "kind", b"kind", "message", b"message", "repair_from_time", b"repair_from_time", "repair_to_time", b"repair_to_time", "repairs_failure", b"repairs_failure", "run_count", b"run_count", "runs", b"runs", "since_time", b"since_time", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "blocked_by", b"blocked_by", "cause", b"cause", "kind", b"kind", "message", b"message", "repair_from_time", b"repair_from_time", "repair_to_time", b"repair_to_time", "repairs_failure", b"repairs_failure", "run_count", b"run_count", "runs", b"runs", "since_time", b"since_time", "subject", b"subject", "undone_count", b"undone_count", "urgent", b"urgent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___Stall: _TypeAlias = Stall  # noqa: Y015
+Global___Problem: _TypeAlias = Problem  # noqa: Y015
 
 @_typing.final
-class ListStallsRequest(_message.Message):
+class ProblemGroup(_message.Message):
+    """Jobs that have the same problem."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    JOB_COUNT_FIELD_NUMBER: _builtins.int
+    JOBS_FIELD_NUMBER: _builtins.int
+    EFFECTS_FIELD_NUMBER: _builtins.int
+    job_count: _builtins.int
+    """0 for a pause that no job is affected by."""
+    @_builtins.property
+    def problem(self) -> Global___Problem:
+        """The problem, with the runs of all the jobs. It is urgent if it is for any of them."""
+
+    @_builtins.property
+    def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of up to 5 of them. Empty if the caller may not view them."""
+
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProblemGroup]:
+        """For undone work, the jobs that it blocks. They are not listed elsewhere for that cause. An effect
+        has no advice if the repair of that work ends it.
+        """
+
+    def __init__(
+        self,
+        *,
+        problem: Global___Problem | None = ...,
+        job_count: _builtins.int = ...,
+        jobs: _abc.Iterable[_builtins.str] | None = ...,
+        effects: _abc.Iterable[Global___ProblemGroup] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["problem", b"problem"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["effects", b"effects", "job_count", b"job_count", "jobs", b"jobs", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProblemGroup: _TypeAlias = ProblemGroup  # noqa: Y015
+
+@_typing.final
+class ListProblemsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PARENT_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
-    NOTIFICATIONS_FIELD_NUMBER: _builtins.int
-    UNDONE_FIELD_NUMBER: _builtins.int
-    SHORT_LEASES_FIELD_NUMBER: _builtins.int
-    IGNORED_SHEBANGS_FIELD_NUMBER: _builtins.int
-    SCRIPT_WARNINGS_FIELD_NUMBER: _builtins.int
-    FAILING_FIELD_NUMBER: _builtins.int
-    UNDONE_WORK_FIELD_NUMBER: _builtins.int
-    SINGLE_HOST_FIELD_NUMBER: _builtins.int
-    OUTDATED_DEFAULTS_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
-    notifications: _builtins.bool
-    """Instead of stalls, list what keeps failures from being reported. The kinds are `unwatched`
-    (failing jobs that no active subscription watches; the subject is their namespace),
-    `delivery_failing` and `no_sender` (subscriptions; the subject is their queue), and
-    `blocked_unwatched` (subscriptions to failures of jobs for which none sends `blocked`; the
-    subject is their namespace). Default: false.
-    """
-    undone: _builtins.bool
-    """Instead of stalls, list failed work that is still undone, with a group for each job, which is the
-    subject. The kinds are `unrepaired` (see `Job.unrepaired_count`), `failed_runs` (see
-    `Job.failed_run_count`) and `dropped_runs` (see `Job.dropped_run_count`), and `run_count` is that
-    count. Default: false.
-    """
-    short_leases: _builtins.bool
-    """Instead of stalls, list the jobs whose attempts a short outage of the cluster would stop: those
-    with a lease under 5 minutes, and a kept attempt that lasted 5 minutes or more. The kind is
-    `short_lease`, and the subject is their namespace. Default: false.
-    """
-    ignored_shebangs: _builtins.bool
-    """Instead of stalls, list the shell jobs whose `#!` line is ignored. The kind is
-    `ignored_shebang`, and the subject is their namespace. Default: false.
-    """
-    script_warnings: _builtins.bool
-    """As `ignored_shebangs`, but also list the kinds `unusable_shebang`, `bash_syntax`, `only_comments`
-    and `own_location`. A job is listed once. Default: false.
-    """
-    failing: _builtins.bool
-    """Instead of stalls, list the jobs that are failing or late, with a group for each job, which is
-    the subject. The kinds are `failing` (no success or dismissal since a run failed), `overdue`
-    (see `Job.finish_within`) and `alert` (see `Job.alert`). It needs the viewer role. Default:
-    false.
-    """
-    undone_work: _builtins.bool
-    """With `undone`, summarize ListUndone instead, without stuck runs. The kinds are `undone` (see
-    `Job.undone_count`) and `undone_earlier` (failures from before command schema 12, which are
-    quiet). Default: false.
-    """
-    single_host: _builtins.bool
-    """Instead of stalls, list the jobs that have a `GetJobResponse.single_host`. The kind is
-    `single_host`, and the subject is the host. Default: false.
-    """
-    outdated_defaults: _builtins.bool
-    """Instead of stalls, list the jobs that have `Job.outdated_defaults`. The kind is
-    `outdated_defaults`, and the subject is their namespace. Default: false.
-    """
     def __init__(
         self,
         *,
         parent: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
-        notifications: _builtins.bool = ...,
-        undone: _builtins.bool = ...,
-        short_leases: _builtins.bool = ...,
-        ignored_shebangs: _builtins.bool = ...,
-        script_warnings: _builtins.bool = ...,
-        failing: _builtins.bool = ...,
-        undone_work: _builtins.bool = ...,
-        single_host: _builtins.bool = ...,
-        outdated_defaults: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "ignored_shebangs", b"ignored_shebangs", "notifications", b"notifications", "outdated_defaults", b"outdated_defaults", "parent", b"parent", "script_warnings", b"script_warnings", "short_leases", b"short_leases", "single_host", b"single_host", "stale_ok", b"stale_ok", "undone", b"undone", "undone_work", b"undone_work"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["parent", b"parent", "stale_ok", b"stale_ok"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ListStallsRequest: _TypeAlias = ListStallsRequest  # noqa: Y015
+Global___ListProblemsRequest: _TypeAlias = ListProblemsRequest  # noqa: Y015
 
 @_typing.final
-class ListStallsResponse(_message.Message):
+class ListProblemsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
-    class Group(_message.Message):
-        """Jobs that are stalled by the same cause."""
-
+    class JobCountsEntry(_message.Message):
         DESCRIPTOR: _descriptor.Descriptor
 
-        STALL_FIELD_NUMBER: _builtins.int
-        JOB_COUNT_FIELD_NUMBER: _builtins.int
-        JOBS_FIELD_NUMBER: _builtins.int
-        job_count: _builtins.int
-        """Jobs that have waiting runs or a broken upstream job. 0 for a pause that no run waits for."""
-        @_builtins.property
-        def stall(self) -> Global___Stall:
-            """The cause, with the runs of all the jobs."""
-
-        @_builtins.property
-        def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-            """The names of up to 5 of them."""
-
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
         def __init__(
             self,
             *,
-            stall: Global___Stall | None = ...,
-            job_count: _builtins.int = ...,
-            jobs: _abc.Iterable[_builtins.str] | None = ...,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["stall", b"stall"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["job_count", b"job_count", "jobs", b"jobs", "stall", b"stall"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     SCAN_TIME_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
-    JOB_COUNT_FIELD_NUMBER: _builtins.int
+    JOB_COUNTS_FIELD_NUMBER: _builtins.int
     OUTDATED_FIELD_NUMBER: _builtins.int
-    job_count: _builtins.int
-    """The jobs in all groups, each counted once."""
     outdated: _builtins.bool
     """This result is old, and a new scan is still running; call again for its result."""
     @_builtins.property
@@ -1533,24 +1499,143 @@ class ListStallsResponse(_message.Message):
         """Unset, like every other field, while the first scan is still running; call again."""
 
     @_builtins.property
-    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ListStallsResponse.Group]:
-        """The 100 groups with the most jobs, largest first."""
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProblemGroup]:
+        """Up to 100 of each kind. Urgent ones come first, and among those the ones with the most jobs."""
+
+    @_builtins.property
+    def job_counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The number of jobs that have an urgent problem, by kind. It omits a kind without any."""
 
     def __init__(
         self,
         *,
         scan_time: _timestamp_pb2.Timestamp | None = ...,
-        groups: _abc.Iterable[Global___ListStallsResponse.Group] | None = ...,
-        job_count: _builtins.int = ...,
+        groups: _abc.Iterable[Global___ProblemGroup] | None = ...,
+        job_counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         outdated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["scan_time", b"scan_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "job_count", b"job_count", "outdated", b"outdated", "scan_time", b"scan_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "job_counts", b"job_counts", "outdated", b"outdated", "scan_time", b"scan_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ListStallsResponse: _TypeAlias = ListStallsResponse  # noqa: Y015
+Global___ListProblemsResponse: _TypeAlias = ListProblemsResponse  # noqa: Y015
+
+@_typing.final
+class SetupWarning(_message.Message):
+    """Jobs whose setup has the same risk."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
+    JOB_COUNT_FIELD_NUMBER: _builtins.int
+    JOBS_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """`unwatched`: no active subscription watches these jobs, which have undone work.
+    `blocked_unwatched`: these subscriptions get failures of jobs for which none sends `blocked`.
+    `short_lease`: the lease is under 5 minutes, and a kept attempt lasted 5 minutes or more.
+    `ignored_shebang`, `unusable_shebang`, `bash_syntax`, `only_comments` or `own_location`: a script
+    does not run as it would in a terminal.
+    `outdated_defaults`: see `Job.outdated_defaults`.
+    `single_host`: see `GetJobResponse.single_host`. Later releases may add kinds.
+    """
+    subject: _builtins.str
+    """The host for `single_host`, and otherwise the namespace. Empty if the caller may not view that."""
+    message: _builtins.str
+    """A description of the risk."""
+    job_count: _builtins.int
+    """The number of jobs."""
+    @_builtins.property
+    def advice(self) -> Global___Advice:
+        """What to do."""
+
+    @_builtins.property
+    def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of up to 5 of them. Empty if the caller may not view them."""
+
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        message: _builtins.str = ...,
+        advice: Global___Advice | None = ...,
+        job_count: _builtins.int = ...,
+        jobs: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "job_count", b"job_count", "jobs", b"jobs", "kind", b"kind", "message", b"message", "subject", b"subject"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetupWarning: _TypeAlias = SetupWarning  # noqa: Y015
+
+@_typing.final
+class ListWarningsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    STALE_OK_FIELD_NUMBER: _builtins.int
+    KINDS_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """A namespace, or empty for all namespaces."""
+    stale_ok: _builtins.bool
+    """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    @_builtins.property
+    def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only these values of `SetupWarning.kind`. Default: all."""
+
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        stale_ok: _builtins.bool = ...,
+        kinds: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kinds", b"kinds", "parent", b"parent", "stale_ok", b"stale_ok"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListWarningsRequest: _TypeAlias = ListWarningsRequest  # noqa: Y015
+
+@_typing.final
+class ListWarningsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SCAN_TIME_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    OUTDATED_FIELD_NUMBER: _builtins.int
+    outdated: _builtins.bool
+    """This result is old, and a new scan is still running; call again for its result."""
+    @_builtins.property
+    def scan_time(self) -> _timestamp_pb2.Timestamp:
+        """Unset, like every other field, while the first scan is still running; call again."""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedCompositeFieldContainer[Global___SetupWarning]:
+        """By kind, in the order of `SetupWarning.kind`. Of each kind, the 100 with the most jobs."""
+
+    def __init__(
+        self,
+        *,
+        scan_time: _timestamp_pb2.Timestamp | None = ...,
+        warnings: _abc.Iterable[Global___SetupWarning] | None = ...,
+        outdated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["scan_time", b"scan_time"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["outdated", b"outdated", "scan_time", b"scan_time", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListWarningsResponse: _TypeAlias = ListWarningsResponse  # noqa: Y015
 
 @_typing.final
 class ListUndoneRequest(_message.Message):
@@ -1647,6 +1732,7 @@ class UndoneWork(_message.Message):
     SINCE_TIME_FIELD_NUMBER: _builtins.int
     CREATED_JOBS_FIELD_NUMBER: _builtins.int
     FIX_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
     HAS_MORE_FIELD_NUMBER: _builtins.int
     STUCK_FOR_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
@@ -1675,11 +1761,11 @@ class UndoneWork(_message.Message):
     quiet: _builtins.bool
     """It is shown, but neither pages nor fails `tocsin doctor`."""
     before_upgrade: _builtins.bool
-    """It failed before command schema 12. It is quiet."""
+    """It failed before command schema 12. Such a time is quiet, unless it is the job's newest result."""
     running: _builtins.bool
     """A retry or repair of it is unfinished."""
     fix: _builtins.str
-    """The command that finishes the work, or else what to check."""
+    """`advice` as one line of text."""
     has_more: _builtins.bool
     """The job has later rows with the same `quiet`, which `rows_per_job` left out."""
     key: _builtins.str
@@ -1709,6 +1795,10 @@ class UndoneWork(_message.Message):
         """For a gap, up to 5 jobs that the deleting deploy created. They may have done the work."""
 
     @_builtins.property
+    def advice(self) -> Global___Advice:
+        """The command that finishes the work, or what to check."""
+
+    @_builtins.property
     def stuck_for(self) -> _duration_pb2.Duration:
         """For a stuck run, the time since `since_time`, by the cluster's clock."""
 
@@ -1732,13 +1822,18 @@ class UndoneWork(_message.Message):
         since_time: _timestamp_pb2.Timestamp | None = ...,
         created_jobs: _abc.Iterable[_builtins.str] | None = ...,
         fix: _builtins.str = ...,
+        advice: Global___Advice | None = ...,
         has_more: _builtins.bool = ...,
         stuck_for: _duration_pb2.Duration | None = ...,
         key: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+<<<<<<< HEAD
     _ClearFieldArgType: _TypeAlias = _typing.Literal["before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "job", b"job", "key", b"key", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
+=======
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "job", b"job", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
+>>>>>>> f5008103 (Compute a job's problems once: it is undone, blocked or overdue)
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2493,15 +2588,12 @@ class GetJobRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
-    WITH_FAILURES_FIELD_NUMBER: _builtins.int
     WITH_SUBSCRIBERS_FIELD_NUMBER: _builtins.int
     WITH_ALLOWANCES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
-    with_failures: _builtins.bool
-    """Set `GetJobResponse.failures`. Default: false."""
     with_subscribers: _builtins.bool
     """Set `GetJobResponse.subscribers`. Default: false."""
     with_allowances: _builtins.bool
@@ -2511,13 +2603,12 @@ class GetJobRequest(_message.Message):
         *,
         name: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
-        with_failures: _builtins.bool = ...,
         with_subscribers: _builtins.bool = ...,
         with_allowances: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok", "with_allowances", b"with_allowances", "with_failures", b"with_failures", "with_subscribers", b"with_subscribers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "stale_ok", b"stale_ok", "with_allowances", b"with_allowances", "with_subscribers", b"with_subscribers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2529,7 +2620,6 @@ class GetJobResponse(_message.Message):
 
     JOB_FIELD_NUMBER: _builtins.int
     DEPENDANTS_FIELD_NUMBER: _builtins.int
-    FAILURES_FIELD_NUMBER: _builtins.int
     SUBSCRIBERS_FIELD_NUMBER: _builtins.int
     SINGLE_HOST_FIELD_NUMBER: _builtins.int
     DISMISSALS_FIELD_NUMBER: _builtins.int
@@ -2547,10 +2637,6 @@ class GetJobResponse(_message.Message):
         """The names of the first 100 jobs that list this job in `Job.after`, sorted."""
 
     @_builtins.property
-    def failures(self) -> Global___Failures:
-        """Set for `with_failures`."""
-
-    @_builtins.property
     def subscribers(self) -> Global___Subscribers:
         """Set for `with_subscribers`."""
 
@@ -2563,14 +2649,17 @@ class GetJobResponse(_message.Message):
         *,
         job: Global___Job | None = ...,
         dependants: _abc.Iterable[_builtins.str] | None = ...,
-        failures: Global___Failures | None = ...,
         subscribers: Global___Subscribers | None = ...,
         single_host: _builtins.str = ...,
         dismissals: _abc.Iterable[_run_pb2.DismissalRecord] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures", "job", b"job", "subscribers", b"subscribers"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "subscribers", b"subscribers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+<<<<<<< HEAD
     _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "dismissals", b"dismissals", "failures", b"failures", "job", b"job", "single_host", b"single_host", "subscribers", b"subscribers"]  # noqa: Y015
+=======
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependants", b"dependants", "job", b"job", "single_host", b"single_host", "subscribers", b"subscribers"]  # noqa: Y015
+>>>>>>> f5008103 (Compute a job's problems once: it is undone, blocked or overdue)
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2624,7 +2713,7 @@ class Subscribers(_message.Message):
     CENTRAL_PAGING_FIELD_NUMBER: _builtins.int
     central_paging: _builtins.bool
     """Central paging is on: the node has `metrics.jobs`, and was scraped in the last 10
-    minutes. `ListStalls` then leaves out the kinds `unwatched` and `blocked_unwatched`.
+    minutes. `ListWarnings` then leaves out the kinds `unwatched` and `blocked_unwatched`.
     """
     @_builtins.property
     def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Subscribers.Subscription]:
@@ -2645,64 +2734,6 @@ class Subscribers(_message.Message):
 Global___Subscribers: _TypeAlias = Subscribers  # noqa: Y015
 
 @_typing.final
-class Failures(_message.Message):
-    """A job's failed work that was neither run again nor dismissed."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    FAILING_RUN_FIELD_NUMBER: _builtins.int
-    TIME_COUNT_FIELD_NUMBER: _builtins.int
-    RECENT_TIME_FIELD_NUMBER: _builtins.int
-    FIRST_TIME_FIELD_NUMBER: _builtins.int
-    RUN_COUNT_FIELD_NUMBER: _builtins.int
-    RUNS_FIELD_NUMBER: _builtins.int
-    LAST_END_TIME_FIELD_NUMBER: _builtins.int
-    FILTER_FIELD_NUMBER: _builtins.int
-    failing_run: _builtins.str
-    """The newest failed run, if none has succeeded since. A dismissal does not clear it."""
-    time_count: _builtins.int
-    """The failed scheduled times, as in `Job.unrepaired_count`, but also outside a pipeline."""
-    run_count: _builtins.int
-    """The other failed runs, except those that are `superseded`, `key_cancelled` or have lost their input."""
-    filter: _builtins.str
-    """With the job as `parent`, selects those runs for RetryRuns, and none that fails later."""
-    @_builtins.property
-    def recent_time(self) -> _containers.RepeatedCompositeFieldContainer[_timestamp_pb2.Timestamp]:
-        """The newest 20 of those times, newest first."""
-
-    @_builtins.property
-    def first_time(self) -> _timestamp_pb2.Timestamp:
-        """The oldest of those times."""
-
-    @_builtins.property
-    def runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The 20 of those runs that failed last, newest first."""
-
-    @_builtins.property
-    def last_end_time(self) -> _timestamp_pb2.Timestamp:
-        """When the newest of those runs failed."""
-
-    def __init__(
-        self,
-        *,
-        failing_run: _builtins.str = ...,
-        time_count: _builtins.int = ...,
-        recent_time: _abc.Iterable[_timestamp_pb2.Timestamp] | None = ...,
-        first_time: _timestamp_pb2.Timestamp | None = ...,
-        run_count: _builtins.int = ...,
-        runs: _abc.Iterable[_builtins.str] | None = ...,
-        last_end_time: _timestamp_pb2.Timestamp | None = ...,
-        filter: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["first_time", b"first_time", "last_end_time", b"last_end_time"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing_run", b"failing_run", "filter", b"filter", "first_time", b"first_time", "last_end_time", b"last_end_time", "recent_time", b"recent_time", "run_count", b"run_count", "runs", b"runs", "time_count", b"time_count"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___Failures: _TypeAlias = Failures  # noqa: Y015
-
-@_typing.final
 class ListJobsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2719,8 +2750,8 @@ class ListJobsRequest(_message.Message):
     """The `next_page_token` of the previous page. Empty for the first page."""
     filter: _builtins.str
     """Space-separated terms that must all match: `job=report`, `handler=shell`, `queue=default`,
-    `namespace=prod`, `label.team=pay`, `paused=true`, `finished=true`, `alert=true`,
-    `result=FAILED` (of the last finished run),
+    `namespace=prod`, `label.team=pay`, `paused=true`, `finished=true`,
+    `problem=undone` (an urgent one; also `blocked` or `overdue`), `result=FAILED` (of the last finished run),
     `dead_letters=true` or `key=eu` (the concurrency key). The namespace in a job name is optional.
     `handler=shop.*` matches every handler with that prefix.
     """

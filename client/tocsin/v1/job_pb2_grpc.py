@@ -171,10 +171,15 @@ class JobServiceStub(object):
                 request_serializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneRequest.SerializeToString,
                 response_deserializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneResponse.FromString,
                 _registered_method=True)
-        self.ListStalls = channel.unary_unary(
-                '/tocsin.v1.JobService/ListStalls',
-                request_serializer=tocsin_dot_v1_dot_job__pb2.ListStallsRequest.SerializeToString,
-                response_deserializer=tocsin_dot_v1_dot_job__pb2.ListStallsResponse.FromString,
+        self.ListProblems = channel.unary_unary(
+                '/tocsin.v1.JobService/ListProblems',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.ListProblemsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.ListProblemsResponse.FromString,
+                _registered_method=True)
+        self.ListWarnings = channel.unary_unary(
+                '/tocsin.v1.JobService/ListWarnings',
+                request_serializer=tocsin_dot_v1_dot_job__pb2.ListWarningsRequest.SerializeToString,
+                response_deserializer=tocsin_dot_v1_dot_job__pb2.ListWarningsResponse.FromString,
                 _registered_method=True)
         self.ListUndone = channel.unary_unary(
                 '/tocsin.v1.JobService/ListUndone',
@@ -412,9 +417,16 @@ class JobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def ListStalls(self, request, context):
-        """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
+    def ListProblems(self, request, context):
+        """Lists the jobs that are undone, blocked or overdue, grouped by what to act on. A monitor gets
         counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListWarnings(self, request, context):
+        """Lists risky setups, such as a job whose workers are all on one host. Access is as for ListProblems.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -439,9 +451,7 @@ class JobServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DismissFailures(self, request, context):
-        """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
-        do not change. Without a period, it also resets `Job.dropped_run_count`. Without `from_time`,
-        the runs that had failed by `to_time` also leave `Failures.run_count`.
+        """Writes off undone work, so that it leaves ListUndone. Its results do not change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -593,10 +603,15 @@ def add_JobServiceServicer_to_server(servicer, server):
                     request_deserializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneRequest.FromString,
                     response_serializer=tocsin_dot_v1_dot_job__pb2.RepairUndoneResponse.SerializeToString,
             ),
-            'ListStalls': grpc.unary_unary_rpc_method_handler(
-                    servicer.ListStalls,
-                    request_deserializer=tocsin_dot_v1_dot_job__pb2.ListStallsRequest.FromString,
-                    response_serializer=tocsin_dot_v1_dot_job__pb2.ListStallsResponse.SerializeToString,
+            'ListProblems': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProblems,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.ListProblemsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.ListProblemsResponse.SerializeToString,
+            ),
+            'ListWarnings': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListWarnings,
+                    request_deserializer=tocsin_dot_v1_dot_job__pb2.ListWarningsRequest.FromString,
+                    response_serializer=tocsin_dot_v1_dot_job__pb2.ListWarningsResponse.SerializeToString,
             ),
             'ListUndone': grpc.unary_unary_rpc_method_handler(
                     servicer.ListUndone,
@@ -1361,7 +1376,7 @@ class JobService(object):
             _registered_method=True)
 
     @staticmethod
-    def ListStalls(request,
+    def ListProblems(request,
             target,
             options=(),
             channel_credentials=None,
@@ -1374,9 +1389,36 @@ class JobService(object):
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/tocsin.v1.JobService/ListStalls',
-            tocsin_dot_v1_dot_job__pb2.ListStallsRequest.SerializeToString,
-            tocsin_dot_v1_dot_job__pb2.ListStallsResponse.FromString,
+            '/tocsin.v1.JobService/ListProblems',
+            tocsin_dot_v1_dot_job__pb2.ListProblemsRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.ListProblemsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListWarnings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tocsin.v1.JobService/ListWarnings',
+            tocsin_dot_v1_dot_job__pb2.ListWarningsRequest.SerializeToString,
+            tocsin_dot_v1_dot_job__pb2.ListWarningsResponse.FromString,
             options,
             channel_credentials,
             insecure,

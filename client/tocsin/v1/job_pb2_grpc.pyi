@@ -126,10 +126,12 @@ class JobServiceStub:
     success and changes no idempotency key. The work continues in the cluster; repeat the call with
     `validate_only` to follow it.
     """
-    ListStalls: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]
-    """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
+    ListProblems: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListProblemsRequest, _job_pb2.ListProblemsResponse]
+    """Lists the jobs that are undone, blocked or overdue, grouped by what to act on. A monitor gets
     counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
     """
+    ListWarnings: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListWarningsRequest, _job_pb2.ListWarningsResponse]
+    """Lists risky setups, such as a job whose workers are all on one host. Access is as for ListProblems."""
     ListUndone: _grpc.UnaryUnaryMultiCallable[_job_pb2.ListUndoneRequest, _job_pb2.ListUndoneResponse]
     """Lists the work that is still undone, by job and then oldest first: runs that failed, were
     cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
@@ -141,10 +143,7 @@ class JobServiceStub:
     have kept an earlier definition. During a pause, it holds each job with a run that it cannot update.
     """
     DismissFailures: _grpc.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]
-    """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
-    do not change. Without a period, it also resets `Job.dropped_run_count`. Without `from_time`,
-    the runs that had failed by `to_time` also leave `Failures.run_count`.
-    """
+    """Writes off undone work, so that it leaves ListUndone. Its results do not change."""
     SkipHandled: _grpc.UnaryUnaryMultiCallable[_job_pb2.SkipHandledRequest, _job_pb2.SkipHandledResponse]
     """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
     dependants, and affects only jobs whose queue the restore still pauses.
@@ -248,10 +247,12 @@ class JobServiceAsyncStub(JobServiceStub):
     success and changes no idempotency key. The work continues in the cluster; repeat the call with
     `validate_only` to follow it.
     """
-    ListStalls: _aio.UnaryUnaryMultiCallable[_job_pb2.ListStallsRequest, _job_pb2.ListStallsResponse]  # type: ignore[assignment]
-    """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
+    ListProblems: _aio.UnaryUnaryMultiCallable[_job_pb2.ListProblemsRequest, _job_pb2.ListProblemsResponse]  # type: ignore[assignment]
+    """Lists the jobs that are undone, blocked or overdue, grouped by what to act on. A monitor gets
     counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
     """
+    ListWarnings: _aio.UnaryUnaryMultiCallable[_job_pb2.ListWarningsRequest, _job_pb2.ListWarningsResponse]  # type: ignore[assignment]
+    """Lists risky setups, such as a job whose workers are all on one host. Access is as for ListProblems."""
     ListUndone: _aio.UnaryUnaryMultiCallable[_job_pb2.ListUndoneRequest, _job_pb2.ListUndoneResponse]  # type: ignore[assignment]
     """Lists the work that is still undone, by job and then oldest first: runs that failed, were
     cancelled or are stuck, and times that were skipped. A row leaves when its work succeeds or is
@@ -263,10 +264,7 @@ class JobServiceAsyncStub(JobServiceStub):
     have kept an earlier definition. During a pause, it holds each job with a run that it cannot update.
     """
     DismissFailures: _aio.UnaryUnaryMultiCallable[_job_pb2.DismissFailuresRequest, _job_pb2.DismissFailuresResponse]  # type: ignore[assignment]
-    """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
-    do not change. Without a period, it also resets `Job.dropped_run_count`. Without `from_time`,
-    the runs that had failed by `to_time` also leave `Failures.run_count`.
-    """
+    """Writes off undone work, so that it leaves ListUndone. Its results do not change."""
     SkipHandled: _aio.UnaryUnaryMultiCallable[_job_pb2.SkipHandledRequest, _job_pb2.SkipHandledResponse]  # type: ignore[assignment]
     """After a paused restore, skips the work that the lost cluster has handled, in pages. It starts no
     dependants, and affects only jobs whose queue the restore still pauses.
@@ -531,14 +529,22 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
-    def ListStalls(
+    def ListProblems(
         self,
-        request: _job_pb2.ListStallsRequest,
+        request: _job_pb2.ListProblemsRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_job_pb2.ListStallsResponse, _abc.Awaitable[_job_pb2.ListStallsResponse]]:
-        """Lists the causes that keep work from starting, with the jobs that each affects. A monitor gets
+    ) -> _typing.Union[_job_pb2.ListProblemsResponse, _abc.Awaitable[_job_pb2.ListProblemsResponse]]:
+        """Lists the jobs that are undone, blocked or overdue, grouped by what to act on. A monitor gets
         counts without the names of jobs or handlers. A slow scan is shared, as for GetOverview.
         """
+
+    @_abc_1.abstractmethod
+    def ListWarnings(
+        self,
+        request: _job_pb2.ListWarningsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_job_pb2.ListWarningsResponse, _abc.Awaitable[_job_pb2.ListWarningsResponse]]:
+        """Lists risky setups, such as a job whose workers are all on one host. Access is as for ListProblems."""
 
     @_abc_1.abstractmethod
     def ListUndone(
@@ -568,10 +574,7 @@ class JobServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _job_pb2.DismissFailuresRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_job_pb2.DismissFailuresResponse, _abc.Awaitable[_job_pb2.DismissFailuresResponse]]:
-        """Stops counting a job's failed times in `Job.unrepaired_count`, until they fail again. Their results
-        do not change. Without a period, it also resets `Job.dropped_run_count`. Without `from_time`,
-        the runs that had failed by `to_time` also leave `Failures.run_count`.
-        """
+        """Writes off undone work, so that it leaves ListUndone. Its results do not change."""
 
     @_abc_1.abstractmethod
     def SkipHandled(

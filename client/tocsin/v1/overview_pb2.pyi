@@ -101,40 +101,6 @@ class GetOverviewResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
-    class FailureGroup(_message.Message):
-        """Failing jobs whose errors differ only in their numbers."""
-
-        DESCRIPTOR: _descriptor.Descriptor
-
-        ERROR_KIND_FIELD_NUMBER: _builtins.int
-        ERROR_MESSAGE_FIELD_NUMBER: _builtins.int
-        JOB_COUNT_FIELD_NUMBER: _builtins.int
-        RUNS_FIELD_NUMBER: _builtins.int
-        error_kind: _builtins.str
-        """As in `AttemptError`."""
-        error_message: _builtins.str
-        """The last line of one of the messages. Empty where the caller is only a viewer."""
-        job_count: _builtins.int
-        """Jobs in the group."""
-        @_builtins.property
-        def runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-            """The failed runs of up to 5 of them."""
-
-        def __init__(
-            self,
-            *,
-            error_kind: _builtins.str = ...,
-            error_message: _builtins.str = ...,
-            job_count: _builtins.int = ...,
-            runs: _abc.Iterable[_builtins.str] | None = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["error_kind", b"error_kind", "error_message", b"error_message", "job_count", b"job_count", "runs", b"runs"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-    @_typing.final
     class LateJob(_message.Message):
         """A job that has late runs."""
 
@@ -298,15 +264,11 @@ class GetOverviewResponse(_message.Message):
     NAMESPACE_JOBS_FIELD_NUMBER: _builtins.int
     JOB_COUNT_FIELD_NUMBER: _builtins.int
     PAUSED_COUNT_FIELD_NUMBER: _builtins.int
-    FAILING_COUNT_FIELD_NUMBER: _builtins.int
     RUNNING_COUNT_FIELD_NUMBER: _builtins.int
     WAITING_COUNT_FIELD_NUMBER: _builtins.int
     LATE_COUNT_FIELD_NUMBER: _builtins.int
-    ALERT_COUNT_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_COUNT_FIELD_NUMBER: _builtins.int
-    FAILURES_FIELD_NUMBER: _builtins.int
     LATE_RUNS_FIELD_NUMBER: _builtins.int
-    ALERT_JOBS_FIELD_NUMBER: _builtins.int
     HOURS_FIELD_NUMBER: _builtins.int
     QUEUE_JOBS_FIELD_NUMBER: _builtins.int
     QUEUE_WAITING_FIELD_NUMBER: _builtins.int
@@ -317,16 +279,12 @@ class GetOverviewResponse(_message.Message):
     """All jobs."""
     paused_count: _builtins.int
     """Jobs that are paused."""
-    failing_count: _builtins.int
-    """Jobs whose last finished run failed, apart from cancelled runs."""
     running_count: _builtins.int
     """Runs that are leased."""
     waiting_count: _builtins.int
     """Runs that are pending or wait for a retry."""
     late_count: _builtins.int
     """Runs that are late and have not started."""
-    alert_count: _builtins.int
-    """Jobs that have an alert."""
     dead_letter_count: _builtins.int
     """Runs that are kept as FAILED."""
     deferred_count: _builtins.int
@@ -340,16 +298,8 @@ class GetOverviewResponse(_message.Message):
         """Jobs by namespace, for the 1,000 largest."""
 
     @_builtins.property
-    def failures(self) -> _containers.RepeatedCompositeFieldContainer[Global___GetOverviewResponse.FailureGroup]:
-        """The 10 largest groups, largest first."""
-
-    @_builtins.property
     def late_runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___RunSummary]:
         """The 5 late runs that have waited longest."""
-
-    @_builtins.property
-    def alert_jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 5 jobs that have an alert."""
 
     @_builtins.property
     def hours(self) -> _containers.RepeatedCompositeFieldContainer[Global___GetOverviewResponse.Hour]:
@@ -378,15 +328,11 @@ class GetOverviewResponse(_message.Message):
         namespace_jobs: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         job_count: _builtins.int = ...,
         paused_count: _builtins.int = ...,
-        failing_count: _builtins.int = ...,
         running_count: _builtins.int = ...,
         waiting_count: _builtins.int = ...,
         late_count: _builtins.int = ...,
-        alert_count: _builtins.int = ...,
         dead_letter_count: _builtins.int = ...,
-        failures: _abc.Iterable[Global___GetOverviewResponse.FailureGroup] | None = ...,
         late_runs: _abc.Iterable[Global___RunSummary] | None = ...,
-        alert_jobs: _abc.Iterable[_builtins.str] | None = ...,
         hours: _abc.Iterable[Global___GetOverviewResponse.Hour] | None = ...,
         queue_jobs: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         queue_waiting: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
@@ -396,7 +342,7 @@ class GetOverviewResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["scan_time", b"scan_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alert_count", b"alert_count", "alert_jobs", b"alert_jobs", "dead_letter_count", b"dead_letter_count", "deferred_count", b"deferred_count", "failing_count", b"failing_count", "failures", b"failures", "hours", b"hours", "job_count", b"job_count", "late_count", b"late_count", "late_jobs", b"late_jobs", "late_runs", b"late_runs", "namespace_jobs", b"namespace_jobs", "paused_count", b"paused_count", "queue_deferred", b"queue_deferred", "queue_jobs", b"queue_jobs", "queue_waiting", b"queue_waiting", "running_count", b"running_count", "scan_time", b"scan_time", "waiting_count", b"waiting_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter_count", b"dead_letter_count", "deferred_count", b"deferred_count", "hours", b"hours", "job_count", b"job_count", "late_count", b"late_count", "late_jobs", b"late_jobs", "late_runs", b"late_runs", "namespace_jobs", b"namespace_jobs", "paused_count", b"paused_count", "queue_deferred", b"queue_deferred", "queue_jobs", b"queue_jobs", "queue_waiting", b"queue_waiting", "running_count", b"running_count", "scan_time", b"scan_time", "waiting_count", b"waiting_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -535,42 +481,34 @@ class SearchJobsRequest(_message.Message):
     PARENT_FIELD_NUMBER: _builtins.int
     QUERY_FIELD_NUMBER: _builtins.int
     FILTER_FIELD_NUMBER: _builtins.int
-    FAILING_FIELD_NUMBER: _builtins.int
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
-    BLOCKED_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     query: _builtins.str
     """Words that must all occur in the name, description or labels, in any case. At most 256 characters."""
     filter: _builtins.str
     """As in `ListJobsRequest`."""
-    failing: _builtins.bool
-    """Only jobs whose last finished run failed, apart from cancelled runs."""
     page_size: _builtins.int
     """1..100; default 50."""
     page_token: _builtins.str
     """From the previous page."""
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
-    blocked: _builtins.bool
-    """Only jobs that have `stalls`. Default: false."""
     def __init__(
         self,
         *,
         parent: _builtins.str = ...,
         query: _builtins.str = ...,
         filter: _builtins.str = ...,
-        failing: _builtins.bool = ...,
         page_size: _builtins.int = ...,
         page_token: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
-        blocked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "failing", b"failing", "filter", b"filter", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "query", b"query", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "query", b"query", "stale_ok", b"stale_ok"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -589,9 +527,6 @@ class SearchJobsResponse(_message.Message):
         JOB_FIELD_NUMBER: _builtins.int
         SCHEDULES_FIELD_NUMBER: _builtins.int
         RUNS_FIELD_NUMBER: _builtins.int
-        FAILING_FIELD_NUMBER: _builtins.int
-        failing: _builtins.bool
-        """Its last finished run failed, apart from cancelled runs."""
         @_builtins.property
         def job(self) -> _job_pb2.Job:
             """Without its payload."""
@@ -610,11 +545,10 @@ class SearchJobsResponse(_message.Message):
             job: _job_pb2.Job | None = ...,
             schedules: _abc.Iterable[_builtins.str] | None = ...,
             runs: _abc.Iterable[Global___RunSummary] | None = ...,
-            failing: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "job", b"job", "runs", b"runs", "schedules", b"schedules"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["job", b"job", "runs", b"runs", "schedules", b"schedules"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

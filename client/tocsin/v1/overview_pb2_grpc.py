@@ -84,7 +84,7 @@ class OverviewServiceServicer(object):
     """
 
     def GetOverview(self, request, context):
-        """Counts, problems, and the retained runs of the last 24 hours.
+        """Counts, and the retained runs of the last 24 hours.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

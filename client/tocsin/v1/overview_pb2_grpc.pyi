@@ -36,7 +36,7 @@ class OverviewServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> OverviewServiceAsyncStub: ...
     GetOverview: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetOverviewRequest, _overview_pb2.GetOverviewResponse]
-    """Counts, problems, and the retained runs of the last 24 hours."""
+    """Counts, and the retained runs of the last 24 hours."""
     GetForecast: _grpc.UnaryUnaryMultiCallable[_overview_pb2.GetForecastRequest, _overview_pb2.GetForecastResponse]
     """The occurrences due in the next 24 hours, after jitter, calendars and `max_runs`."""
     SearchJobs: _grpc.UnaryUnaryMultiCallable[_overview_pb2.SearchJobsRequest, _overview_pb2.SearchJobsResponse]
@@ -64,7 +64,7 @@ class OverviewServiceAsyncStub(OverviewServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetOverview: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetOverviewRequest, _overview_pb2.GetOverviewResponse]  # type: ignore[assignment]
-    """Counts, problems, and the retained runs of the last 24 hours."""
+    """Counts, and the retained runs of the last 24 hours."""
     GetForecast: _aio.UnaryUnaryMultiCallable[_overview_pb2.GetForecastRequest, _overview_pb2.GetForecastResponse]  # type: ignore[assignment]
     """The occurrences due in the next 24 hours, after jitter, calendars and `max_runs`."""
     SearchJobs: _aio.UnaryUnaryMultiCallable[_overview_pb2.SearchJobsRequest, _overview_pb2.SearchJobsResponse]  # type: ignore[assignment]
@@ -95,7 +95,7 @@ class OverviewServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _overview_pb2.GetOverviewRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_overview_pb2.GetOverviewResponse, _abc.Awaitable[_overview_pb2.GetOverviewResponse]]:
-        """Counts, problems, and the retained runs of the last 24 hours."""
+        """Counts, and the retained runs of the last 24 hours."""
 
     @_abc_1.abstractmethod
     def GetForecast(

@@ -245,7 +245,7 @@ class Incident(_message.Message):
     id: _builtins.str
     """The same in a BLOCKED event and in the UNBLOCKED event that ends it."""
     kind: _builtins.str
-    """The kind of cause, as in `Stall.kind`."""
+    """The kind of cause, as in `Problem.cause`."""
     subject: _builtins.str
     """The queue, namespace or job that needs attention. Empty if the subscription may not see it."""
     message: _builtins.str
@@ -384,7 +384,7 @@ class Event(_message.Message):
     failed_time_count: _builtins.int
     """The number of such times."""
     failed_run_count: _builtins.int
-    """For RECOVERED, the job's `failed_run_count`: its triggered runs that are still failed."""
+    """For RECOVERED, the number of the job's triggered runs that are still failed."""
     undone_count: _builtins.int
     """For RECOVERED, the job's `undone_count`. For UNBLOCKED, the sum for the jobs in `incident.jobs`."""
     problem_job_count: _builtins.int
@@ -1670,8 +1670,8 @@ class RetryRunsResponse(_message.Message):
     in_progress: _builtins.bool
     """The leader is still processing the filter. See `CancelRunsResponse.in_progress`."""
     dropped_count: _builtins.int
-    """For a filter, the sum of `Job.dropped_run_count` over the jobs that it can match. Those runs are
-    gone, so they were not retried.
+    """For a filter, the failed triggered runs that were evicted, of the jobs that it can match. They
+    are gone, so they were not retried.
     """
     superseded_count: _builtins.int
     """For a filter, the matching runs that were skipped because they are `superseded`. They are not in

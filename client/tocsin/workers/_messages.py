@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from tocsin import _advice, _display, _failed_runs
+from tocsin import _advice, _display
 from tocsin._owner_labels import OWNER_LABEL
 from tocsin.types import Event, EventKind
 
@@ -87,7 +87,7 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         listed = ", ".join(map(_time, times[-3:])) + (f" and {more} earlier" if more else "")
         lines.append(f"Still failed: {listed}")
     if event.failed_run_count:
-        lines.append(f"Still failed: {_failed_runs.counted(event.failed_run_count)}")
+        lines.append(f"Still failed: {_advice.counted(event.failed_run_count, 'triggered run')}")
     if event.undone_count:
         listing = _advice.listing(f"{event.job.partition('/')[0]}/")
         lines.append(f"Undone work: {event.undone_count:,} ({listing})")

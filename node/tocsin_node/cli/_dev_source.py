@@ -124,9 +124,9 @@ def _orphans(client: Client, documents: Sequence[Document]) -> list[str]:
     """A warning for each job in the files whose upstream job was deleted, as after a rename."""
     defined = {document.name for document in documents}
     return [
-        f"{job.name}: {stall.message}"
+        f"{job.name}: {problem.message}"
         for job in client.list_jobs()
         if job.name in defined
-        for stall in job.stalls
-        if stall.kind == "upstream_deleted"
+        for problem in job.problems
+        if problem.cause == "upstream_deleted"
     ]

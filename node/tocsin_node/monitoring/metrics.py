@@ -1,8 +1,8 @@
 """A node's Prometheus metrics, served at `/metrics` on its `http` address.
 
 Only the current leader counts runs, so sums over all nodes are correct. Labels are queues and
-outcomes, because the number of jobs and runs is unbounded. Only service/problems names jobs. Without
-an `http` address, nothing is measured.
+outcomes, because the number of jobs and runs is unbounded. Only service/problems names jobs.
+Without an `http` address, nothing is measured.
 """
 
 from __future__ import annotations

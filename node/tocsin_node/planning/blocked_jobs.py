@@ -12,7 +12,7 @@ from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Condition, Job, JobSpec, RunState
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.store.last_runs import EvictedRun, last_finished
-from tocsin_node.planning import advice
+from tocsin_node.planning import advice, undone
 from tocsin_node.planning.causes import Blockage, Causes, RepairPeriod, Sees
 from tocsin_node.planning.needs import Why
 
@@ -130,6 +130,8 @@ class BlockedJobs:
     def _failure(self, name: str) -> Blocked | None:
         last = last_finished(self._state, name, full_only=True)
         if last is None or last.state is not RunState.FAILED:
+            return None
+        if not undone.is_owed(self._state, last):
             return None
         message, since_ms = f"upstream job {name} failed", last.end_time_ms
         fix = advice.for_failure(self._state, name, last.name)

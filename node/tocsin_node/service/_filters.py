@@ -46,12 +46,10 @@ from tocsin_node.core.model import (
     new_run,
 )
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.events import failed_runs
-from tocsin_node.core.rules.pipelines import unrepaired
-from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.last_runs import dead_letter_count
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.undone import newest_result
+from tocsin_node.service._problem import Kind
 
 LABEL = "label."
 PARAM = "param."
@@ -96,9 +94,8 @@ RUN_TERMS = (
     "a time such as 2026-11-29T07:00:00Z"
 )
 JOB_TERMS = (
-    "job=, namespace=, queue=, handler=, key=, result=, calendar=, label.{key}=, and paused, "
-    "finished, alert, dead_letters, dropped_runs, failed_runs, undone, unrepaired or subscription "
-    "with =true or =false"
+    "job=, namespace=, queue=, handler=, key=, problem=, result=, calendar=, label.{key}=, and "
+    "paused, finished, dead_letters or subscription with =true or =false"
 )
 
 QUEUE_TERMS = "paused or limited with =true or =false"
@@ -156,7 +153,10 @@ class RunFilter:
 
 @dataclass(frozen=True, slots=True)
 class JobFilter:
+    """A job must match the tests, and have an urgent problem of each kind in `problems`."""
+
     tests: tuple[JobTest, ...] = ()
+    problems: tuple[Kind, ...] = ()
 
     def matches(self, job: Job, state: State) -> bool:
         return all(test(job, state) for test in self.tests)
@@ -257,12 +257,13 @@ def runs_of_job(state: State, job: str, wanted: RunFilter) -> list[str]:
 
 def job_filter(text: str, faults: Violations) -> JobFilter:
     """Parses a filter of jobs; see `JOB_TERMS`."""
-    tests = []
+    tests, problems = [], []
     for term in _terms(text, faults, JOB_TERMS):
-        test = _job_test(term, faults)
-        if test is not None:
-            tests.append(test)
-    return JobFilter(tuple(tests))
+        if term.key == "problem" and term.operator == "=":
+            problems.append(_word(term, {str(kind): kind for kind in Kind}, faults))
+        else:
+            tests.append(_job_test(term, faults))
+    return JobFilter(tuple(filter(None, tests)), tuple(filter(None, problems)))
 
 
 def queue_filter(text: str, faults: Violations) -> QueueTest:
@@ -425,12 +426,7 @@ _JOB_FLAGS: Mapping[str, JobTest] = {
     "paused": lambda job, state: job.paused,
     "subscription": lambda job, state: job.template.notify is not None,
     "finished": lambda job, state: job.finished,
-    "alert": lambda job, state: state.alerts.has(job.name),
     "dead_letters": lambda job, state: dead_letter_count(state, job.name) > 0,
-    "dropped_runs": lambda job, state: job.name in state.dropped_runs,
-    "failed_runs": lambda job, state: failed_runs.count(state, job.name) > 0,
-    "undone": lambda job, state: undone.count(state, job.name) > 0,
-    "unrepaired": lambda job, state: unrepaired.of(state, job) is not None,
 }
 
 

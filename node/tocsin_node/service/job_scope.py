@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterator
+from itertools import chain
 
+from tocsin_node import admission
+from tocsin_node.admission import Violations
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.store.state import State
 from tocsin_node.service._pages import SortedNames
@@ -58,6 +61,18 @@ class JobScope:
                 yield name if name not in seen and self.covers(name) else ""
                 seen.add(name)
 
+    def subscriptions(self) -> Iterator[str]:
+        """Yields each subscription once, and "" where the caller can pause."""
+        state = self._state
+        if self.is_narrow:
+            for batch in self.batches():
+                jobs = filter(None, map(state.job, batch))
+                yield from [job.name for job in jobs if job.template.notify]
+                yield ""
+            return
+        for name in sorted(set(chain.from_iterable(state.subscriptions.values()))):
+            yield name if self.covers(name) else ""
+
     def unfinished_runs(self) -> Iterator[str]:
         """Yields the jobs' unfinished runs and children, and "" where the caller can pause."""
         for job in self.among(self._state.run_indexes):
@@ -65,6 +80,15 @@ class JobScope:
                 for index in filter(None, (own, own.children)):
                     yield from [*index.active, *index.pending]
             yield ""
+
+
+def counted_namespace(parent: str, caller: Caller, faults: Violations) -> str:
+    """The namespace of a request for counts; "" for all. It refuses a request with faults."""
+    namespace = admission.parent(parent, "parent", faults, job_allowed=False).namespace
+    faults.refuse_if_any()
+    if namespace and not caller.sees_counts(namespace):
+        caller.require(Role.VIEWER, namespace)
+    return namespace
 
 
 def batches(names: SortedNames, prefix: str = "", after: str = "") -> Iterator[list[str]]:

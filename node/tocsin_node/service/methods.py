@@ -147,7 +147,15 @@ _ROWS = (
     Method("JobService/GetBackfill", Effect.READ, Route.LOCAL_IF_STALE_OK, p.viewer(p.of_name)),
     Method("JobService/CancelBackfill", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method(
-        "JobService/ListStalls",
+        "JobService/ListProblems",
+        Effect.READ,
+        Route.LOCAL_IF_STALE_OK,
+        p.per_item(Role.VIEWER, Role.MONITOR),
+        Scope.SPANS,
+        p.of_parent,
+    ),
+    Method(
+        "JobService/ListWarnings",
         Effect.READ,
         Route.LOCAL_IF_STALE_OK,
         p.per_item(Role.VIEWER, Role.MONITOR),

@@ -9,7 +9,7 @@ from functools import partial
 
 from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.group import RaftGroup
-from tocsin_node.service._pages import Slices
+from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service._tzdata import Tzdata
 from tocsin_node.service.access.service import AccessService
 from tocsin_node.service.calendars import CalendarService
@@ -23,12 +23,13 @@ from tocsin_node.service.members import ShardHooks
 from tocsin_node.service.overview.service import OverviewService
 from tocsin_node.service.problems.reminders import Reminders
 from tocsin_node.service.problems.series import JobSeries
-from tocsin_node.service.problems.service import Stalls
+from tocsin_node.service.problems.service import Problems
 from tocsin_node.service.queues import QueueService, Sharing
 from tocsin_node.service.run_logs import LogService
 from tocsin_node.service.runs.service import RunService
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
+from tocsin_node.service.warnings.service import Warnings
 from tocsin_node.service.workers.service import WorkerService
 from tocsin_node.service.workers.uncovered import UncoveredWorkers
 
@@ -56,34 +57,37 @@ class Services:
         replica, dispatcher = group.replica, group.dispatcher
         self.slices = slices = Slices(replica.clock)
         open_archive = partial(ArchivedRuns, replica, group.archive, slices)
+
+        def job_names() -> SortedNames:
+            return self.jobs.names()  # That service is created below.
+
         self.runs = RunService(
             replica,
             slices,
             dispatcher,
             open_archive,
-            job_names=lambda: self.jobs.names(),  # noqa: PLW0108 - that service is created below
+            job_names=job_names,
             knows_leader=lambda: group.leadership.leader_id is not None,
         )
-        self.stalls = Stalls(
-            replica,
-            slices,
-            self.runs.changes.sweeps,
-            dispatcher.serving,
-            names=lambda: self.jobs.names(),  # noqa: PLW0108 - the job service is created next
-        )
+        self.problems = Problems(replica, slices, dispatcher.serving, job_names)
+        self.warnings = Warnings(replica, slices, self.problems, job_names)
         self.jobs = JobService(
             replica,
             slices,
             group.zones,
             queue,
-            self.stalls,
+            self.problems,
+            warnings=self.warnings,
+            sweeps=self.runs.changes.sweeps,
             get_run=self.runs.reads.read,
             open_archive=open_archive,
             proposer=dispatcher,
             waits_for=dispatcher.explain,
             may_plan_zones=lambda: group.fitness.may_plan_zones,
         )
-        self.overview = OverviewService(replica, slices, self.jobs.names, self.stalls, open_archive)
+        self.overview = OverviewService(
+            replica, slices, self.jobs.names, self.problems, open_archive
+        )
         self.logs = LogService(replica, open_archive, dispatcher.is_crowded)
         self.workers = WorkerService(replica, dispatcher, group.leases, self.logs)
         self.queues = QueueService(
@@ -116,14 +120,16 @@ class Services:
     def forget_scans(self) -> None:
         """Drops the cached summaries, which are outdated once a namespace has moved in or out."""
         self.overview.forget()
-        self.stalls.forget()
+        self.problems.forget()
+        self.warnings.forget()
         self.usage.forget()
 
     async def close(self) -> None:
         """Ends trigger streams and watches, which would otherwise delay shutdown."""
         self.jobs.close()
         self.overview.close()
-        self.stalls.close()
+        self.problems.close()
+        self.warnings.close()
         self.usage.close()
         self.logs.relay.close()
         self.access.issuers.close()

@@ -9,7 +9,7 @@ from tests.support.access import teams  # noqa: F401
 from tests.support.api import until
 from tocsin import Client
 from tocsin_node.cli._returning import Returning
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 from tocsin_node.shards.backup import namespace
 
 # ruff: noqa: F811

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 from tests.support.api import DEADLINE_S
 from tocsin import Cron, Job
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 
 
 async def test_a_root_cause_is_named_only_to_its_viewers(teams, monkeypatch):

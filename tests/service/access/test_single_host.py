@@ -15,7 +15,7 @@ from tocsin._transport import dev_folder
 from tocsin.cli import cli
 from tocsin.errors import Unavailable
 from tocsin_node.leader.blocked.diagnosis import Diagnosis
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 from tocsin_node.service.warnings.single_host import SingleHosts
 
 # ruff: noqa: F811

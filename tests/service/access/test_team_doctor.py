@@ -13,7 +13,7 @@ from tests.support.access import teams  # noqa: F401
 from tocsin import After, Client, Cron, Job, Notify, RetryPolicy
 from tocsin.cli import cli
 from tocsin.errors import Unavailable
-from tocsin_node.service.overview import _scans
+from tocsin_node.service import _scans
 from tocsin_node.service.warnings import shebangs
 
 # ruff: noqa: F811

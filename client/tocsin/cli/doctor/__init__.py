@@ -1,4 +1,4 @@
-"""`tocsin doctor`: `_survey` and `_work` collect facts, and `_checks` turns them into findings."""
+"""`tocsin doctor`: `_survey` and `_work` collect facts, which `_checks` and `_jobs` report."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ SHOWN_MAX = 10
 def doctor(
     ctx: click.Context, settings: Settings, /, *, node: str | None, team: bool, search: str
 ) -> None:
-    """Check names, ports, certificates, quorum, clocks, disks, versions, replicas and blocked jobs.
+    """Check names, ports, certificates, quorum, clocks, disks, versions, replicas and jobs.
 
     Every member is asked directly, so this also works without a leader. On a secured cluster it
     needs the monitor role. Passed checks are summarized; -o wide lists them with their figures.
     It also lists all findings about queues, workers and hosts, instead of ten of each.
 
     With --team, the nodes are not checked, and the viewer role of a namespace is enough.
-    A job that is blocked, failing or late, or has undone work, then fails a check.
+    A job that is undone, blocked or overdue then fails a check, if its problem is urgent.
 
     Exit code: 0 if there are at most notes and warnings, 8 if a check failed or could not run.
 

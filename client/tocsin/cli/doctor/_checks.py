@@ -11,7 +11,7 @@ from datetime import timedelta
 from tocsin._display import with_later
 from tocsin.access import Binding
 from tocsin.cli._health import Health
-from tocsin.diagnostics import DiskProbe, NodeDiagnostics, StallGroup, StateDigest
+from tocsin.diagnostics import DiskProbe, NodeDiagnostics, ProblemGroup, StateDigest
 from tocsin.errors import ApiError, NotAllowed
 from tocsin.shards import Shard, ShardState
 from tocsin.types import ClusterStatus, Member, Queue, WorkerInfo
@@ -20,7 +20,6 @@ SYNC_WARNING = timedelta(milliseconds=50)
 SYNC_FAILURE = timedelta(milliseconds=500)  # at which a leader hands over
 FREE_WARNING_FACTOR = 4  # times raft.disk_min_free
 ADVISED_MAX = 10  # queues
-_EARLY_KINDS = "no_worker", "queue_paused", "namespace_paused", "not_granted"
 
 CERTIFICATE_FIX = "copy valid files to the node; tocsin certs renew reissues them"
 _CLOCK_FIX = "run a time service such as NTP on every host"
@@ -30,7 +29,7 @@ _ALARM_FIXES = {
     "tzdata": "run tocsin cluster tzdata plan, then tocsin cluster tzdata apply",
     "root_admins": "correct the node's cluster file, and run tocsin config validate",
     "limits": "reduce the named namespace's usage or give it a quota, or raise the limit",
-    "planning": "tocsin job list --filter alert=true shows the jobs",
+    "planning": "tocsin job list --filter problem=blocked shows the jobs",
     "shards": "check the named node's log; tocsin shard list shows every shard",
     "replication": "check the named node's log and disk; rejoin it if its data is damaged",
 }
@@ -288,15 +287,14 @@ def states(asked: StateDigest, found: Mapping[str, StateDigest | None]) -> Itera
 def queues(
     found: Iterable[Queue],
     workers: Sequence[WorkerInfo],
-    unheard: Iterable[StallGroup],
+    groups: Iterable[ProblemGroup],
     *,
     returning: bool = False,
     advice: Callable[[str], str] = lambda _: "",
 ) -> list[Finding]:
     """`advice` names a queue's workers. It costs a call, so only the first queues get it."""
-    senders = {
-        each.stall.subject: each.stall.fix for each in unheard if each.stall.kind == "no_sender"
-    }
+    missing = [group.problem for group in groups if group.problem.cause == "no_worker"]
+    senders = {each.subject: each.advice for each in missing if each.advice.command}
     served = {queue for worker in workers if not worker.draining for queue in worker.queues}
     unserved = [queue for queue in found if queue.name not in served and not queue.paused]
     if unserved and returning:
@@ -306,7 +304,7 @@ def queues(
     fixes = {queue.name: advice(queue.name) for queue in urgent}
     for name, sender in senders.items():  # The queue's other jobs need their workers too.
         others = (each for each in fixes.get(name, "").split("; ") if "worker notify" not in each)
-        fixes[name] = "; ".join(filter(None, (*others, sender)))
+        fixes[name] = "; ".join(filter(None, (*others, str(sender))))
     return [
         graded(
             "queues",
@@ -350,74 +348,3 @@ def hosts(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
             Level.WARNING,
             'start each with --host "$(hostname)", or move it to another queue',
         )
-
-
-def stalls(
-    groups: Sequence[StallGroup], earlier: Iterable[Finding], level: Level = Level.WARNING
-) -> list[Finding]:
-    """Does not detail the runs of a queue that is already reported as having no worker."""
-    unserved = {each.subject for each in earlier if each.level is not Level.OK}
-    return [
-        Finding(
-            "stalls",
-            group.stall.subject or "jobs",
-            _stalled(group),
-            Level.WARNING if _is_early(group) else level,
-            group.stall.fix,
-        )
-        for group in groups
-        if group.stall.kind != "no_worker" or group.stall.subject not in unserved
-    ] or [
-        graded(
-            "stalls",
-            "cluster",
-            "jobs are blocked by queues without a worker" if groups else "no job is blocked",
-            warns=bool(groups),
-            fix="start the workers that the check queues names",
-        )
-    ]
-
-
-def _is_early(group: StallGroup) -> bool:
-    """Whether no run waits for the cause yet, as when idle workers have scaled to zero."""
-    return group.stall.kind in _EARLY_KINDS and not group.stall.run_count
-
-
-def failing(groups: Iterable[StallGroup]) -> Iterator[Finding]:
-    for group in groups:
-        stall = group.stall
-        yield Finding("jobs", stall.subject, stall.message, Level.FAILED, stall.fix)
-
-
-def job_warnings(
-    check: str, groups: Iterable[StallGroup], level: Level = Level.WARNING
-) -> Iterator[Finding]:
-    """Reports each group, and names its jobs if the caller may see them."""
-    for group in groups:
-        more = group.job_count - len(group.jobs)
-        names = ", ".join(group.jobs) + (f" and {more} more" if more else "")
-        message = f"{group.stall.message} ({names if group.jobs else f'{more} in all'})"
-        subject = group.stall.subject or "jobs"
-        yield Finding(check, subject, message, level, group.stall.fix)
-
-
-def undone(groups: Iterable[StallGroup], level: Level = Level.WARNING) -> Iterator[Finding]:
-    """Reports failed work that later successes would hide."""
-    for group in groups:
-        stall = group.stall
-        message = stall.message if group.jobs else f"{stall.message} ({stall.run_count} in all)"
-        own_level = Level.WARNING if stall.kind == "undone_earlier" else level
-        yield Finding("undone", stall.subject or "jobs", message, own_level, stall.fix)
-
-
-def _stalled(group: StallGroup) -> str:
-    message, run = group.stall.message, group.stall.blocked_by
-    parts = [message if run in message else f"{message} (run {run})"]
-    if group.stall.run_count:
-        parts.append(f"{group.stall.run_count} waiting")
-    if group.jobs:
-        more = group.job_count - len(group.jobs)
-        parts.append(f"blocks {', '.join(group.jobs)}" + (f" and {more} more" if more else ""))
-    elif group.job_count:
-        parts.append(f"jobs blocked: {group.job_count}")
-    return "; ".join(parts)

@@ -3,88 +3,71 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from tocsin.cli._attempts import snoozes
 from tocsin.cli._options import Settings
 from tocsin.cli._workers import workers_for
-from tocsin.cli.doctor import _checks
+from tocsin.cli.doctor import _checks, _jobs
 from tocsin.cli.doctor._checks import Finding, Level, fix_for
-from tocsin.diagnostics import StallGroup
-from tocsin.errors import ApiError, NoLeader, NotAllowed
+from tocsin.diagnostics import ProblemGroup
+from tocsin.errors import ApiError, NoLeader, NotAllowed, Unimplemented
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
 LONG_SNOOZE = timedelta(days=1)
 SNOOZED_SHOWN = 5
+_T = TypeVar("_T")
 
-# The options of `list_stalls` for each check.
-_SCANS: dict[str, dict[str, bool]] = {
-    "stalls": {},
-    "notifications": {"notifications": True},
-    "undone": {"undone_work": True},
-    "leases": {"short_leases": True},
-    "scripts": {"script_warnings": True},
-    "defaults": {"outdated_defaults": True},
-}
-_TEAM_SCANS = _SCANS | {"jobs": {"failing": True}}
-_NOTE_SCANS = {"redundancy": {"single_host": True}}
+NEEDS_UPGRADE = "the checks of jobs need upgraded nodes, and this one has an earlier release"
+UPGRADE_FIX = "finish the upgrade; until then, that release's tocsin doctor checks the jobs"
 
 
 def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Finding]:
     """A job's problem fails a team's check, but is at most a warning for the cluster."""
-    scans = _TEAM_SCANS if for_team else _SCANS
     level = Level.FAILED if for_team else Level.WARNING
-    unanswered = Level.SKIPPED if for_team else Level.WARNING
+    errors: dict[str, ApiError] = {}
     with settings.client() as client:
-        groups, errors = _scan(client, scans | _NOTE_SCANS)
-        fleet = list(_fleet(client, groups.get("notifications", [])))
-        if for_team and any(each.stall.kind == "no_worker" for each in groups.get("stalls", [])):
+        groups = _answer("jobs", client.list_problems, errors)
+        fleet = list(_fleet(client, groups or []))
+        if for_team and any(each.problem.cause == "no_worker" for each in groups or []):
             # A queue is not served just because it has a worker for another handler.
             fleet = [each for each in fleet if (each.check, each.level) != ("queues", Level.OK)]
         yield from fleet
-        if "stalls" in groups:
+        if groups is not None:
             queues = (each for each in fleet if each.check == "queues")
-            yield from _checks.stalls(groups["stalls"], queues, level)
-        yield from _checks.failing(groups.get("jobs", []))
-        for check in "notifications", "leases", "scripts":
-            yield from _checks.job_warnings(check, groups.get(check, []))
-        # A leader of the previous release ignores this option, and lists its stalls instead.
-        outdated = [
-            each for each in groups.get("defaults", []) if each.stall.kind == "outdated_defaults"
-        ]
-        yield from _checks.job_warnings("defaults", outdated)
-        yield from _checks.undone(groups.get("undone", []), level)
-        yield from _checks.job_warnings("redundancy", groups.get("redundancy", []), Level.NOTE)
-        try:
-            yield from _snoozes(client)
-        except ApiError as error:
-            errors["snoozes"] = error
-    for check, problem in errors.items():
-        own_level = Level.NOTE if check in _NOTE_SCANS else unanswered
-        yield Finding(check, "cluster", problem.message, own_level, fix_for(problem))
+            unserved = {each.subject for each in queues if each.level is not Level.OK}
+            yield from _jobs.problems(groups, unserved, level)
+        if not any(map(_affects_every_scan, errors.values())):
+            yield from _jobs.warnings(_answer("setup", client.list_warnings, errors) or [])
+        yield from _answer("snoozes", lambda: list(_snoozes(client)), errors) or []
+    for check, error in errors.items():
+        # Warnings fail no check, so neither does their absence.
+        own_level = Level.SKIPPED if for_team and check != "setup" else Level.WARNING
+        if isinstance(error, Unimplemented):
+            yield Finding(check, "cluster", NEEDS_UPGRADE, own_level, UPGRADE_FIX)
+        else:
+            yield Finding(check, "cluster", error.message, own_level, fix_for(error))
 
 
-def _scan(
-    client: Client, scans: dict[str, dict[str, bool]]
-) -> tuple[dict[str, list[StallGroup]], dict[str, ApiError]]:
-    groups, errors = {}, {}
-    for check, options in scans.items():
-        try:
-            groups[check] = client.list_stalls("", **options)
-        except ApiError as error:
-            errors[check] = error
-            if isinstance(error, NotAllowed | NoLeader):
-                break  # The others would fail in the same way.
-    return groups, errors
+def _answer(check: str, call: Callable[[], _T], errors: dict[str, ApiError]) -> _T | None:
+    try:
+        return call()
+    except ApiError as error:
+        errors[check] = error
+        return None
 
 
-def _fleet(client: Client, unheard: list[StallGroup]) -> Iterator[Finding]:
+def _affects_every_scan(error: ApiError) -> bool:
+    return isinstance(error, NotAllowed | NoLeader | Unimplemented)
+
+
+def _fleet(client: Client, groups: list[ProblemGroup]) -> Iterator[Finding]:
     try:
         queues = list(client.list_queues())
         workers, returning = client._list_fleet(with_lost=False, queue="")
@@ -93,7 +76,7 @@ def _fleet(client: Client, unheard: list[StallGroup]) -> Iterator[Finding]:
         return
     advice = partial(workers_for, client)
     yield from _checks.stuck_slots(workers)
-    yield from _checks.queues(queues, workers, unheard, returning=returning, advice=advice)
+    yield from _checks.queues(queues, workers, groups, returning=returning, advice=advice)
     yield from _checks.hosts(workers)
 
 

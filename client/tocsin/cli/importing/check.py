@@ -19,7 +19,7 @@ from tocsin._imports.report import LABEL
 from tocsin._imports.systemd import handover as systemd_handover
 from tocsin._input.files import folder_entries
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _output
+from tocsin.cli import _output, _problems
 from tocsin.cli._files import HANDOVER_FOLDER, BadInput, file_errors
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import NotAllowed
@@ -184,8 +184,10 @@ def _new_state(job: Job, workers: Sequence[WorkerInfo] | None, pause: str) -> _N
     if job.next_fire_time is None and not (job.occurrence_run_count or job.fixed_delay):
         return _NewState(False, False, "it has no next time")
     # A job that its own run holds up has been handed over, and the workers are checked below.
-    stalls = (each for each in job.stalls if each.run_count or each.kind != "no_worker")
-    causes = (each.message for each in stalls if each.kind not in ("held_up", "blocked"))
+    problems = (
+        each for each in _problems.blocking(job) if each.run_count or each.cause != "no_worker"
+    )
+    causes = (each.message for each in problems if each.cause not in ("held_up", "blocked"))
     if blocked := pause or next(causes, ""):
         return _NewState(True, False, blocked)
     if workers is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from tocsin import _failed_runs
+from tocsin import _advice
 from tocsin.errors import ApiError
 from tocsin.types import Job
 
@@ -29,5 +29,7 @@ def missed_deadline_fields(client: Client, job: Job, *, stale: bool) -> list[tup
     missed = [run for run in wanted if run.state_reason == _REASON]
     if not missed:
         return []
-    count = "at least " * (len(cancelled) == RUNS_READ) + _failed_runs.counted(len(missed))
+    count = "at least " * (len(cancelled) == RUNS_READ) + _advice.counted(
+        len(missed), "triggered run"
+    )
     return [("missed deadline", f"{count}; for the newest: tocsin run retry {missed[0].name}")]

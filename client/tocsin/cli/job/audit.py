@@ -15,7 +15,7 @@ import click
 from tocsin._display import summary
 from tocsin._specs.relative_times import RelativeTime, parse_time, resolve_time
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output, _stalls
+from tocsin.cli import _complete, _output, _problems
 from tocsin.cli._json import as_json
 from tocsin.cli._names import read_run
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options, stale_option
@@ -184,7 +184,7 @@ def explain(
             found = _evicted_story(client, name, stale=stale)
         else:
             with contextlib.suppress(NotFound):  # reported below
-                _print_stalls(settings, job := client.get_job(name, stale_ok=stale))
+                _print_problems(settings, job := client.get_job(name, stale_ok=stale))
                 if job.fixed_delay and time is None:
                     run = read_run(client, job.name, stale=stale)
             if time is None and run is None:
@@ -231,8 +231,8 @@ def recent_time(client: Client, name: str, time: RelativeTime, *, stale: bool) -
         return resolve_time(time, zone or "UTC", option="TIME", backwards=True)
 
 
-def _print_stalls(settings: Settings, job: Job) -> None:
-    for label, text in _stalls.fields(job):
+def _print_problems(settings: Settings, job: Job) -> None:
+    for label, text in _problems.fields(job):
         if settings.output in ("table", "wide"):
             click.echo(_output.safe(f"{label}: {text}"))
         else:

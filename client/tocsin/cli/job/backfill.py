@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output, _plan
+from tocsin.cli import _complete, _output, _plan, _problems
 from tocsin.cli._attempts import FailedAttempts
 from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
@@ -172,7 +172,7 @@ def _follow(
 def note_blocked(client: Client, name: str, noted: list[str]) -> list[str]:
     """Returns what blocks the job, and prints the causes that are not yet `noted`."""
     try:
-        causes = [stall.message for stall in client.get_job(name).stalls]
+        causes = [problem.message for problem in _problems.blocking(client.get_job(name))]
     except ApiError:  # The backfill's own status decides the result.
         return noted
     for cause in causes:

@@ -1,4 +1,4 @@
-"""`tocsin job dismiss`, and how other commands describe the failures that it dismisses."""
+"""`tocsin job dismiss`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tocsin import _advice, _failed_runs
+from tocsin import _advice
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
@@ -240,20 +240,3 @@ def shown_parts(row: UndoneWork | Dismissal) -> str:
     shown = row.parts[:PARTS_SHOWN]
     more = row.part_count - len(shown)
     return ", ".join(shown) + (f" and {more} more" if more else "")
-
-
-def undone_fields(job: Job) -> Iterator[tuple[str, str]]:
-    if first := job.first_failed_run_time:
-        runs = _failed_runs.counted(job.failed_run_count)
-        retry = _failed_runs.retry_command(job.name, first, current=job.failed_runs_outdated)
-        yield "still failed", f"{runs}: {retry}"
-    if count := job.dropped_run_count:
-        last = shown_instant(job.last_dropped_run_time)
-        yield "dropped runs", f"{count} failed triggered run{'s' * (count != 1)}, the last {last}"
-
-
-def shown_result(job: Job) -> str:
-    result: str = job.last_run_state or "-"
-    if job.failed_run_count > (job.last_run_state == "FAILED"):
-        result += f", {job.failed_run_count} still failed"
-    return result

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import click
 
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output, _stalls
+from tocsin.cli import _complete, _output, _problems
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
@@ -28,7 +28,7 @@ WATCH_EVERY_S = 2.0
 
 @click.command("list")
 @click.argument("namespace", default="", shell_complete=_complete.namespaces)
-@filter_option("jobs", "label.team=pay result=FAILED paused=true alert=true")
+@filter_option("jobs", "label.team=pay problem=blocked result=FAILED paused=true")
 @click.option(
     "--undone", "is_undone", is_flag=True, help="List the work that is still undone instead."
 )
@@ -57,7 +57,7 @@ def list_(
       tocsin job list
       tocsin job list billing/ --filter 'label.team=pay'
       tocsin job list billing/ --undone
-      tocsin job list --filter result=FAILED
+      tocsin job list --filter problem=blocked
       tocsin job list -o name | xargs -n1 tocsin job pause
       tocsin job list -o wide --local --watch
     """
@@ -87,6 +87,7 @@ def list_(
 
 def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
     later = Column[Job]("LATER", lambda job: str(job.deferred_run_count), right=True)
+    problems = Column[Job]("PROBLEMS", lambda job: _problems.summary(job) or "-")
     success = Column[Job]("LAST SUCCESS", lambda job: shown_instant(job.last_success_time))
     _output.show_list(
         settings,
@@ -94,7 +95,8 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         [
             Column("JOB", lambda job: job.name),
             Column("SCHEDULE", shown_starts),
-            Column("RESULT", undone.shown_result),
+            Column("RESULT", lambda job: job.last_run_state or "-"),
+            *([problems] if any(map(_problems.summary, jobs)) else []),
             Column("LAST RUN", lambda job: shown_instant(job.last_run_time)),
             Column("NEXT", shown_next),
             Column("ACTIVE", lambda job: str(job.active_run_count), right=True),
@@ -114,5 +116,4 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN", "LAST SUCCESS"),
     )
     if settings.output in ("table", "wide"):
-        _stalls.note_blocked(jobs)
-        undone.note_hidden(jobs)
+        _problems.note(jobs)

@@ -15,7 +15,7 @@ from tocsin._specs.subscription_words import content_words, event_names, label_w
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin._specs.values import NEED
 from tocsin.calendar import OnExcluded
-from tocsin.cli import _complete, _output, _stalls
+from tocsin.cli import _complete, _output, _problems
 from tocsin.cli._attempts import error_fields
 from tocsin.cli._json import as_json
 from tocsin.cli._options import (
@@ -125,7 +125,7 @@ def _print_job(
             *_exclusion_fields(job),
             ("active runs", with_later(job.active_run_count, job.deferred_run_count)),
             *([("next timer", shown_instant(due))] if (due := job.next_deferred_time) else []),
-            *_stalls.fields(job),
+            *_problems.fields(job),
             *([("wait reason", job.waits_for)] if job.waits_for and not job.only_deferred else []),
             *(
                 [("dead letters", f"{job.dead_letter_count} failed permanently")]
@@ -293,16 +293,11 @@ def _allowance_fields(job: Job) -> list[tuple[str, str]]:
 
 
 def _watch_fields(job: Job) -> list[tuple[str, str]]:
-    """The display fields for `must_succeed_within` and its alert."""
+    """The display fields for `must_succeed_within`."""
     if job.must_succeed_within is None:
         return []
     last = shown_instant(job.last_success_time) if job.last_success_time else "never"
-    fields = [("must succeed", f"within {shown_duration(job.must_succeed_within)}, last {last}")]
-    if job.alert is not None:
-        fields.append(
-            ("ALERT", f"{job.alert.message}, since {shown_instant(job.alert.raise_time)}")
-        )
-    return fields
+    return [("must succeed", f"within {shown_duration(job.must_succeed_within)}, last {last}")]
 
 
 def _retry_fields(job: Job) -> list[tuple[str, str]]:

@@ -11,8 +11,8 @@ from tocsin.cli import _output
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings
 from tocsin.cli._output import Column
-from tocsin.cli.job import dismiss
 from tocsin.cli.job.dismiss import shown_parts, shown_work
+from tocsin.diagnostics import Advice
 from tocsin.types import Job, UndoneWork
 
 if TYPE_CHECKING:
@@ -49,33 +49,30 @@ def show(settings: Settings, rows: Sequence[UndoneWork]) -> None:
 
 def _notes(rows: Sequence[UndoneWork]) -> Iterator[str]:
     """One command for each job that a repair finishes, and each other advice once."""
-    fixes: dict[str, dict[str, None]] = {}
+    fixes: dict[str, dict[Advice, None]] = {}
     for row in rows:
         if row.fix and not row.running:
-            fixes.setdefault(row.job, {})[row.fix] = None
+            # A node of 0.9.0 sends only the text.
+            fixes.setdefault(row.job, {})[row.advice or Advice(row.fix)] = None
     for job, own in fixes.items():
-        repairs = [fix for fix in own if _advice.is_repair(job, fix)]
+        commands = [fix.command for fix in own if fix.is_command]
+        repairs = [command for command in commands if _advice.is_repair(job, command)]
         if repairs:
             command = repairs[0] if len(repairs) == 1 else _advice.repair_of_all(job, repairs)
             yield f"to finish it: {command}"
-        for fix in (fix for fix in own if fix not in repairs):
-            yield f"to finish it: {fix}" if fix.startswith("tocsin ") else f"{job}: {fix}"
+        for fix in (fix for fix in own if str(fix) not in repairs):
+            yield f"to finish it: {fix}" if fix.is_command else f"{job}: {fix}"
 
 
 def fields(client: Client, job: Job, *, stale: bool) -> Iterator[tuple[str, str]]:
-    """The lines of `job get`."""
-    if job.hidden_undone_count:
-        items = _advice.counted(job.hidden_undone_count, "item")
-        yield (
-            "undone",
-            f"{items} that only admins can see, from before the namespace lost its grant",
-        )
+    """The lines of `job get`. A stuck run that blocks the job is shown as that problem instead."""
     if not (job.undone_count or job.quiet_undone_count):
-        yield from dismiss.undone_fields(job)
         return
     rows = client.list_undone(
         job.name, skip_quiet=job.undone_count > 0, rows_per_job=ROWS_SHOWN, stale_ok=stale
     )
+    blamed = {problem.blocked_by.partition("@")[0] for problem in job.problems}
+    rows = [row for row in rows if row.kind != "stuck" or row.run not in blamed]
     for row in rows:
         yield (
             "undone",
@@ -87,33 +84,6 @@ def fields(client: Client, job: Job, *, stale: bool) -> Iterator[tuple[str, str]
         yield "undone", text.removeprefix(f"{job.name}: ")
 
 
-def shown_result(job: Job) -> str:
-    """A job's newest result, with the undone work that it does not show."""
-    if not (job.undone_count or _has_quiet_times(job)):
-        return dismiss.shown_result(job)
-    result: str = job.last_run_state or "-"
-    return f"{result}, {_count(job)} undone" if _is_hidden(job) else result
-
-
-def note_hidden(jobs: Sequence[Job]) -> None:
-    namespaces = {job.name.partition("/")[0]: None for job in jobs if _is_hidden(job)}
-    for namespace in list(namespaces)[:NOTES_SHOWN]:
-        _output.note(f"to see the undone work: {_advice.listing(f'{namespace}/')}")
-
-
-def _is_hidden(job: Job) -> bool:
-    return _count(job) > (job.last_run_state == "FAILED")
-
-
-def _count(job: Job) -> int:
-    return job.undone_count or (job.quiet_undone_count if _has_quiet_times(job) else 0)
-
-
-def _has_quiet_times(job: Job) -> bool:
-    """Whether a pipeline's failed times may be listed as quiet, as they are after an upgrade."""
-    return bool(job.unrepaired_count and job.quiet_undone_count)
-
-
 def _why(row: UndoneWork) -> str:
     text = f"{row.kind}: {detail}" if (detail := row.error or row.reason) else row.kind
     if row.kind == "stuck" and row.stuck_for is not None:
@@ -121,5 +91,5 @@ def _why(row: UndoneWork) -> str:
     elif row.kind == "removed":
         text = row.reason
     quiet = "before the upgrade" if row.before_upgrade else "quiet"
-    marks = [quiet] * row.quiet + ["running"] * row.running
+    marks = [quiet] * (row.quiet or row.before_upgrade) + ["running"] * row.running
     return f"{text} ({', '.join(marks)})" if marks else text

@@ -123,6 +123,25 @@ NEEDS_UNMET = Kind(
     Advice(command="tocsin job get {job}"),
     about_job=True,
 )
+# These three send no `blocked` event. service/problems/ finds them.
+PLANNING = Kind(
+    "planning",
+    "a job cannot be planned",
+    Advice("correct its schedule, time zone or calendars"),
+    about_job=True,
+)
+DELIVERY_FAILING = Kind(
+    "delivery_failing",
+    "a subscription's deliveries fail",
+    Advice("correct its destination, then run", "tocsin notification test {job}"),
+    about_job=True,
+)
+DELIVERY_LIMITED = Kind(
+    "delivery_limited",
+    "a subscription's deliveries wait for a limit",
+    Advice("raise that limit, or move the subscription to a queue and namespace without one"),
+    about_job=True,
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,6 @@ from google.protobuf.message import Message
 
 from tocsin.v1 import job_pb2, log_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import Run, namespace_of
-from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
 from tocsin_node.planning.undone import newest_result
@@ -26,6 +25,7 @@ from tocsin_node.service.context import CallContext
 
 _NAMES = frozenset({"run", "runs", "blocked_by", "upstream", "shortened_run", "late_error_run"})
 _TEXTS = frozenset({"reason", "state_reason", "message", "text", "fix", "waits_for"})
+_ADVICE = frozenset({"check", "command"})
 _RUN_NAME = re.compile(r"[\w.-]+/[\w.-]+/[\w.~@-]*[\w-]")
 # These repeat a name that the caller sent, or hold what a handler wrote.
 _UNCHANGED = run_pb2.ItemResult, run_pb2.Attempt, log_pb2.LocateLogResponse
@@ -49,13 +49,6 @@ def hides_last(state: State, run: Run | EvictedRun, caller: Caller) -> bool:
     return state.access.is_earlier(run.job, run.end_time_ms) and not caller.has(Role.ADMIN)
 
 
-def hides_failed_runs(state: State, job: str, caller: Caller) -> Iterator[bool]:
-    """Yields whether each of a job's still failed runs is hidden, or nothing if none can be."""
-    if state.access.offboarded_ms(namespace_of(job)) and not caller.has(Role.ADMIN):
-        for run in map(state.runs.get, failed_runs.still_failed(state, job)):
-            yield run is not None and caller.is_hidden(state, run)
-
-
 class _Hider:
     def __init__(self, state: State, caller: Caller) -> None:
         self._state, self._caller = state, caller
@@ -66,9 +59,10 @@ class _Hider:
             return
         if isinstance(message, job_pb2.Job):
             yield from self._hide_results(message)
+        texts = _ADVICE if isinstance(message, job_pb2.Advice) else _TEXTS
         for field, value in message.ListFields():
             name = field.name
-            if isinstance(value, str) and name in _TEXTS:
+            if isinstance(value, str) and name in texts:
                 setattr(message, name, _RUN_NAME.sub(self._reworded, value))
             elif isinstance(value, str | Message):
                 if self._names_hidden(name, value):
@@ -92,12 +86,6 @@ class _Hider:
                 job.ClearField(name)
         if state.access.is_earlier(job.name, job.last_success_time.ToMilliseconds()):
             job.ClearField("last_success_time")
-        for is_hidden in hides_failed_runs(state, job.name, self._caller):
-            job.failed_run_count = max(0, job.failed_run_count - is_hidden)
-            yield
-        if not job.failed_run_count:
-            job.ClearField("first_failed_run_time")
-            job.ClearField("failed_runs_outdated")
         if (stored := state.job(job.name)) and (job.undone_count or job.quiet_undone_count):
             hidden = hidden_work.Hidden()
             yield from hidden.count(state, stored, self._caller)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from tocsin import _advice
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Job, namespace_of
 from tocsin_node.core.rules.undone_work.undone import precedes_offboarding
 from tocsin_node.core.store.state import State
@@ -17,7 +18,9 @@ from tocsin_node.planning import undone
 from tocsin_node.planning.undone import Row
 from tocsin_node.service.access.caller import Caller, Role
 
-FIX = "ask an admin to repair or dismiss it, or to run: tocsin access apply -f FILE --reinstate"
+FIX = Advice(
+    "ask an admin to repair or dismiss it, or to run", "tocsin access apply -f FILE --reinstate"
+)
 
 
 def is_hidden(state: State, row: Row, caller: Caller) -> bool:

@@ -12,6 +12,7 @@ from tocsin_node.replica import Proposer, Replica
 from tocsin_node.service._pages import (
     Slices,
 )
+from tocsin_node.service._sweeps import Sweeps
 from tocsin_node.service.call_queue import CallQueue
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.history.definitions import Definitions
@@ -27,8 +28,10 @@ from tocsin_node.service.jobs._repairs import Repairs
 from tocsin_node.service.jobs._triggers import Triggers
 from tocsin_node.service.jobs.preview import JobPreview
 from tocsin_node.service.jobs.reads import JobReads
+from tocsin_node.service.jobs.reconciling import Reconciling
 from tocsin_node.service.jobs.writes import JobWrites
-from tocsin_node.service.problems.service import Stalls
+from tocsin_node.service.problems.service import Problems
+from tocsin_node.service.warnings.service import Warnings
 
 _Request = TypeVar("_Request")
 _Response = TypeVar("_Response")
@@ -43,8 +46,10 @@ class JobService:
         slices: Slices,
         zones: ZoneKeeper,
         queue: CallQueue,
-        stalls: Stalls,
+        problems: Problems,
         *,
+        warnings: Warnings,
+        sweeps: Sweeps,
         get_run: GetRun,
         open_archive: OpenArchive,
         proposer: Proposer | None = None,
@@ -53,7 +58,7 @@ class JobService:
     ) -> None:
         self._replica = replica
         self.spread: Callable[[bool, float], Awaitable[None]] | None = None  # set by `Services`
-        self.writes = writes = JobWrites(replica, zones, may_plan_zones, stalls)
+        self.writes = writes = JobWrites(replica, zones, may_plan_zones, problems)
         self.CreateJob = self._copied(writes.CreateJob)
         self.UpdateJob = self._copied(writes.UpdateJob)
         self.ApplyJobs = self._copied(writes.ApplyJobs)
@@ -61,7 +66,7 @@ class JobService:
         self.PauseJob = self._copied(writes.PauseJob)
         self.ResumeJob = self._copied(writes.ResumeJob)
 
-        reads = JobReads(replica, slices, waits_for, stalls)
+        reads = JobReads(replica, slices, waits_for, problems, warnings.central_paging)
         self.names = reads.names
         self.GetJob = reads.GetJob
         self.ListJobs = reads.ListJobs
@@ -69,11 +74,15 @@ class JobService:
         self.AuditJobs = reads.AuditJobs
         self.ExplainOccurrence = reads.ExplainOccurrence
 
-        self.ListStalls = stalls.ListStalls
-        self.ListUndone = stalls.undone.ListUndone
-        self.ReconcileRuns = self._copied(stalls.reconciling.ReconcileRuns)
-        self.DismissFailures = Dismissals(replica, slices, stalls.serving).DismissFailures
-        self.RepairUndone = UndoneRepairs(replica, slices, stalls.serving, reads.names).RepairUndone
+        self.ListProblems = problems.ListProblems
+        self.ListWarnings = warnings.ListWarnings
+        self.ListUndone = problems.undone.ListUndone
+        reconciling = Reconciling(replica, slices, sweeps, reads.names)
+        self.ReconcileRuns = self._copied(reconciling.ReconcileRuns)
+        self.DismissFailures = Dismissals(replica, slices, problems.serving).DismissFailures
+        self.RepairUndone = UndoneRepairs(
+            replica, slices, problems.serving, reads.names
+        ).RepairUndone
 
         preview = JobPreview(replica, slices)
         self.PreviewFireTimes = preview.PreviewFireTimes
@@ -85,7 +94,7 @@ class JobService:
         self.SkipHandled = HandledWork(replica, reads.names).SkipHandled
         self.RepairJob = Repairs(replica, slices).RepairJob
 
-        self.triggers = triggers = Triggers(replica, queue, stalls.serving, proposer)
+        self.triggers = triggers = Triggers(replica, queue, problems.serving, proposer)
         self.TriggerJob = triggers.TriggerJob
         self.TriggerJobLater = triggers.TriggerJobLater
         self.TriggerJobs = triggers.TriggerJobs

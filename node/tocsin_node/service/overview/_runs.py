@@ -1,4 +1,4 @@
-"""Defines a late run and a failing job for the dashboard's summaries."""
+"""Defines a late run for the dashboard's summaries."""
 
 from __future__ import annotations
 
@@ -6,12 +6,8 @@ from itertools import islice
 
 from tocsin.v1 import overview_pb2
 from tocsin_node.core.model import SECOND_MS, AttemptOutcome, Cause, Run, RunState
-from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
-from tocsin_node.planning.undone import newest_result
 from tocsin_node.service import _convert
-from tocsin_node.service.access.caller import Caller
-from tocsin_node.service.access.earlier import hides_last
 
 RECENT_RUNS = 10
 
@@ -42,24 +38,6 @@ def lateness_ms(run: Run, now_ms: int) -> int | None:
 
 def is_late(run: Run, late_ms: int) -> bool:
     return run.cause is Cause.MISFIRE or late_ms > max(SECOND_MS, run.template.misfire_grace_ms)
-
-
-def last_failure(state: State, job: str, caller: Caller) -> Run | EvictedRun | None:
-    """The job's newest result, if it failed and the caller may see it."""
-    run = newest_result(state, job) if job in state.failed or job in state.undone else None
-    if run is None or run.state is not RunState.FAILED:
-        return None
-    return None if hides_last(state, run, caller) else run
-
-
-def failure_since_success(state: State, job: str, caller: Caller) -> Run | EvictedRun | None:
-    """Like `last_failure`, but a later cancelled run does not hide the failure."""
-    if (last := last_failure(state, job, caller)) or job not in state.streaks:
-        return last
-    lists = state.failed.get(job, ()), state.extras.undone.get(job, ())
-    runs = (state.runs[next(reversed(names))] for names in lists if names)
-    run = max(runs, key=lambda run: run.end_index, default=None)
-    return None if run is None or caller.is_hidden(state, run) else run
 
 
 def recent_runs(state: State, job: str) -> list[Run]:

@@ -2,42 +2,23 @@
 
 from __future__ import annotations
 
-import re
 from bisect import insort
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from heapq import nlargest
 
-from tocsin._display import last_line
 from tocsin.v1.overview_pb2 import GetOverviewResponse
-from tocsin_node.core import endings
 from tocsin_node.core.model import Job, Run, RunState, namespace_of
-from tocsin_node.core.rules.fan_out import children
-from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.policies import exclusion
-from tocsin_node.core.store.last_runs import EvictedRun
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
-from tocsin_node.service.access.caller import Caller, Role
+from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.overview import _runs
 
 HOUR_MS = 3_600_000
 HOURS = 24
 EXAMPLES = 5
-GROUPS_SHOWN = 10
-# The most groups of similar errors that are tracked. Once there are this many, a job with a new
-# kind of error is put in no group, but still counts as failing.
-GROUPS_MAX = 5_000
 NAMES_MAX = 1_000
-MESSAGE_CHARS = 200
-
-_NUMBERS = re.compile(r"[0-9][0-9a-f]*")
-
-
-def failure_key(kind: str, message: str) -> tuple[str, str]:
-    """Returns the key that groups errors which differ only in their numbers."""
-    return kind, _NUMBERS.sub("0", message)
 
 
 @dataclass(slots=True)
@@ -64,7 +45,6 @@ class Summary:
         self._queue_jobs = Counter[str]()
         self._queue_waiting = Counter[str]()
         self._queue_deferred = Counter[str]()
-        self._groups: dict[tuple[str, str], GetOverviewResponse.FailureGroup] = {}
         self._late: list[Run] = []
         self._late_jobs: dict[str, _LateJob] = {}
 
@@ -93,8 +73,6 @@ class Summary:
         response.namespace_jobs.update(dict(self._namespaces.most_common(NAMES_MAX)))
         response.queue_jobs.update(dict(self._queue_jobs.most_common(NAMES_MAX)))
         response.queue_waiting.update(dict(self._queue_waiting.most_common(NAMES_MAX)))
-        groups = nlargest(GROUPS_SHOWN, self._groups.values(), key=lambda group: group.job_count)
-        response.failures.extend(groups)
         response.late_runs.extend(_runs.run_summary(run, self._now_ms) for run in self._late)
         response.late_jobs.extend(map(self._late_job, self._latest_jobs()))
         for number, hour in self._hours.items():
@@ -115,36 +93,6 @@ class Summary:
             self._response.paused_count += 1
         elif not job.finished:
             self._queue_jobs[job.template.queue] += 1
-        if self._state.alerts.has(job.name):
-            self._response.alert_count += 1
-            if len(self._response.alert_jobs) < EXAMPLES:
-                self._response.alert_jobs.append(job.name)
-        if (run := _runs.failure_since_success(self._state, job.name, self._caller)) is not None:
-            self._add_failure(run)
-
-    def _error(self, run: Run | EvictedRun) -> tuple[str, str]:
-        if isinstance(run, EvictedRun):
-            return "run-evicted", "the run is no longer kept"
-        if needs.unmet_cause(run):
-            return endings.UNMET, "an upstream job did not succeed in time"
-        kind, message = children.error_of(run)[0], ""
-        failure = children.first_failure(self._state, run)
-        if attempt := failure[1] if failure else next(reversed(run.attempts), None):
-            kind = kind or attempt.error_kind or attempt.outcome.lower()
-            if self._caller.has(Role.OPERATOR, namespace_of(run.job)):
-                message = last_line(attempt.error_message, MESSAGE_CHARS)
-        return kind or "not-started", message
-
-    def _add_failure(self, run: Run | EvictedRun) -> None:
-        self._response.failing_count += 1
-        kind, message = self._error(run)
-        key = failure_key(kind, message)
-        if key not in self._groups and len(self._groups) < GROUPS_MAX:
-            self._groups[key] = self._response.FailureGroup(error_kind=kind, error_message=message)
-        if (group := self._groups.get(key)) is not None:
-            group.job_count += 1
-            if len(group.runs) < EXAMPLES:
-                group.runs.append(run.name)
 
     def _add_run(self, run: Run) -> None:
         stage = run.stage

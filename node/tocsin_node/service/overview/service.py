@@ -7,13 +7,13 @@ from itertools import chain, islice
 
 from google.protobuf.message import Message
 
+from tocsin.v1 import job_pb2
 from tocsin.v1 import overview_pb2 as pb
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.admission.fields import duration_text
 from tocsin_node.core.model import DAY_MS, Job
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.planning.explain import instants_of
 from tocsin_node.planning.graph import Graph, Member, sort_members
 from tocsin_node.planning.states import JobStates
@@ -28,6 +28,7 @@ from tocsin_node.service._pages import (
     decode_token,
     encode_token,
 )
+from tocsin_node.service._scans import Scans
 from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
@@ -37,12 +38,11 @@ from tocsin_node.service.jobs._history import local_time
 from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview import _durations, _graph, _grid, _job_grid, _timeline
 from tocsin_node.service.overview._forecast import Forecast
-from tocsin_node.service.overview._runs import failure_since_success, recent_runs, run_summary
-from tocsin_node.service.overview._scans import Scans
+from tocsin_node.service.overview._runs import recent_runs, run_summary
 from tocsin_node.service.overview._search import SearchTexts, search_text
 from tocsin_node.service.overview._summary import Summary
-from tocsin_node.service.problems.messages import job_with_stalls
-from tocsin_node.service.problems.service import Stalls
+from tocsin_node.service.problems.messages import job_with_problems
+from tocsin_node.service.problems.service import Problems
 
 SEARCH_MS = 2_000
 PERIOD_MS_MAX = 3_660 * DAY_MS
@@ -54,11 +54,11 @@ class OverviewService(ServiceBase):
         replica: Replica,
         slices: Slices,
         names: Callable[[], SortedNames],
-        stalls: Stalls,
+        problems: Problems,
         open_archive: OpenArchive,
     ) -> None:
         super().__init__(replica)
-        self._stalls = stalls
+        self._problems = problems
         self._open_archive = open_archive
         self._slices = slices
         self._names = names
@@ -89,40 +89,31 @@ class OverviewService(ServiceBase):
         wanted = job_filter(request.filter, faults)
         size = admission.page_size(request.page_size, faults, default=50, most=100)
         faults.refuse_if_any()
-        failing, blocked = request.failing, ["blocked"] * request.blocked
-        parameters = (
-            "SearchJobs",
-            request.parent,
-            request.query,
-            request.filter,
-            str(failing),
-            *blocked,
-        )
+        parameters = "SearchJobs", request.parent, request.query, request.filter
         _, after = decode_token(request.page_token, *parameters) or (0, "")
         await self._fresh(request.stale_ok, context)
         state, clock, pace = self._replica.state, self._replica.clock, self._slices.begin()
         response, end_ms = pb.SearchJobsResponse(), clock.elapsed_ms() + SEARCH_MS
-        diagnosis = self._stalls.diagnosis(context.caller)
-        few_failed = failing and len(state.failed) <= SORTED_AT_ONCE
-        index = SortedNames(state.failed) if few_failed else self._names()
+        scan = self._problems.scan(context.caller)
+        candidates = scan.candidates(wanted.problems, most=SORTED_AT_ONCE)
+        index = self._names() if candidates is None else SortedNames(candidates)
         batches = _batches(index, prefixes, after)
-        if words and not few_failed:
+        if words and candidates is None:
             batches = self._texts.batches(state.jobs, index, words, prefixes=prefixes, after=after)
         for batch in batches:
-            for name in _candidates(state, batch, words, context.caller, failing=failing):
+            for name in _candidates(state, batch, words):
                 job = state.job(name)
                 if job is None or not (context.caller.sees(name) and wanted.matches(job, state)):
                     continue
-                if blocked and not diagnosis.of(job):
+                if not all(scan.has_urgent(job, kind) for kind in wanted.problems):
                     await pace.pause_if_expired()
                     continue
                 if len(response.matches) == size:
                     last = response.matches[-1].job.name
                     response.next_page_token = encode_token((0, last), *parameters)
                     return response
-                response.matches.append(
-                    _match(state, job, context.caller, diagnosis, clock.now_ms())
-                )
+                proto = await job_with_problems(state, job, scan, pace)
+                response.matches.append(_match(state, job, proto, clock.now_ms()))
                 await pace.pause_if_expired()
             if batch and clock.elapsed_ms() > end_ms:
                 response.next_page_token = encode_token((0, batch[-1]), *parameters)
@@ -305,12 +296,7 @@ def _prefixes(parent: str, caller: Caller, faults: Violations) -> tuple[str, ...
     return tuple(sorted(f"{name}/" for name in caller.scopes[Role.VIEWER]))
 
 
-def _candidates(
-    state: State, names: list[str], words: list[str], caller: Caller, *, failing: bool
-) -> list[str]:
-    if failing:
-        failed = (name for name in names if name in state.failed or name in state.undone)
-        names = [name for name in failed if failure_since_success(state, name, caller)]
+def _candidates(state: State, names: list[str], words: list[str]) -> list[str]:
     if not words:
         return names
     texts = {job.name: search_text(job) for job in filter(None, map(state.jobs.get, names))}
@@ -319,13 +305,8 @@ def _candidates(
     return list(texts)
 
 
-def _match(
-    state: State, job: Job, caller: Caller, diagnosis: Diagnosis, now_ms: int
-) -> pb.SearchJobsResponse.Match:
-    match = pb.SearchJobsResponse.Match(
-        failing=failure_since_success(state, job.name, caller) is not None
-    )
-    proto = job_with_stalls(state, job, diagnosis)
+def _match(state: State, job: Job, proto: job_pb2.Job, now_ms: int) -> pb.SearchJobsResponse.Match:
+    match = pb.SearchJobsResponse.Match()
     proto.ClearField("payload")
     match.job.CopyFrom(proto)
     for schedule in job.template.schedules:

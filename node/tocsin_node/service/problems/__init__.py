@@ -1,4 +1,5 @@
-"""The RPCs about blocked jobs, which cannot run until someone acts.
+"""What is wrong with jobs: each is undone, blocked or overdue (docs/reference/problems.md).
 
-A "stall" here is one cause that blocks a job. The code in leader/blocked/ finds these causes.
+`scan` alone decides what is a problem, and which problems are urgent. The API's lists,
+`Job.problems` and the series for central paging are all built from it.
 """

@@ -1,42 +1,55 @@
-"""Converts stalls, the causes that block jobs, to their API messages."""
+"""Converts problems to their API messages."""
 
 from __future__ import annotations
 
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.leader.blocked.kinds import Stall
+from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import _convert
+from tocsin_node.service._problem import Problem
+from tocsin_node.service.problems.scan import ProblemScan
 
 
-def job_with_stalls(state: State, job: Job, diagnosis: Diagnosis) -> job_pb2.Job:
-    proto = _convert.job(state, job, diagnosis.now_ms)
-    count, next_ms = diagnosis.deferred(job)
+async def job_with_problems(
+    state: State, job: Job, scan: ProblemScan, pace: TimeSlice
+) -> job_pb2.Job:
+    proto = _convert.job(state, job, scan.diagnosis.now_ms)
+    count, next_ms = scan.diagnosis.deferred(job)
     if next_ms is not None:
         proto.deferred_run_count = count
         _convert.put_time(proto.next_deferred_time, next_ms)
-    for stall in diagnosis.of(job):
-        proto.stalls.append(stall_proto(stall, job.name))
+    for problem in scan.of(job):
+        if problem is None:
+            await pace.pause_if_expired()
+        else:
+            proto.problems.append(problem_proto(problem))
     return proto
 
 
-def stall_proto(stall: Stall, job: str) -> job_pb2.Stall:
-    proto = job_pb2.Stall(
-        kind=stall.kind.name,
-        subject=stall.subject,
-        message=stall.message,
-        run_count=stall.run_count,
-        runs=stall.runs,
-        blocked_by=stall.blocked_by,
+def problem_proto(problem: Problem) -> job_pb2.Problem:
+    proto = job_pb2.Problem(
+        kind=problem.kind,
+        cause=problem.cause,
+        subject=problem.subject,
+        message=problem.message,
+        advice=_convert.advice_proto(problem.advice),
+        urgent=problem.is_urgent,
+        undone_count=problem.undone_count,
+        runs=filter(None, [problem.run]),
     )
-    put_fix(proto, stall, job)
-    _convert.put_time(proto.since_time, stall.since_ms)
+    _convert.put_time(proto.since_time, problem.since_ms)
+    if (stall := problem.stall) is not None:
+        proto.run_count = stall.run_count
+        proto.runs.extend(stall.runs)
+        proto.blocked_by = stall.blocked_by
+        put_fix(proto, stall, problem.job.name)
     return proto
 
 
-def put_fix(proto: job_pb2.Stall, stall: Stall, job: str) -> None:
-    proto.fix = str(stall.fix_for(job))
+def put_fix(proto: job_pb2.Problem, stall: Stall, job: str) -> None:
+    proto.advice.CopyFrom(_convert.advice_proto(stall.fix_for(job)))
     if stall.repair is not None:
         _convert.put_time(proto.repair_from_time, stall.repair.from_ms)
         _convert.put_time(proto.repair_to_time, stall.repair.to_ms)

@@ -21,8 +21,9 @@ from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._pages import SortedNames
+from tocsin_node.service._problem import Problem
 from tocsin_node.service.job_scope import batches
-from tocsin_node.service.problems.scan import Problem, ProblemScan
+from tocsin_node.service.problems.scan import ProblemScan
 
 LOOK_MS = 600_000
 SETTLE_MS = 60_000  # A new leader waits this long, so that it knows which workers are missing.

@@ -12,8 +12,9 @@ from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._pages import Slices, SortedNames
+from tocsin_node.service._problem import Kind, Problem
 from tocsin_node.service.job_scope import batches
-from tocsin_node.service.problems.scan import Problem, ProblemScan
+from tocsin_node.service.problems.scan import ProblemScan
 from tocsin_node.service.problems.shares import Share, Shares
 
 EVERY_S = 15.0
@@ -71,14 +72,14 @@ class JobSeries:
         )
         blocked = set[tuple[str, str]]()
         for share in undone + others:
-            if share.kind == "blocked":
+            if share.kind == Kind.BLOCKED:
                 blocked.update((each.job.name, each.cause) for each in share.named)
             for problem in share.named:
                 named.add_sample(named.name, self._labels(share.namespace, problem), 1)
                 if problem.undone_count:
                     labels = {"tocsin_namespace": share.namespace, "tocsin_job": problem.job.name}
                     counts.add_sample(counts.name, labels, problem.undone_count)
-                    times.add_sample(times.name, labels, problem.undone_time_ms / 1_000)
+                    times.add_sample(times.name, labels, problem.news_ms / 1_000)
             if share.count > len(share.named):
                 omitted.add_metric([share.namespace, share.kind], share.count - len(share.named))
             await pace.pause_if_expired()

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from tocsin_node.core.model import namespace_of
-from tocsin_node.service.problems.scan import Problem
+from tocsin_node.service._problem import Problem
 
 SERIES_MAX = 10_000  # per shard, for undone work and again for all other kinds
 SHARE_MAX = 100  # per namespace and kind

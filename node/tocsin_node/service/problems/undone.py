@@ -22,7 +22,7 @@ from tocsin_node.planning import advice, undone
 from tocsin_node.planning.undone import Row
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
-from tocsin_node.service._convert import put_time
+from tocsin_node.service._convert import advice_proto, put_time
 from tocsin_node.service._pages import (
     Page,
     Position,
@@ -188,7 +188,7 @@ class Reader:
             if (job := self._state.job(name)) is None or not self._caller.sees(name):
                 continue
             found: dict[str, Row] = {}
-            failed = await self._failed_runs(name, after, most, is_wanted)
+            failed = [] if only_quiet else await self._failed_runs(name, after, most)
             for row in await self.of_job(job, failed):
                 for piece in undone.pieces(self._state, job, row) if is_wanted(row.quiet) else ():
                     if piece is not None and (key := _key_of(piece)) > after:
@@ -227,10 +227,8 @@ class Reader:
             await self._pace.pause_if_expired()
         return first
 
-    async def _failed_runs(
-        self, job: str, after: str, most: int, is_wanted: Callable[[bool], bool]
-    ) -> list[str]:
-        """The first failed triggered runs after a position. `is_wanted` selects by `quiet`."""
+    async def _failed_runs(self, job: str, after: str, most: int) -> list[str]:
+        """The first failed triggered runs after a position. None of them is quiet."""
         state, first = self._state, list[tuple[str, str]]()
         async for part in self._pace.parts(failed_runs.end_times(state, job)):
             stored = filter(None, (state.runs.get(name) for name, _ in part))
@@ -241,7 +239,6 @@ class Reader:
                 if key > after and (len(first) < most or key < first[-1][0])
                 if failed_runs.has(state, job, name)
                 if not self._caller.is_hidden(state, state.runs[name])
-                if is_wanted(not failed_runs.is_listed(state, state.runs[name]))
             )
             first = nsmallest(most, [*first, *wanted])
         return [name for _, name in first]
@@ -290,6 +287,7 @@ def _fix_of_stuck(state: State, stuck: list[Stuck]) -> Advice:
 
 
 def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
+    fix = row.fix or advice.for_row(state, row)
     work = job_pb2.UndoneWork(
         job=row.job,
         kind=row.kind,
@@ -302,7 +300,8 @@ def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
         before_upgrade=row.is_earlier,
         running=row.is_running,
         created_jobs=row.entry.created if row.entry else (),
-        fix=str(row.fix or advice.for_row(state, row)),
+        fix=str(fix),
+        advice=advice_proto(fix),
     )
     put_time(work.since_time, row.time_ms)
     if row.period is not None:

@@ -6,10 +6,11 @@ from collections.abc import AsyncIterator, Iterable
 from hashlib import blake2b
 
 from tocsin import _scripts
-from tocsin.v1 import job_pb2
+from tocsin.diagnostics import Advice
 from tocsin.workers.shell_mistakes import mistakes
 from tocsin_node.core.store.state import State
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service.warnings.risk import Risk
 
 _WORDING = {
     "ignored_shebang": (
@@ -34,6 +35,7 @@ _WORDING = {
         "set cwd, and use paths from there",
     ),
 }
+KINDS = tuple(_WORDING)
 
 
 class Scripts:
@@ -43,19 +45,17 @@ class Scripts:
         self._kinds: dict[bytes, str] = {}  # by a digest of the payload
 
     async def find(
-        self, state: State, batches: Iterable[list[str]], pace: TimeSlice, *, every_kind: bool
+        self, state: State, batches: Iterable[list[str]], pace: TimeSlice
     ) -> AsyncIterator[tuple[str, str]]:
-        """Yields a job's name and its first kind of mistake, or only `ignored_shebang`."""
+        """Yields a job's name and its first kind of mistake."""
         if len(self._kinds) > 2 * len(state.jobs):  # Most of these payloads are no longer in use.
             self._kinds.clear()
         for batch in batches:
             for job in filter(None, map(state.job, batch)):
                 if job.template.handler != _scripts.HANDLER:
                     continue
-                if every_kind or b"#!" in job.payload:
-                    kind = self._kind_of(job.payload)
-                    if kind == "ignored_shebang" or (kind and every_kind):
-                        yield job.name, kind
+                if kind := self._kind_of(job.payload):
+                    yield job.name, kind
                 await pace.pause_if_expired()
             await pace.pause_if_expired()
 
@@ -76,7 +76,7 @@ def _kind(payload: bytes) -> str:
     return next((each.kind for each in mistakes(members)), "")
 
 
-def stall(namespace: str, kind: str) -> job_pb2.Stall:
+def risk(namespace: str, kind: str) -> Risk:
     message, fix = _WORDING[kind]
     where = f" in {namespace}" if namespace else ""
-    return job_pb2.Stall(kind=kind, subject=namespace, message=message.format(where), fix=fix)
+    return Risk(kind, namespace, message.format(where), Advice(fix))

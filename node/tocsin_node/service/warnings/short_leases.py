@@ -6,13 +6,15 @@ from collections.abc import AsyncIterator, Callable, Iterable
 
 from tocsin import _advice
 from tocsin._owner_labels import APP_LABEL
-from tocsin.v1 import job_pb2
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Run
 from tocsin_node.core.store.state import State
 from tocsin_node.replica import Changes, Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service.job_scope import JobScope
+from tocsin_node.service.warnings.risk import Risk
 
+KIND = "short_lease"
 SAFE_LEASE_MS = 300_000
 LONG_ATTEMPT_MS = 300_000  # a shorter attempt is cheap to repeat, and unlikely to meet an outage
 _DECLARED, _STORED = "declared", "stored"  # where a job is defined, which decides the advice
@@ -68,11 +70,11 @@ def _long_runs(runs: Iterable[Run]) -> dict[str, str]:
     return found
 
 
-def stall(namespace: str, origin: str) -> job_pb2.Stall:
+def risk(namespace: str, origin: str) -> Risk:
     jobs = "long declared jobs" if origin == _DECLARED else "long jobs"
     where = f" in {namespace}" if namespace else ""
     message = f"a brief outage of the cluster would stop {jobs}{where} that have a short lease"
     fix = "set lease: 10m in the job's file, or without one, run: tocsin job update JOB --lease 10m"
     if origin == _DECLARED:
         fix = _advice.in_code('lease="10m"')
-    return job_pb2.Stall(kind="short_lease", subject=namespace, message=message, fix=fix)
+    return Risk(KIND, namespace, message, Advice(fix))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable
 
 from tocsin._transport import dev_folder
-from tocsin.v1 import job_pb2
+from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Job
 from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.leader.dispatch import explain, features
@@ -13,7 +13,9 @@ from tocsin_node.leader.dispatch.ready import Key as Route
 from tocsin_node.leader.dispatch.sessions import Serving, Session
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
+from tocsin_node.service.warnings.risk import Risk
 
+KIND = "single_host"
 AUTOSCALED_LABEL = "autoscaled"
 ROUTES_MAX = 2_000  # in the cache; a much larger table would be slow to grow and to free
 
@@ -30,12 +32,12 @@ class SingleHosts:
 
     async def find(
         self, batches: Iterable[list[str]], pace: TimeSlice
-    ) -> AsyncIterator[tuple[str, str]]:
-        """Yields the name and the host of each job that has only one."""
+    ) -> AsyncIterator[tuple[str, Risk]]:
+        """Yields each job that has only one host."""
         for batch in batches:
             for job in filter(None, map(self._state.job, batch)):
                 if host := self.of(job):
-                    yield job.name, host
+                    yield job.name, _risk(host)
                 if pace.expired():
                     await pace.pause()
 
@@ -68,7 +70,7 @@ def _shared_host(workers: Iterable[Session]) -> str:
     return shared
 
 
-def stall(host: str) -> job_pb2.Stall:
+def _risk(host: str) -> Risk:
     message = f"jobs would wait if host {host} failed, because all their workers are on it"
     fix = "start a worker for the same queues and handlers on another host"
-    return job_pb2.Stall(kind="single_host", subject=host, message=message, fix=fix)
+    return Risk(KIND, host, message, Advice(fix))

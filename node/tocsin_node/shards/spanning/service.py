@@ -116,7 +116,8 @@ _HOSTS = Listing(
 READS: Mapping[str, Read] = {
     "JobService/ListJobs": Read("jobs", _JOBS),
     "JobService/AuditJobs": Read("jobs", pages.audit, _never),
-    "JobService/ListStalls": Read("jobs", _total(totals.stalls)),
+    "JobService/ListProblems": Read("jobs", _total(totals.problems)),
+    "JobService/ListWarnings": Read("jobs", _total(totals.warnings)),
     "JobService/ListUndone": Read("jobs", Listing("work", undone.position, undone.parameters)),
     "RunService/ListRuns": Read("runs", _runs),
     "RunService/ExportRuns": Read("runs", export.merge, _never),

@@ -13,15 +13,16 @@ from google.protobuf.message import Message
 from tocsin.v1 import job_pb2, overview_pb2, queue_pb2, run_pb2, usage_pb2, worker_pb2
 from tocsin_node.leader.blocked import kinds
 from tocsin_node.planning.forecast import MINUTE_MS
-from tocsin_node.service._convert import put_time
+from tocsin_node.service._convert import advice_proto, put_time
 from tocsin_node.service.overview import _forecast, _summary
-from tocsin_node.service.problems import groups as survey
+from tocsin_node.service.problems import groups as problem_groups
 from tocsin_node.service.runs.changes import JOBS_LISTED_MAX
+from tocsin_node.service.warnings import service as warning_service
 
 _M = TypeVar("_M", bound=Message)
 _Overview = overview_pb2.GetOverviewResponse
 _Forecast = overview_pb2.GetForecastResponse
-_FIXES = {each.name: str(each.fix) for each in vars(kinds).values() if isinstance(each, kinds.Kind)}
+_KINDS = {each.name: each for each in vars(kinds).values() if isinstance(each, kinds.Kind)}
 
 
 def queue(rows: list[queue_pb2.Queue]) -> queue_pb2.Queue:
@@ -91,30 +92,52 @@ def swept(responses: list[Any]) -> Message:
     return merged
 
 
-def stalls(responses: list[job_pb2.ListStallsResponse]) -> Message:
-    merged = job_pb2.ListStallsResponse()
+def problems(responses: list[job_pb2.ListProblemsResponse]) -> Message:
+    """A pipeline is within one shard, and so is each group that has effects."""
+    merged = job_pb2.ListProblemsResponse()
     if not set_scan_time(merged, responses):
         return merged
-    merged.job_count = sum(each.job_count for each in responses)
+    merged.job_counts.update(
+        sum((Counter(dict(each.job_counts)) for each in responses), Counter[str]())
+    )
     merged.outdated = any(each.outdated for each in responses)
-    alike = grouped(_all(responses, "groups"), lambda each: (each.stall.kind, each.stall.message))
-    groups = sorted(map(_stall_group, alike), key=survey.order)
-    _set(merged.groups, groups, survey.GROUPS_SHOWN)
+    alike = grouped(
+        _all(responses, "groups"), lambda each: (each.problem.cause, each.problem.message)
+    )
+    merged.groups.extend(problem_groups.shown(map(_problem_group, alike)))
     return merged
 
 
-def _stall_group(groups: list[survey.Group]) -> survey.Group:
+def _problem_group(groups: list[job_pb2.ProblemGroup]) -> job_pb2.ProblemGroup:
     groups = sorted(groups, key=lambda group: not group.job_count)
-    merged, causes = _summed(groups, "job_count"), [group.stall for group in groups]
-    stall = merged.stall
-    stall.run_count = sum(cause.run_count for cause in causes)
+    merged, causes = _summed(groups, "job_count"), [group.problem for group in groups]
+    problem = merged.problem
+    problem.run_count = sum(cause.run_count for cause in causes)
+    problem.undone_count = sum(cause.undone_count for cause in causes)
+    problem.urgent = any(cause.urgent for cause in causes)
     _set(merged.jobs, sorted(_all(groups, "jobs")), kinds.EXAMPLES)
-    _set(stall.runs, _all(causes, "runs"), kinds.EXAMPLES)
+    _set(problem.runs, _all(causes, "runs"), kinds.EXAMPLES)
     if times := [_ms(cause.since_time) for cause in causes if cause.HasField("since_time")]:
-        stall.since_time.FromMilliseconds(min(times))
-    fix = _FIXES.get(stall.kind, "")
-    if merged.job_count > 1 and "{job}" in fix and not stall.blocked_by:
-        stall.fix = fix.format(subject=stall.subject, job="JOB")
+        problem.since_time.FromMilliseconds(min(times))
+    kind = _KINDS.get(problem.cause)
+    if merged.job_count > 1 and kind and kind.advises_each_job and not problem.blocked_by:
+        problem.advice.CopyFrom(advice_proto(kind.advice(problem.subject)))
+    return merged
+
+
+def warnings(responses: list[job_pb2.ListWarningsResponse]) -> Message:
+    merged = job_pb2.ListWarningsResponse()
+    if not set_scan_time(merged, responses):
+        return merged
+    merged.outdated = any(each.outdated for each in responses)
+    alike = grouped(_all(responses, "warnings"), lambda each: (each.kind, each.message))
+    merged.warnings.extend(warning_service.shown(map(_warning, alike)))
+    return merged
+
+
+def _warning(rows: list[job_pb2.SetupWarning]) -> job_pb2.SetupWarning:
+    merged = _summed(rows, "job_count")
+    _set(merged.jobs, sorted(_all(rows, "jobs")), kinds.EXAMPLES)
     return merged
 
 
@@ -128,25 +151,14 @@ def overview(responses: list[_Overview]) -> Message:
     for field in "namespace_jobs", "queue_jobs", "queue_waiting", "queue_deferred":
         counts = sum((Counter(dict(getattr(each, field))) for each in responses), Counter[str]())
         getattr(merged, field).update(dict(counts.most_common(_summary.NAMES_MAX)))
-    failures = []
-    for alike in grouped(_all(responses, "failures"), _failure_key):
-        failures.append(_summed(alike, "job_count"))
-        _set(failures[-1].runs, _all(alike, "runs"), _summary.EXAMPLES)
-    failures.sort(key=lambda group: -group.job_count)
-    _set(merged.failures, failures, _summary.GROUPS_SHOWN)
     late = sorted(_all(responses, "late_runs"), key=lambda run: _ms(run.due_time))
     _set(merged.late_runs, late, _summary.EXAMPLES)
     late_jobs = sorted(_all(responses, "late_jobs"), key=lambda job: _ms(job.run.due_time))
     _set(merged.late_jobs, late_jobs, _summary.EXAMPLES)
-    _set(merged.alert_jobs, sorted(_all(responses, "alert_jobs")), _summary.EXAMPLES)
     hours = sorted(_all(responses, "hours"), key=lambda hour: hour.start_time.seconds)
     by_hour = grouped(hours, lambda hour: hour.start_time.seconds)
     merged.hours.extend(map(_hour, by_hour[-_summary.HOURS :]))
     return merged
-
-
-def _failure_key(group: _Overview.FailureGroup) -> tuple[str, str]:
-    return _summary.failure_key(group.error_kind, group.error_message)
 
 
 def _hour(hours: list[_Overview.Hour]) -> _Overview.Hour:

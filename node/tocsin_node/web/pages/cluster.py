@@ -8,13 +8,13 @@ from collections.abc import Sequence
 
 from starlette.responses import Response
 
-from tocsin.v1 import access_pb2, job_pb2, overview_pb2, queue_pb2, shard_pb2, worker_pb2
+from tocsin.v1 import access_pb2, overview_pb2, queue_pb2, shard_pb2, worker_pb2
 from tocsin_node.service.workers.selection import STATES, Selection
+from tocsin_node.web.pages import problems
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 100
 MOVES_SHOWN = 10
-QUEUE_STALLS = ("queue_paused", "not_granted", "no_worker", "stranded")  # their subject is a queue
 
 
 async def queues(view: View) -> Response:
@@ -25,18 +25,18 @@ async def queues(view: View) -> Response:
         page_size=PAGE_SIZE,
         page_token=view.query("worker_page"),
     )
-    listed, fleet, groups = await asyncio.gather(
-        _list_queues(view), list_workers(view, request), list_stalls(view)
+    listed, fleet, found = await asyncio.gather(
+        _list_queues(view), list_workers(view, request), problems.read(view)
     )
-    stalls = defaultdict(list)
-    for group in groups:
-        if group.stall.kind in QUEUE_STALLS and group.stall.kind != "queue_paused":
-            stalls[group.stall.subject].append(group.stall)
+    blocking = defaultdict(list)
+    for problem in (group.problem for group in found.groups):
+        if problem.cause in problems.QUEUE_CAUSES and problem.cause != "queue_paused":
+            blocking[problem.subject].append(problem)
     serving, jobs = dict(fleet.counts.queues), {}
     if view.has("viewer"):
         jobs = (await view.scan(overview_pb2.GetOverviewRequest())).queue_jobs
     text = view.query("q").lower()
-    names = sorted(name for name in {*listed, *serving, *jobs, *stalls} if text in name)
+    names = sorted(name for name in {*listed, *serving, *jobs, *blocking} if text in name)
     return await view.render(
         "queues",
         queues=[listed.get(name) or queue_pb2.Queue(name=name) for name in names],
@@ -45,7 +45,7 @@ async def queues(view: View) -> Response:
         queue_page=_page(names, view.number("page")),
         serving=serving,
         jobs=jobs,
-        stalls=dict(stalls),
+        blocking=dict(blocking),
         page_size=PAGE_SIZE,
     )
 
@@ -102,15 +102,6 @@ async def list_workers(
     found.counts.states.update(selection.states)
     found.counts.queues.update(selection.queues)
     return found
-
-
-async def list_stalls(
-    view: View, namespace: str = "", *, notifications: bool = False
-) -> list[job_pb2.ListStallsResponse.Group]:
-    if not (view.has("viewer") or view.has("monitor")):
-        return []
-    request = job_pb2.ListStallsRequest(parent=namespace, notifications=notifications)
-    return list((await view.get(request)).groups)
 
 
 async def _list_queues(view: View) -> dict[str, queue_pb2.Queue]:

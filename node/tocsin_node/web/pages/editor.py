@@ -201,7 +201,7 @@ async def review(request: Request) -> Response:
         diff=diff,
         warnings=warnings,
         past=past,
-        stranded=[stall for stall in proposed.stalls if stall.kind == "stranded"],
+        stranded=[each for each in proposed.problems if each.cause == "stranded"],
         body={"job": MessageToDict(job)},
     )
 

@@ -17,8 +17,7 @@ from tocsin._transport.retry import new_request_id
 from tocsin.errors import FailedPrecondition, InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, overview_pb2, run_pb2
 from tocsin_node.core.model import namespace_of
-from tocsin_node.web.pages import event_words, failed, history, trigger, undone
-from tocsin_node.web.pages.cluster import list_stalls
+from tocsin_node.web.pages import event_words, history, problems, trigger, undone
 from tocsin_node.web.pages.definition import definition_of
 from tocsin_node.web.pages.view import View
 
@@ -32,26 +31,27 @@ PERIODS = {
     "": ("All kept", None),
 }
 
-_FLAGS = ("undone", "paused", "alert", "dead_letters", "finished")
+# The filter of each value of `show` in the query.
+_SHOWN = {kind: f"problem={kind}" for kind in ("undone", "blocked", "overdue")}
+_SHOWN |= {flag: f"{flag}=true" for flag in ("paused", "dead_letters", "finished")}
 _FILTER_TERM = re.compile(r'(?<!\S)[^\s=]+=(?:"[^"]*"|\S*)')
 
 
 async def search(view: View) -> Response:
     text, show = view.query("q"), view.query("show")
-    terms = _FILTER_TERM.findall(text) + ([f"{show}=true"] if show in _FLAGS else [])
+    terms = _FILTER_TERM.findall(text) + ([_SHOWN[show]] if show in _SHOWN else [])
     request = overview_pb2.SearchJobsRequest(
         parent=view.query("namespace"),
         query=_FILTER_TERM.sub("", text),
         filter=" ".join(terms),
-        failing=show == "failing",
-        blocked=show == "blocked",
         page_token=view.query("page"),
     )
     try:
-        found = await (view.get if request.blocked else view.scan)(request)
-        if not request.blocked and found.matches:
-            groups = await list_stalls(view, request.parent)
-            if any(group.stall.kind in ("no_worker", "stranded") for group in groups):
+        needs_leader = _SHOWN["blocked"] in terms
+        found = await (view.get if needs_leader else view.scan)(request)
+        if not needs_leader and found.matches:
+            groups = (await problems.read(view, request.parent)).groups
+            if any(group.problem.cause in ("no_worker", "stranded") for group in groups):
                 found = await view.get(request)  # Only the leader knows the workers.
         return await view.render(
             "jobs",
@@ -78,9 +78,7 @@ async def job(view: View) -> Response:
     if before := view.instant("before"):
         times.before_time.FromDatetime(before)
     try:
-        found = await view.get(
-            job_pb2.GetJobRequest(name=name, with_failures=True, with_subscribers=True)
-        )
+        found = await view.get(job_pb2.GetJobRequest(name=name, with_subscribers=True))
     except NotFound:
         if (changes := await history.recent(view)) is None:
             raise
@@ -95,11 +93,11 @@ async def job(view: View) -> Response:
         _grid(view, found.job),
         undone.read(view, name),
     )
-    timers, durations, changes, failure = await asyncio.gather(
+    timers, durations, changes, trouble = await asyncio.gather(
         _timers(view, found.job),
         _durations(view),
         history.recent(view),
-        failed.find(view, found, listing),
+        problems.of_job(view, found, listing),
     )
     return await view.render(
         "job",
@@ -123,8 +121,7 @@ async def job(view: View) -> Response:
         grid=grid,
         durations=durations,
         periods={key: label for key, (label, _) in PERIODS.items()},
-        failed=failure,
-        listing=listing,
+        trouble=trouble,
     )
 
 
@@ -159,7 +156,7 @@ async def _preview(view: View, job: job_pb2.Job) -> Any:
     try:
         return await view.call(job_pb2.PreviewFireTimesRequest(name=job.name, count=3))
     except InvalidArgument:
-        return None  # The job's alert says why it cannot be planned.
+        return None  # The job's problem says why it cannot be planned.
 
 
 def _subscribers(found: job_pb2.GetJobResponse) -> list[tuple[Any, str]] | None:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 
 from starlette.responses import RedirectResponse, Response
 
-from tocsin.v1 import overview_pb2, worker_pb2
-from tocsin_node.web.pages import attention, undone
-from tocsin_node.web.pages.cluster import QUEUE_STALLS, list_stalls, list_workers
+from tocsin.errors import Unimplemented
+from tocsin.v1 import job_pb2, overview_pb2, worker_pb2
+from tocsin_node.core.model import namespace_of
+from tocsin_node.web.pages import problems, undone
+from tocsin_node.web.pages.cluster import list_workers
+from tocsin_node.web.pages.problems import QUEUE_CAUSES
 from tocsin_node.web.pages.view import View
 
 BAR_MINUTES = 15
@@ -20,46 +23,70 @@ async def overview(view: View) -> Response:
     if not view.has("viewer"):
         return RedirectResponse("/cluster", 303)
     request = overview_pb2.GetOverviewRequest(parent=view.query("namespace"))
-    summary, fleet, alarms, stalls, groups, listing = await asyncio.gather(
+    summary, fleet, alarms, found, unwatched, listing = await asyncio.gather(
         view.scan(request),
         list_workers(view, worker_pb2.ListWorkersRequest(page_size=1)),
         _alarms(view),
-        list_stalls(view, request.parent),
-        list_stalls(view, request.parent, notifications=True),
+        problems.read(view, request.parent),
+        _unwatched(view, request.parent),
         undone.read(view, request.parent),
     )
     served = set(fleet.counts.queues)
-    stalls = [  # Queues that have neither a worker nor a waiting run share one entry.
-        each
-        for each in stalls
-        if each.stall.kind != "no_worker" or each.stall.run_count or each.stall.subject in served
-    ]
-    reported = {group.stall.subject for group in stalls if group.stall.kind in QUEUE_STALLS}
-    unheard = attention.unheard(summary, groups, reported)
-    reported |= {
-        group.stall.subject
-        for group in unheard.others
-        if group.stall.kind == "no_sender"
-        and group.job_count >= summary.queue_jobs.get(group.stall.subject, 0)
-    }
-    needed = (
-        set() if view.stale or fleet.returning else {*summary.queue_jobs, *summary.queue_waiting}
-    )
+    groups = [each for each in found.groups if not _is_idle_queue(each.problem, served)]
+    reported = {each.problem.subject for each in groups if each.problem.cause in QUEUE_CAUSES}
+    knows_workers = not (view.stale or fleet.returning)
+    needed = {*summary.queue_jobs, *summary.queue_waiting} if knows_workers else set()
     unserved = sorted(
         needed - served - reported,
         key=lambda queue: (-summary.queue_waiting.get(queue, 0), queue),
     )
-    listed = attention.arrange(summary, stalls, served, unserved)
     return await view.render(
         "overview",
         summary=summary,
+        found=found,
+        placed=problems.place(problems.by_queue(groups, served), listing),
+        late_jobs=[
+            late for late in summary.late_jobs if not _is_explained(late.run, groups, unserved)
+        ],
         unserved=unserved,
         returning=fleet.returning,
         alarms=alarms,
-        listed=listed,
-        unheard=unheard,
+        unwatched=unwatched,
         listing=listing,
     )
+
+
+def _is_idle_queue(problem: job_pb2.Problem, served: Collection[str]) -> bool:
+    """Queues without a worker or a waiting run share one entry, unless a command is advised."""
+    is_unserved = problem.cause == "no_worker" and problem.subject not in served
+    return is_unserved and not (problem.run_count or problem.advice.command)
+
+
+def _is_explained(
+    run: overview_pb2.RunSummary, groups: Iterable[job_pb2.ProblemGroup], unserved: Collection[str]
+) -> bool:
+    """Whether another entry says why a run is late."""
+    job = run.name.rpartition("/")[0]
+    for group in (each for outer in groups for each in (outer, *outer.effects)):
+        problem = group.problem
+        if problem.cause == "namespace_paused":
+            is_affected = problem.subject == namespace_of(job)
+        elif problem.cause in QUEUE_CAUSES:
+            is_unnamed = group.job_count > len(group.jobs)
+            is_affected = problem.subject == run.queue and (job in group.jobs or is_unnamed)
+        else:
+            is_affected = job in group.jobs
+        if is_affected and problem.run_count:
+            return True
+    return run.queue in unserved
+
+
+async def _unwatched(view: View, namespace: str) -> Sequence[job_pb2.SetupWarning]:
+    request = job_pb2.ListWarningsRequest(parent=namespace, kinds=["unwatched"])
+    try:
+        return list((await view.get(request)).warnings)
+    except Unimplemented:  # The leader has an earlier release.
+        return []
 
 
 async def forecast(view: View) -> Response:

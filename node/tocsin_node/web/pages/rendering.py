@@ -220,4 +220,4 @@ TEMPLATES.filters.update(
     job_of=lambda run: run.rpartition("/")[0],
     run_id=lambda run: run.rpartition("/")[2],
 )
-TEMPLATES.tests["plan_first"] = undone_buttons.needs_plan
+TEMPLATES.tests["repair_of"] = undone_buttons.is_repair

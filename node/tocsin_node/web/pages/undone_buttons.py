@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin import _advice
-from tocsin.v1.job_pb2 import UndoneWork
+from tocsin.v1.job_pb2 import Advice, UndoneWork
 from tocsin_node.core.undone import Kind
 
 REPAIR = "JobService/RepairUndone"
@@ -51,7 +51,7 @@ def of_job(rows: Sequence[UndoneWork], *, is_whole: bool) -> Buttons:
     """`is_whole` says that the job has no such rows besides these."""
     # A job's only row needs no second pair of buttons.
     own = of_row(rows[0]) if is_whole and len(rows) == 1 else Buttons()
-    repair = None if own.repair else _repair_all(rows)
+    repair = None if own.repair else repair_all(rows)
     dismiss = None if own.dismiss else _dismiss_all(rows, is_whole=is_whole)
     return Buttons(repair, dismiss)
 
@@ -73,21 +73,21 @@ def repair_period(label: str, job: str, first: str, last: str) -> Button:
     return Button(label, "JobService/RepairJob", body, question)
 
 
-def needs_plan(fix: str) -> bool:
-    """Whether advice is to read the plan first. A button's question shows only its totals."""
-    return fix.endswith(" --dry-run")
+def is_repair(advice: Advice, job: str) -> bool:
+    """Whether advice is just to repair a job's listed work."""
+    return not advice.check and _advice.is_repair(job, advice.command)
 
 
 def _repair(row: UndoneWork) -> Button | None:
     if row.running and row.kind != Kind.STUCK:
         return None
     if row.before_upgrade and row.HasField("from_time"):
-        return None if needs_plan(row.fix) else repair_period("Repair", row.job, *_period(row))
+        return None if row.advice.check else repair_period("Repair", row.job, *_period(row))
     if row.before_upgrade:
         return retry("Retry", row.run) if row.run else None
     if row.kind == Kind.GAP:
         # The node advises no command if this job may have done the work under another name.
-        is_advised = row.fix.endswith(_advice.repair(row.job, gap=True))
+        is_advised = bool(row.advice.command)
         body = {"parent": row.job, "gap": True}
         return Button("Repair with the gap", REPAIR, body) if is_advised else None
     if row.run and row.kind not in _LEFT_BY_REPAIR:
@@ -95,7 +95,7 @@ def _repair(row: UndoneWork) -> Button | None:
     return None
 
 
-def _repair_all(rows: Sequence[UndoneWork]) -> Button | None:
+def repair_all(rows: Sequence[UndoneWork]) -> Button | None:
     if all(row.before_upgrade or row.kind in _LEFT_BY_REPAIR for row in rows):
         return None
     return Button("Repair all", REPAIR, {"parent": rows[0].job})

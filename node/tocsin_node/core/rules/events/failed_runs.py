@@ -7,15 +7,12 @@ key settles it (undone_work/same_work.py). One that is evicted counts as dropped
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain, islice
+from itertools import chain
 
-from tocsin_node.core.job_traits import same_execution
-from tocsin_node.core.model import Disposal, Job, Run, namespace_of
+from tocsin_node.core.model import Disposal, Run, namespace_of
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.store import failed_runs as index
 from tocsin_node.core.store.state import State
-
-EXAMINED_MAX = 100
 
 
 def count(state: State, job: str) -> int:
@@ -72,12 +69,6 @@ def names(state: State, job: str) -> Iterator[str]:
         yield from (name for name, end_ms in ends.by_run.copy().items() if end_ms >= first_ms)
 
 
-def still_failed(state: State, job: str) -> Iterator[str]:
-    """Like `names`, for the runs that `count` includes."""
-    if (ends := state.failed_runs.jobs.get(job)) is not None:
-        yield from filter(ends.failed.names.__contains__, names(state, job))
-
-
 def end_times(state: State, job: str) -> list[tuple[str, int]]:
     """The names and end times of them, and of the dismissed ones, which `has` rejects."""
     found = state.failed_runs.jobs.get(job)
@@ -96,23 +87,6 @@ def at_instant(state: State, job: str, time_ms: int) -> list[str]:
 def has(state: State, job: str, run: str) -> bool:
     found = state.failed_runs.jobs.get(job)
     return found is not None and found.by_run.get(run, -1) >= from_ms(state, job)
-
-
-def first_end_ms(state: State, job: str) -> int | None:
-    ends = state.failed_runs.jobs.get(job)
-    return None if ends is None else ends.failed.times.first_from(from_ms(state, job))
-
-
-def are_outdated(state: State, job: Job) -> bool:
-    """Whether a plain retry would repeat an earlier definition. It is advice, not for rules."""
-    ends = state.failed_runs.jobs.get(job.name)
-    if ends is None:
-        return False
-    first_ms = from_ms(state, job.name)
-    newest = islice(reversed(ends.by_run.items()), EXAMINED_MAX)
-    runs = (state.runs[name] for name, end_ms in newest if end_ms >= first_ms)
-    by_version = {run.version: run for run in runs if run.version != job.version}
-    return any(not same_execution(state.spec_of(run), job.spec) for run in by_version.values())
 
 
 def from_ms(state: State, job: str) -> int:

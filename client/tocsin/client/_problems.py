@@ -1,11 +1,14 @@
-"""The `AsyncClient` methods that find stalled work and reconcile runs."""
+"""The `AsyncClient` methods that list problems and warnings, and reconcile runs."""
 
 from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
 
 from tocsin import _convert
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import ServiceCalls
-from tocsin.diagnostics import StallGroup
+from tocsin.diagnostics import ProblemGroup, SetupWarning
 from tocsin.errors import Unavailable
 from tocsin.types import Reconciliation, UndoneWork
 from tocsin.v1 import job_pb2
@@ -13,8 +16,10 @@ from tocsin.v1 import job_pb2
 UNDONE_PAGE_SIZE = 1_000
 SCAN_TRIES = 30  # the node waits two seconds for its scan in each
 
+_Scanned = TypeVar("_Scanned", job_pb2.ListProblemsResponse, job_pb2.ListWarningsResponse)
 
-class StallCalls(ServiceCalls):
+
+class ProblemCalls(ServiceCalls):
     async def list_undone(
         self,
         parent: str = "",
@@ -50,65 +55,47 @@ class StallCalls(ServiceCalls):
         pages = self._pages(lambda s: s.jobs.ListUndone, request)
         return [_convert.read(UndoneWork, work) async for page in pages for work in page.work]
 
-    async def list_stalls(
-        self,
-        parent: str = "",
-        *,
-        stale_ok: bool = False,
-        notifications: bool = False,
-        undone: bool = False,
-        short_leases: bool = False,
-        ignored_shebangs: bool = False,
-        script_warnings: bool = False,
-        failing: bool = False,
-        undone_work: bool = False,
-        single_host: bool = False,
-        outdated_defaults: bool = False,
-    ) -> list[StallGroup]:
-        """Returns up to 100 causes that keep work from starting, those with the most jobs first.
+    async def list_problems(
+        self, parent: str = "", *, stale_ok: bool = False
+    ) -> list[ProblemGroup]:
+        """Returns the jobs that are undone, blocked or overdue, grouped by what to act on.
+
+        There are up to 100 groups of each kind. Urgent ones come first, and among those the ones
+        with the most jobs.
 
         Args:
             parent: A namespace. Default: all that the caller may view.
-            notifications: Instead, list the failing jobs that no subscription watches, and the
-                subscriptions whose deliveries fail or have no worker, or that leave out `blocked`.
-            undone: Instead, list the jobs with an `unrepaired_count`, a `failed_run_count` or a
-                `dropped_run_count`.
-            short_leases: Instead, list the jobs that have run for 5 minutes or more and have a
-                lease under 5 minutes. A brief outage of the cluster would stop their attempts.
-            ignored_shebangs: Instead, list the shell jobs whose `#!` line is ignored.
-            script_warnings: As `ignored_shebangs`, but also those with an unusable `#!` line or
-                bash syntax under `/bin/sh`, and those that use their own location.
-            failing: Instead, list the jobs that have an overdue run or an alert, or that have
-                failed with no success or dismissal since.
-            undone_work: Instead, list the jobs with an `undone_count`, and those with failures
-                from before 0.9.0.
-            single_host: Instead, list the scheduled jobs whose workers are all on one host, with a
-                group for each host.
-            outdated_defaults: Instead, list the jobs that have `Job.outdated_defaults`.
 
         Example:
             >>> queue = client.pause_queue("default")
-            >>> [group.stall.message for group in client.list_stalls()]
+            >>> [group.problem.message for group in client.list_problems()]
             ['queue default is paused']
         """
-        request = job_pb2.ListStallsRequest(
-            parent=parent,
-            stale_ok=stale_ok,
-            notifications=notifications,
-            undone=undone or undone_work,
-            short_leases=short_leases,
-            ignored_shebangs=ignored_shebangs or script_warnings,
-            script_warnings=script_warnings,
-            failing=failing,
-            undone_work=undone_work,
-            single_host=single_host,
-            outdated_defaults=outdated_defaults,
+        request = job_pb2.ListProblemsRequest(parent=parent, stale_ok=stale_ok)
+        found: job_pb2.ListProblemsResponse = await _finished(
+            lambda: self._pool.call(lambda s: s.jobs.ListProblems, request, within=self.timeout)
         )
-        for tries_left in reversed(range(SCAN_TRIES)):
-            found = await self._pool.call(lambda s: s.jobs.ListStalls, request, within=self.timeout)
-            if found.HasField("scan_time") and not (found.outdated and tries_left):
-                return [_convert.read(StallGroup, group) for group in found.groups]
-        raise Unavailable("the node is still looking for stalled jobs; try again")
+        return [_convert.read(ProblemGroup, group) for group in found.groups]
+
+    async def list_warnings(
+        self, parent: str = "", *, kinds: Iterable[str] = (), stale_ok: bool = False
+    ) -> list[SetupWarning]:
+        """Returns up to 100 risky setups of each kind, such as jobs that depend on one host.
+
+        Args:
+            parent: A namespace. Default: all that the caller may view.
+            kinds: Only these values of `SetupWarning.kind`. Default: all.
+
+        Example:
+            >>> client.list_warnings(kinds=["short_lease"])
+            []
+        """
+        wanted = [kinds] if isinstance(kinds, str) else kinds
+        request = job_pb2.ListWarningsRequest(parent=parent, kinds=wanted, stale_ok=stale_ok)
+        found: job_pb2.ListWarningsResponse = await _finished(
+            lambda: self._pool.call(lambda s: s.jobs.ListWarnings, request, within=self.timeout)
+        )
+        return [_convert.read(SetupWarning, warning) for warning in found.warnings]
 
     async def reconcile_runs(
         self, parent: str, *, validate_only: bool = False, request_id: str | None = None
@@ -139,3 +126,12 @@ class StallCalls(ServiceCalls):
             )
             if not done.in_progress:
                 return _convert.read(Reconciliation, done)
+
+
+async def _finished(call: Callable[[], Awaitable[_Scanned]]) -> _Scanned:
+    """Repeats a call until the node has finished its scan."""
+    for tries_left in reversed(range(SCAN_TRIES)):
+        found = await call()
+        if found.HasField("scan_time") and not (found.outdated and tries_left):
+            return found
+    raise Unavailable("the node is still scanning its jobs; try again")
