@@ -56,7 +56,9 @@ async def _survive(company: Company, options: Namespace, **way: list[str]) -> Fo
             began = time.time()
             await company.client.trigger_many(jobs)
             while rest.counts()["started"] < number * len(jobs) and time.time() < began + 120:
-                blocked.update(each.stall.message for each in await company.client.list_stalls())
+                blocked.update(
+                    each.problem.message for each in await company.client.list_problems()
+                )
                 await asyncio.sleep(1)
             found[fault]["worst_wait_s"] = round(time.time() - began, 1)
     found["absent"] = company.absences()

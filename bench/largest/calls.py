@@ -273,7 +273,7 @@ CALLS = (
     ),
     Call("JobService/ExplainOccurrence", "every list", {"name": WIDE, "time": NOW}),
     Call("JobService/GetBackfill", "1,000 times", {"name": FAILING[0]}),
-    Call("JobService/ListStalls", "every check", ALL | _every_flag("JobService/ListStalls")),
+    Call("JobService/ListProblems", "every check", ALL | _every_flag("JobService/ListProblems")),
     Call("JobService/ListUndone", "the namespace", ALL | PAGE | {"rows_per_job": BATCH}),
     Call("JobService/ListUndone", "one job", {"parent": FAILING[0]} | PAGE),
     Call("JobService/RepairUndone", "a plan", ALL | {"validate_only": True}),

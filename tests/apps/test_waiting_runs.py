@@ -78,8 +78,8 @@ async def test_runs_that_the_definition_cannot_take_are_held_and_listed(cluster,
     assert [(row.run, row.kind, row.quiet) for row in client.list_undone()] == [(bad, "held", True)]
     await cluster.advance("2h")
     assert [(row.run, row.quiet) for row in client.list_undone()] == [(bad, False)]
-    (stall,) = client.get_job("remind").stalls
-    assert (stall.runs, "deploy a definition" in stall.fix) == ((bad,), True)
+    (problem,) = client.get_job("remind").problems
+    assert (problem.runs, "deploy a definition" in str(problem.advice)) == ((bad,), True)
     assert (client.get_run(bad).payload, client.get_run(bad).attempts) == (before.payload, ())
     assert tocsin(client, "job repair remind --yes --no-wait").exit_code == 10
     assert tocsin(client, f"job dismiss remind --run {bad}").exit_code == 0

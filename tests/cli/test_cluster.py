@@ -258,7 +258,7 @@ def test_status_counts_what_somebody_has_to_look_at(tocsin: Tocsin, client: Fake
     leader = replace(client.statuses["n2"], alert_count=1, dead_letter_count=12, worker_count=1)
     client.statuses["n2"] = leader  # the others may lag
     loud = (
-        "1 job, 0 active runs, 1 worker, 1 alert (tocsin job list --filter alert=true), "
+        "1 job, 0 active runs, 1 worker, 1 alert (tocsin doctor), "
         "12 dead letters (tocsin run list --state failed)"
     )
     assert loud in tocsin("cluster", "status").stdout.splitlines()

@@ -250,7 +250,7 @@ def test_dev_keeps_a_chosen_port_and_serves_a_new_queue_unasked(tmp_path, monkey
         assert f"dashboard: http://{address}/" in Path("log").read_text()
         create = "job create pay/a --queue=slow --at=+30d --command=date"
         assert "worker" not in CliRunner().invoke(cli, create).output
-        until(lambda: client.get_job("pay/a").stalls == () and client.list_workers(queue="slow"))
+        until(lambda: client.get_job("pay/a").problems == () and client.list_workers(queue="slow"))
         assert "start" not in CliRunner().invoke(cli, "doctor --team").output
 
         own = CliRunner().invoke(cli, "job create pay/b --queue=slow --handler=own")

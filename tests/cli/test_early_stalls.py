@@ -20,11 +20,11 @@ def site():
 
 def test_a_missing_handler_shows_at_once_but_its_event_waits_for_a_run(site):
     site("notification create ops --webhook http://127.0.0.1:1/ --on blocked --queue other")
-    assert site.client.list_stalls() == []
+    assert site.client.list_problems() == []
     site("job create backup --cron '0 1 * * *' --command true")
     site.advance(at(0, 59))
     assert f"blocked: default/backup: {MISSING}" in site("job list").stderr
-    (finding,) = _checks.stalls(site.client.list_stalls(), [])
+    (finding,) = _checks.stalls(site.client.list_problems(), [])
     assert (finding.level, finding.message) == ("warning", f"{MISSING}; blocks default/backup")
     assert list(site.client.list_runs("default/ops")) == []
     site.advance(at(1, 2))
@@ -41,11 +41,11 @@ def test_only_jobs_that_expect_a_run_miss_their_handler(site):
     site.client.trigger("timer", at=at(9))
     site.client.trigger("n1")
     site("job pause --schedule-only n0")
-    free = [job.name for job in site.client.list_jobs() if not job.stalls]
+    free = [job.name for job in site.client.list_jobs() if not job.problems]
     assert free == ["default/manual", "default/n0", "default/served"]
-    (group,) = site.client.list_stalls()
-    assert (group.job_count, len(group.jobs), group.stall.run_count) == (8, 5, 1)
-    assert site.client.list_stalls("elsewhere") == []
+    (group,) = site.client.list_problems()
+    assert (group.job_count, len(group.jobs), group.problem.run_count) == (8, 5, 1)
+    assert site.client.list_problems("elsewhere") == []
 
 
 def test_a_run_that_holds_up_its_job_is_named_with_the_command_that_ends_it(site):
@@ -65,9 +65,9 @@ def test_a_run_that_holds_up_its_job_is_named_with_the_command_that_ends_it(site
     advice = "(if that is normal, set or raise finish_within)"
     message = f"run {run} has held up later work for over 30m {advice}"
     assert f"blocked: default/stock: {message}" in site("job list").stderr
-    (finding,) = _checks.stalls(site.client.list_stalls(), [])
+    (finding,) = _checks.stalls(site.client.list_problems(), [])
     assert finding.message == f"{message}; 1 waiting; blocks default/stock"
-    stalls = site.cluster._embedded._leader()._services.stalls
+    stalls = site.cluster._embedded._leader()._services.problems
 
     def gauge():
         (family,) = asyncio.run(site.cluster._embedded.call(stalls.series()))
@@ -77,5 +77,5 @@ def test_a_run_that_holds_up_its_job_is_named_with_the_command_that_ends_it(site
     site(finding.fix.removeprefix("tocsin ") + " --no-wait")
     site.advance(at(2, 32))
     assert calls == ["01", "01", "02"]
-    assert site.client.list_stalls() == []
+    assert site.client.list_problems() == []
     assert gauge() == ("tocsin_held_up_jobs", 0)

@@ -8,6 +8,7 @@ import pytest
 from tests.cli.test_repair import tocsin  # noqa: F401
 from tests.cli.test_undone_work import ONCE, undone
 from tocsin import EventKind, Job, Notify, Worker
+from tocsin_node.service.warnings import unheard
 
 # ruff: noqa: F811
 
@@ -72,9 +73,9 @@ def test_the_advised_retry_leaves_dismissed_runs_alone(tocsin, reminders):
     tocsin.advance(1)
     reminders.send("a", "b", fail=True)
     reminders.send("other")
-    (group,) = tocsin.client.list_stalls(undone=True)
+    (group,) = tocsin.client.list_problems(undone=True)
     assert "to finish it: tocsin job repair default/remind" in tocsin("job get remind").stdout
-    assert tocsin(group.stall.fix.removeprefix("tocsin ") + " --yes").exit_code == 0
+    assert tocsin(str(group.problem.advice).removeprefix("tocsin ") + " --yes").exit_code == 0
     tocsin.advance("1m")
     assert (reminders.job.failed_run_count, reminders.job.dead_letter_count) == (0, 1)
 
@@ -113,11 +114,11 @@ def test_the_advised_retry_uses_a_corrected_definition(tocsin, reminders):
     reminders.send("a", fail=True)
     tocsin.client.pause_job("remind", hold=False)
     tocsin.client.resume_job("remind")
-    assert "--current" not in tocsin.client.list_stalls(undone=True)[0].stall.fix
+    assert "--current" not in tocsin.client.list_problems(undone=True)[0].problem.fix
     tocsin.client.update_job("remind", handler="hear")
-    (group,) = tocsin.client.list_stalls(undone=True)
+    (group,) = tocsin.client.list_problems(undone=True)
     assert "to finish it: tocsin job repair default/remind" in tocsin("job get remind").stdout
-    tocsin(group.stall.fix.removeprefix("tocsin ") + " --yes")
+    tocsin(str(group.problem.advice).removeprefix("tocsin ") + " --yes")
     tocsin.advance("1m")
     assert reminders.job.failed_run_count == 0
 
@@ -135,8 +136,10 @@ def test_only_the_next_success_ends_a_problem(tocsin, reminders):
 
 def test_adding_blocked_shows_all_of_the_earlier_events(tocsin):
     tocsin("notification create ops --destination chat --on dead_letter,recovered,overdue")
-    groups = tocsin.cluster.sync_client().list_stalls(notifications=True)
-    (fix,) = (each.stall.fix for each in groups if each.stall.kind == "blocked_unwatched")
+    groups = tocsin.cluster.sync_client().list_warnings(kinds=unheard.KINDS)
+    (fix,) = (
+        str(each.problem.advice) for each in groups if each.problem.cause == "blocked_unwatched"
+    )
     _, old, new = tocsin(fix.removeprefix("tocsin ")).stdout.splitlines()
     before, after = (set(line.partition(": ")[2].strip("[]").split(", ")) for line in (old, new))
     assert after - before == {"blocked", "unblocked"}

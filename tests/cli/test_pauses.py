@@ -22,8 +22,10 @@ async def test_a_pause_holds_followers_of_triggers_and_a_skip_keeps_them(team, s
     assert team.started == ["fetch", "fetch", "write-db"]
     reason = (await team.client.get_job("write-db")).waits_for
     assert reason == "held: job default/write-db is paused until it is resumed (ann)"
-    ((stall, jobs),) = [(group.stall, group.jobs) for group in await team.client.list_stalls()]
-    assert (stall.kind, stall.run_count, jobs) == ("held", 2, ("default/write-db",))
+    ((problem, jobs),) = [
+        (group.problem, group.jobs) for group in await team.client.list_problems()
+    ]
+    assert (problem.cause, problem.run_count, jobs) == ("held", 2, ("default/write-db",))
     printed = team.tocsin("job resume write-db" + " --skip" * skip).stderr
     assert "starting now: 2 held runs" in printed
     await team.cluster.advance(1)
@@ -147,7 +149,7 @@ async def test_apply_undoes_neither_a_resume_nor_the_brake(team):
     await team.cluster.advance("10m")
     assert team.started == ["a", "a"]
     assert "automatically after 2 failed runs in a row" in team.tocsin("job get a").stdout
-    assert [group.stall.kind for group in await team.client.list_stalls()] == ["auto_paused"]
+    assert [group.problem.cause for group in await team.client.list_problems()] == ["auto_paused"]
     assert "use tocsin job pause" in team.tocsin("job update a --paused").stdout
     assert [event.kind for event in team.events].count(EventKind.AUTO_PAUSED) == 1
 

@@ -105,8 +105,8 @@ def test_the_hint_of_a_blocked_job_runs_the_current_definition(tocsin):
     tocsin.job("b", needs=["a"])
     tocsin.advance("2h")
     tocsin.job("a")
-    (stall,) = tocsin.client.get_job("b").stalls
-    assert tocsin(stall.fix.removeprefix("tocsin ")).exit_code == 0
+    (problem,) = tocsin.client.get_job("b").problems
+    assert tocsin(str(problem.advice).removeprefix("tocsin ")).exit_code == 0
     tocsin.advance(5)
     assert tocsin.client.get_run("b/20270301T010000Z").state.name == "SUCCEEDED"
 

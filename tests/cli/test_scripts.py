@@ -12,6 +12,7 @@ from tocsin import Job
 from tocsin.v1 import job_pb2
 from tocsin.workers.shell import create_shell_worker
 from tocsin.workers.shell_payload import ShellPayload
+from tocsin_node.service.warnings import shebangs
 
 SCRIPT = "#!/bin/bash -e\nfalse\necho reached"
 FILE = json.dumps({"job": "a", "command": SCRIPT})
@@ -85,7 +86,7 @@ async def test_diff_and_apply_announce_the_change(team):
     for result in diff, team.tocsin("job apply -f -", FILE):
         assert "its #! line now chooses the interpreter" in warnings(result)[0]
     assert await counts(team)
-    assert not await team.client.list_stalls(ignored_shebangs=True)
+    assert not await team.client.list_warnings(kinds=["ignored_shebang"])
     team.tocsin("job diff -f -", team.tocsin("job export").stdout)
     assert not warnings(team.tocsin("job apply -f -", FILE))
 
@@ -197,7 +198,7 @@ async def test_a_line_that_release_0_6_misread_counts_once_it_is_applied_again(t
     assert ("comment on its #! line" if mark else "is ignored") in stored.job.warnings[0]
     team.tocsin("job update a --env A=1")
     assert await counts(team) is bool(mark)
-    assert await team.client.list_stalls(script_warnings=True)
+    assert await team.client.list_warnings(kinds=shebangs.KINDS)
     result = team.tocsin("job apply -f -", json.dumps({"job": "a", **keys}))
     assert ["now chooses the interpreter" in each for each in warnings(result)] == [True]
     team.tocsin("job diff -f -", team.tocsin("job export").stdout)
@@ -230,14 +231,14 @@ async def test_stored_scripts_are_listed_by_their_mistake(team):
     for name, command in commands.items():
         await team.client.apply_job(name, command=command)
     await store_as_an_older_client(team.client, name="e")
-    groups = await team.client.list_stalls(script_warnings=True)
-    assert {group.stall.kind: list(group.jobs) for group in groups} == {
+    groups = await team.client.list_warnings(kinds=shebangs.KINDS)
+    assert {group.problem.cause: list(group.jobs) for group in groups} == {
         "bash_syntax": ["default/a"],
         "own_location": ["default/b"],
         "unusable_shebang": ["default/c"],
         "ignored_shebang": ["default/e"],
     }
-    assert len(await team.client.list_stalls(ignored_shebangs=True)) == 1
+    assert len(await team.client.list_warnings(kinds=["ignored_shebang"])) == 1
 
 
 @pytest.mark.parametrize(

@@ -208,7 +208,7 @@ def test_after_safe_mode_no_advice_skips_work_or_restarts_the_job_at_fault(site)
     assert "keep holding default/odd: 1 waiting" in plan.stdout
     assert "Do not skip after tocsin backup extract" in plan.stderr
     site("cluster resume --yes")
-    (held,) = (each.stall for each in site.client.list_stalls() if each.stall.kind == "held")
+    (held,) = (each.problem for each in site.client.list_problems() if each.problem.cause == "held")
     assert held.fix == "once the reason for the pause is gone, run: tocsin job resume default/odd"
 
 

@@ -13,6 +13,7 @@ from tocsin.cli._options import Settings
 from tocsin.cli.doctor import _checks, _work
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2, run_pb2
+from tocsin_node.service.warnings import unheard
 from tocsin_node.web import request_json
 
 
@@ -96,18 +97,18 @@ async def test_doctor_warns_until_failures_are_heard():
 
         async def found():
             await cluster.advance("1m")
-            groups = await client.list_stalls(notifications=True)
+            groups = await client.list_warnings(kinds=unheard.KINDS)
             findings = list(_checks.job_warnings("notifications", groups))
             assert all(each.level is _checks.Level.WARNING for each in findings)
             assert all(g.jobs[0] in f.message for g, f in zip(groups, findings, strict=True))
-            return [(group.stall.kind, *group.jobs) for group in groups]
+            return [(group.problem.cause, *group.jobs) for group in groups]
 
         await serve("default")
         await client.create_job(Job(name="data/ingest", handler="broken", retry_policy=once))
         await client.trigger("data/ingest")
         assert await found() == [("unwatched", "data/ingest")]
-        (group,) = await client.list_stalls(notifications=True)
-        assert group.stall.fix.endswith("admin/all --all-namespaces --destination NAME")
+        (group,) = await client.list_warnings(kinds=unheard.KINDS)
+        assert str(group.problem.advice).endswith("admin/all --all-namespaces --destination NAME")
         notify = Notify(["DEAD_LETTER", "BLOCKED"], all_namespaces=True)
         await client.create_job(
             Job(

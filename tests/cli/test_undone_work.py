@@ -113,7 +113,9 @@ def test_dropped_runs_are_reported_until_they_are_dismissed(tocsin):
     assert "3 failed triggered runs" in tocsin("run retry --filter state=FAILED --dry-run").stderr
     for filter_, count in ("job=mail", 3), ("job=sms", 0), ("state=CANCELLED", 0), ("queue=q", 0):
         assert client.retry_matching(filter_, validate_only=True).dropped_count == count
-    stalls = [each.stall for each in client.list_stalls(undone=True) if "default/mail" in each.jobs]
+    stalls = [
+        each.problem for each in client.list_problems(undone=True) if "default/mail" in each.jobs
+    ]
     assert {each.kind: each.run_count for each in stalls} == {"dropped_runs": 3, "failed_runs": 2}
     assert tocsin("job dismiss mail").exit_code == 0
     assert "default/mail" not in undone(client)
@@ -122,8 +124,8 @@ def test_dropped_runs_are_reported_until_they_are_dismissed(tocsin):
 
 
 def undone(client, parent=""):
-    stalls = (group.stall for group in client.list_stalls(parent, undone=True))
-    return {stall.subject: (stall.kind, stall.run_count) for stall in stalls}
+    stalls = (group.problem for group in client.list_problems(parent, undone=True))
+    return {problem.subject: (problem.cause, problem.run_count) for problem in stalls}
 
 
 def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsin):
@@ -150,8 +152,8 @@ def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsi
     client.update_job("p/load", payload=Job.json(broken=[]))
     tocsin.advance("40d")
     assert undone(client, "p") == {"p/extract": ("unrepaired", 1), "p/load": ("unrepaired", 2)}
-    for group in client.list_stalls("p", undone=True):
-        tocsin(group.stall.fix.removeprefix("tocsin ") + " --yes")
+    for group in client.list_problems("p", undone=True):
+        tocsin(str(group.problem.advice).removeprefix("tocsin ") + " --yes")
     assert undone(client, "p") == {}
 
 

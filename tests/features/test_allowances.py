@@ -37,15 +37,15 @@ async def test_hung_runs_that_fill_the_slots_are_one_incident_across_a_failover(
         await site.advance(19 * MINUTE)
         runs = [(await site.client.trigger("hangs")).name for _ in range(2)]
         await site.advance(30 * MINUTE)
-        assert (site.kinds(), list(await site.client.list_stalls())) == ([], [])
+        assert (site.kinds(), list(await site.client.list_problems())) == ([], [])
         await site.advance(3 * MINUTE)
-        (incident,), (group,) = site.incidents(), await site.client.list_stalls()
-        for each in incident, group.stall:
+        (incident,), (group,) = site.incidents(), await site.client.list_problems()
+        for each in incident, group.problem:
             assert all(run in each.message for run in runs)
             assert each.fix == advice.for_slow(each.blocked_by), "a first run may take 4 hours"
 
         await site.change_leader()
-        assert (await site.client.get_job("starves")).stalls
+        assert (await site.client.get_job("starves")).problems
         await site.advance(10 * MINUTE)
         assert site.kinds() == [BLOCKED]
         await site.client.cancel_runs(runs)
@@ -72,11 +72,11 @@ async def test_no_advice_stops_a_handler_while_its_progress_rises(monkeypatch):
         steps[0] = 50
         run = await cluster.client.trigger("copy")
         await cluster.advance(40 * MINUTE)
-        (stall,) = (await cluster.client.get_job("copy")).stalls
-        assert (stall.blocked_by, "tocsin" in stall.fix) == ("", False)
+        (problem,) = (await cluster.client.get_job("copy")).problems
+        assert (problem.blocked_by, "tocsin" in str(problem.advice)) == ("", False)
         await cluster.advance(25 * MINUTE)
-        (stall,) = (await cluster.client.get_job("copy")).stalls
-        assert stall.blocked_by == run.name
+        (problem,) = (await cluster.client.get_job("copy")).problems
+        assert problem.blocked_by == run.name
 
 
 def test_job_get_shows_the_allowance():

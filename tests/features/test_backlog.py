@@ -151,11 +151,11 @@ async def test_a_job_that_falls_behind_is_reported_and_its_advice_ends_that(site
     await site.cluster.advance(3 * HOUR)
     (event,) = site.events
     assert (event.kind, "falls further behind" in event.incident.message) == ("BLOCKED", True)
-    (stall,) = (await site.client.get_job("a")).stalls
-    assert "latest_only: true" in stall.fix
+    (problem,) = (await site.client.get_job("a")).problems
+    assert "latest_only: true" in str(problem.advice)
     await site.client.update_job("a", latest_only=True)
     await site.cluster.advance(2 * HOUR)
-    assert not (await site.client.get_job("a")).stalls
+    assert not (await site.client.get_job("a")).problems
     assert [each.kind for each in site.events] == ["BLOCKED", "UNBLOCKED"]
 
 
@@ -169,7 +169,7 @@ async def test_a_job_that_catches_up_is_not_falling_behind(site):
     await site.client.resume_queue("default")
     for _ in range(8):
         await site.cluster.advance(HOUR / 3)
-        assert not (await site.client.get_job("a")).stalls
+        assert not (await site.client.get_job("a")).problems
 
 
 @pytest.mark.parametrize(

@@ -180,15 +180,19 @@ async def test_an_event_has_the_diagnosis_of_the_overview_also_as_text(site):
     await failed_upstream_time(site)
     await site.advance(70)
     (event,) = site.events["default/ops"]
-    (stall,) = (await site.client.get_job("report")).stalls
+    (problem,) = (await site.client.get_job("report")).problems
     told = event.incident
-    assert (told.subject, told.message, told.fix) == (stall.subject, stall.message, stall.fix)
-    assert (told.blocked_by, told.run_count) == (stall.blocked_by, 2)
+    assert (told.subject, told.message, told.fix) == (
+        problem.subject,
+        problem.message,
+        str(problem.advice),
+    )
+    assert (told.blocked_by, told.run_count) == (problem.blocked_by, 2)
     assert (event.job, event.error_kind) == ("default/orders", "blocked")
     assert event.error_message.splitlines() == [
         "Blocked: default/orders, default/publish, default/report",
         "Cause: default/ingest at 2027-03-01T00:01:00Z failed",
-        f"To fix it: {stall.fix}",
+        f"To fix it: {problem.advice}",
     ]
 
 

@@ -12,6 +12,7 @@ from tests.support import team as teams
 from tocsin import Calendar, Job, Worker
 from tocsin._mistakes import Mistake
 from tocsin.errors import InvalidArgument, SyncError
+from tocsin_node.service.warnings import unheard
 
 team = teams.team
 
@@ -310,8 +311,10 @@ async def test_the_advice_about_a_declared_subscription_still_holds_after_a_sync
         worker.job("pager", handler="work", notify_on=events)(lambda: None)
         await worker.sync_async(team.client)
         await team.cluster.advance(60)
-        groups = await team.client.list_stalls(notifications=True)
-        return [each.stall.fix for each in groups if each.stall.kind == "blocked_unwatched"]
+        groups = await team.client.list_warnings(kinds=unheard.KINDS)
+        return [
+            str(each.problem.advice) for each in groups if each.problem.cause == "blocked_unwatched"
+        ]
 
     await team.create("a")
     (fix,) = await advice(["dead_letter"])

@@ -105,8 +105,8 @@ async def test_a_child_is_never_given_to_a_worker_that_would_ignore_its_part(mon
         first, _ = await listed(c, "child=true")
         assert (calls, first.state) == ([], RunState.PENDING)
         assert first.state_reason.endswith("supports fan-out; upgrade one")
-        (stall,) = (await c.client.get_job("a")).stalls
-        assert (stall.message, stall.run_count) == (first.state_reason, 2)
+        (problem,) = (await c.client.get_job("a")).problems
+        assert (problem.message, problem.run_count) == (first.state_reason, 2)
         await serve(c, handler, "new")
         await c.advance("1m")
         assert calls == ["new", "new"]

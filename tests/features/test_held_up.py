@@ -52,7 +52,7 @@ class Shop(Site):
         await self.advance(START + minute * MINUTE)
 
     async def stalls(self):
-        return [(each.kind, each.blocked_by) for each in (await self.client.get_job("a")).stalls]
+        return [(each.kind, each.blocked_by) for each in (await self.client.get_job("a")).problems]
 
     async def expect_block(self, minute, run=0):
         await self.until(minute - 1)
@@ -60,8 +60,8 @@ class Shop(Site):
         await self.until(minute + 1.5)
         (incident,), name = self.incidents(), self.runs[run]
         assert await self.stalls() == [("held_up", name)]
-        (group,) = await self.client.list_stalls()
-        for each in (incident, group.stall):
+        (group,) = await self.client.list_problems()
+        for each in (incident, group.problem):
             fix = f"tocsin job repair default/a --run {name.partition('@')[0]}"
             assert (each.blocked_by, each.fix) == (name, fix)
             assert name in each.message

@@ -141,7 +141,7 @@ async def test_a_stored_job_keeps_its_settings_until_it_is_deployed_whole(held):
     held.tocsin("job update a --priority 9")
     await held.client.update_job("a", priority=5)
     assert await settings(held) == MERGING
-    (group,) = await held.client.list_stalls(outdated_defaults=True)
+    (group,) = await held.client.list_warnings(kinds=["outdated_defaults"])
     assert group.jobs == ("default/a",)
     assert "overlap: queue_one" in held.tocsin("job export a").stdout
 
@@ -151,14 +151,14 @@ async def test_a_stored_job_keeps_its_settings_until_it_is_deployed_whole(held):
     assert "+ overlap: queue_all" in diff
     held.tocsin("job apply -f -", file)
     assert await settings(held) == EVERY_TIME
-    assert await held.client.list_stalls(outdated_defaults=True) == []
+    assert await held.client.list_warnings(kinds=["outdated_defaults"]) == []
 
 
 @pytest.mark.parametrize("keys", ["", f"{DAY}, misfire: all, overlap: queue_all"])
 async def test_an_upgrade_does_not_make_a_safe_job_differ_from_its_file(held, keys):
     apply(held, f"handler: work, {keys}")
     await finalize(held)
-    assert await held.client.list_stalls(outdated_defaults=True) == []
+    assert await held.client.list_warnings(kinds=["outdated_defaults"]) == []
     assert "no change" in apply(held, f"handler: work, {keys}").stdout
 
 
@@ -168,7 +168,7 @@ async def test_a_deploy_confirms_a_policy_that_its_file_names(held):
     await finalize(held)
     apply(held, keys)  # The contradiction is not new.
     assert await settings(held) == ("all", "queue_one", False)
-    assert await held.client.list_stalls(outdated_defaults=True) == []
+    assert await held.client.list_warnings(kinds=["outdated_defaults"]) == []
 
 
 @pytest.mark.parametrize(

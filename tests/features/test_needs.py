@@ -21,12 +21,12 @@ async def test_a_failed_hour_holds_up_its_day_alone_until_it_is_retried(p):
         "waits for its needs: 23 of 24 done; default/ingest at 2027-03-02T14:00:00Z failed; "
         f"run: {repair}"
     )
-    (stall,) = (await p.client.get_job("load")).stalls
-    assert (stall.kind, stall.fix) == ("needs_unmet", repair)
+    (problem,) = (await p.client.get_job("load")).problems
+    assert (problem.cause, str(problem.advice)) == ("needs_unmet", repair)
 
     await p.cluster.kill_leader()
     p.broken.clear()
-    await p.client.retry_runs([stall.blocked_by])
+    await p.client.retry_runs([problem.blocked_by])
     await p.cluster.advance(5)
     assert p.ran[-2:] == ["ingest 02 14:00", "load 03 00:00"]
 

@@ -46,19 +46,19 @@ async def test_every_view_of_the_last_job_names_the_run_that_failed(p):
     assert run.blocked_by == FAILED
     assert run.state_reason in [each.state_reason for each in await p.cluster.runs("report")]
     for job, count in (("orders", 2), ("report", 2), ("publish", 0)):
-        (stall,) = (await p.client.get_job(job)).stalls
-        assert (stall.message, stall.blocked_by, stall.run_count) == (CAUSE, FAILED, count)
-    (group,) = await p.client.list_stalls()
-    assert (group.job_count, group.stall.run_count, group.stall.blocked_by) == (4, 6, FAILED)
+        (problem,) = (await p.client.get_job(job)).problems
+        assert (problem.message, problem.blocked_by, problem.run_count) == (CAUSE, FAILED, count)
+    (group,) = await p.client.list_problems()
+    assert (group.job_count, group.problem.run_count, group.problem.blocked_by) == (4, 6, FAILED)
     assert run.state_reason.endswith(f"tocsin job repair default/ingest --run {FAILED}")
-    assert group.stall.fix == "tocsin job repair default/ingest"
+    assert str(group.problem.advice) == "tocsin job repair default/ingest"
     (finding,) = _checks.stalls([group], [])
     assert all(part in finding.message for part in ("6 waiting", "default/report", FAILED))
 
     p.broken.clear()
     await p.client.retry_runs([FAILED, "default/ingest/20270302T020000Z"])
     await p.cluster.advance(5)
-    assert not await p.client.list_stalls()
+    assert not await p.client.list_problems()
     assert p.of("report") == ["02 00:00", "03 00:00"]
 
 
@@ -85,7 +85,9 @@ async def test_a_run_that_timed_out_names_the_root_cause_and_so_do_the_jobs_afte
     assert (run.state, run.blocked_by) == ("FAILED", FAILED)
     assert run.state_reason.endswith(CAUSE)
     for job in ("publish", "audit"):
-        assert [stall.blocked_by for stall in (await p.client.get_job(job)).stalls] == [FAILED]
+        assert [problem.blocked_by for problem in (await p.client.get_job(job)).problems] == [
+            FAILED
+        ]
 
     p.broken.clear()
     await p.client.retry_runs([FAILED], downstream=True)
@@ -99,12 +101,17 @@ async def test_a_pause_blocks_and_a_job_that_only_waits_does_not(p):
     await p.job("visits", DAILY, Need("ingest", offset=timedelta(hours=2)))
     await p.to("02 00:01")
     assert (await p.client.get_run("default/report/20270302T000000Z")).awaits_needs
-    assert not await p.client.list_stalls()
+    assert not await p.client.list_problems()
     await p.client.pause_job("ingest", hold=False)
-    (stall,) = (await p.client.get_job("report")).stalls
-    assert (stall.subject, stall.fix) == ("default/ingest", "tocsin job resume default/ingest")
-    assert not stall.blocked_by
-    assert [group.stall.fix for group in await p.client.list_stalls()] == [stall.fix]
+    (problem,) = (await p.client.get_job("report")).problems
+    assert (problem.subject, str(problem.advice)) == (
+        "default/ingest",
+        "tocsin job resume default/ingest",
+    )
+    assert not problem.blocked_by
+    assert [str(group.problem.advice) for group in await p.client.list_problems()] == [
+        str(problem.advice)
+    ]
 
 
 async def test_the_fix_covers_every_failed_time_that_a_run_needs(p):
@@ -122,8 +129,8 @@ async def test_a_later_run_that_is_blocked_is_found_behind_one_that_only_waits(p
     await p.job("orders", DAILY, "ingest", needs_timeout=LONG)
     await p.to("03 00:01")
     await p.client.cancel_runs(["default/ingest/20270302T140000Z"])
-    found = [s for s in (await p.client.get_job("orders")).stalls if s.kind == "needs_unmet"]
-    assert [stall.runs for stall in found] == [("default/orders/20270303T000000Z",)]
+    found = [s for s in (await p.client.get_job("orders")).problems if s.kind == "needs_unmet"]
+    assert [problem.runs for problem in found] == [("default/orders/20270303T000000Z",)]
 
 
 @pytest.mark.parametrize("case", ["backfilled", "excluded"])

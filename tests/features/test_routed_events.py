@@ -86,8 +86,8 @@ async def test_an_alert_names_an_edit_since_the_last_success(team):
 
 async def test_advice_follows_the_labels(team):
     async def unheard():
-        groups = await team.client.list_stalls(notifications=True)
-        return {each.stall.kind for each in groups} - {"no_sender"}
+        groups = await team.client.list_warnings(kinds=unheard.KINDS)
+        return {each.problem.cause for each in groups} - {"no_sender"}
 
     create = "notification create ops --update --destination chat --include-labels --label"
     await team.run("close")

@@ -12,8 +12,8 @@ NEEDS = {"cron": "0 * * * *", "needs": [Need(BILL)]}
 
 
 async def stall_fix(billing):
-    (group,) = await billing.client.list_stalls()
-    return group.stall.fix
+    (group,) = await billing.client.list_problems()
+    return str(group.problem.advice)
 
 
 async def row_fix(billing):

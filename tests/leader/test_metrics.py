@@ -21,7 +21,7 @@ from tocsin_node.replica import Changes
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.service._pages import Slices
 from tocsin_node.service.problems.series import JobSeries
-from tocsin_node.service.problems.service import Stalls
+from tocsin_node.service.problems.service import Problems
 from tocsin_node.service.usage.metrics import UsageMetrics
 from tocsin_node.service.usage.service import UsageService
 from tocsin_node.service.workers.service import WorkerService
@@ -196,8 +196,8 @@ async def test_what_the_pages_name_is_measured() -> None:
         workers = WorkerService(node.replica, node.dispatcher, node.leases)
         families += await workers.admission.metrics()
         families += await expiry.series(node.replica)
-        stalls = Stalls(node.replica, slices, None, node.dispatcher.serving, lambda: None)
-        families += await stalls.series()
+        problems = Problems(node.replica, slices, node.dispatcher.serving, lambda: None)
+        families += await problems.series()
         families += await JobSeries(node.replica, slices, node.dispatcher, lambda: None).compute()
         measured = {each.name + "_total" * (each.type == "counter") for each in families}
     for page in ("operations/monitoring", "operations/paging", "guide/notifications"):

@@ -252,7 +252,7 @@ async def _look(sim, job):
     for method, *args in (
         *((each, job) for each in ("get_job", "list_runs", "export_runs", "get_backfill")),
         *((each, job) for each in ("audit_jobs", "list_occurrences", "job_graph", "job_grid")),
-        *(("list_stalls",), ("explain", job, sim.now())),
+        *(("list_problems",), ("explain", job, sim.now())),
         *(("get_run", name) for name in sim.rng.sample(earlier, min(2, len(earlier)))),
     ):
         with contextlib.suppress(ApiError):

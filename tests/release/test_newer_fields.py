@@ -17,7 +17,7 @@ EXEMPT = {
     "an older leader refuses no trigger": "TriggerJobRequest.again TriggerJobLaterRequest.again "
     "TriggerJobsRequest.Trigger.again",
     "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count",
-    "doctor checks the kind of each result": "ListStallsRequest.outdated_defaults",
+    "doctor checks the kind of each result": "ListProblemsRequest.outdated_defaults",
 }
 
 

@@ -20,7 +20,7 @@ from tocsin_node.verify.scratch import Scratch
 
 STALE_READS = {each.name for each in METHODS.values() if each.route is Route.LOCAL_IF_STALE_OK}
 LISTS = (
-    *("JobService/ListJobs", "JobService/ListStalls", "JobService/ListUndone"),
+    *("JobService/ListJobs", "JobService/ListProblems", "JobService/ListUndone"),
     *("CalendarService/ListCalendars", "UsageService/ListUsage"),
     *("OverviewService/GetOverview", "OverviewService/GetForecast", "OverviewService/SearchJobs"),
 )

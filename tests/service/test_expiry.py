@@ -182,8 +182,8 @@ async def test_the_advice_about_a_declared_jobs_lease_names_the_option(teams, mo
         await teams.root.create(name, lease_duration={"seconds": 30}, labels=labels)
         await teams.root.trigger(name)
         await session.report(items=[{"lease": await session.lease(), "result": b""}])
-    found = await (await teams.user("viewer:red")).call("ListStalls", short_leases=True)
-    fixes = {job: group.stall.fix for group in found.groups for job in group.jobs}
+    found = await (await teams.user("viewer:red")).call("ListWarnings", kinds=["short_lease"])
+    fixes = {job: str(group.problem.advice) for group in found.groups for job in group.jobs}
     assert 'lease="10m"' in fixes["red/declared"]
     assert "job update" not in fixes["red/declared"]
     assert "tocsin job update JOB --lease 10m" in fixes["red/other"]
@@ -198,8 +198,8 @@ async def test_doctor_names_long_jobs_with_short_leases(teams, monkeypatch):
         await session.report(items=[{"lease": await session.lease(), "result": b""}])
 
     async def listed(role):
-        teams.server._services.stalls.forget()
-        found = await (await teams.user(role)).call("ListStalls", short_leases=True)
+        teams.server._services.warnings.forget()
+        found = await (await teams.user(role)).call("ListWarnings", kinds=["short_lease"])
         return [(each.job_count, list(each.jobs)) for each in found.groups]
 
     assert await doctor(teams.cluster, "leases") == ["warning leases red"]
@@ -209,5 +209,5 @@ async def test_doctor_names_long_jobs_with_short_leases(teams, monkeypatch):
     assert await listed("viewer:red") == []
     # A snapshot rebuilds the index, and by now every attempt counts as long.
     replica = teams.server.group.replica
-    teams.server._services.stalls._short_leases._rebuild(replica.state)()
+    teams.server._services.warnings._short_leases._rebuild(replica.state)()
     assert await listed("viewer:red") == [(1, ["red/quick"])]

@@ -31,10 +31,10 @@ async def serve(cluster, *handlers):
 
 async def stalls(client):
     """The kinds and subjects by job, on which get, list and the grouped survey must agree."""
-    listed = {job.name: job.stalls async for job in client.list_jobs() if job.stalls}
+    listed = {job.name: job.problems async for job in client.list_jobs() if job.problems}
     for name, found in listed.items():
-        assert (await client.get_job(name)).stalls == found
-    grouped = {(job, g.stall.message) for g in await client.list_stalls() for job in g.jobs}
+        assert (await client.get_job(name)).problems == found
+    grouped = {(job, g.problem.message) for g in await client.list_problems() for job in g.jobs}
     assert grouped == {
         (name, each.message)
         for name, found in listed.items()
@@ -54,9 +54,9 @@ async def test_a_missing_handler_is_reported_on_a_queue_that_has_workers(cluster
     for _ in range(30):
         await client.trigger("a/j")
     assert await stalls(client) == {"a/j": [("no_worker", "default")]}
-    (stall,) = (await client.get_job("a/j")).stalls
-    assert stall.message == (await client.get_run(stall.runs[0])).state_reason
-    assert (stall.run_count, len(stall.runs)) == (30, 5)
+    (problem,) = (await client.get_job("a/j")).problems
+    assert problem.message == (await client.get_run(problem.runs[0])).state_reason
+    assert (problem.run_count, len(problem.runs)) == (30, 5)
     await serve(cluster, "nobody")
     assert await stalls(client) == {}
 
@@ -67,9 +67,9 @@ async def test_a_paused_queue_is_reported_before_any_run_waits(cluster):
     await client.pause_queue("default", note="disk")
     assert await stalls(client) == {"a/j": [("queue_paused", "default")]}
     for count in (0, 1):
-        (group,) = await client.list_stalls()
-        assert group.stall.message == "queue default is paused (disk)"
-        assert (group.job_count, group.stall.run_count) == (count, count)
+        (group,) = await client.list_problems()
+        assert group.problem.message == "queue default is paused (disk)"
+        assert (group.job_count, group.problem.run_count) == (count, count)
         await client.trigger("a/j")
 
 
@@ -87,7 +87,7 @@ async def test_a_failed_or_deleted_upstream_is_reported_down_the_chain(cluster):
     failed = [("upstream_failed", "a/first")]
     assert await stalls(client) == {"a/second": failed, "a/third": failed}
     ended = (await client.get_job("a/first")).last_run_time
-    assert (await client.get_job("a/third")).stalls[0].since_time == ended
+    assert (await client.get_job("a/third")).problems[0].since_time == ended
     await client.apply_job(Job(name="a/first", handler="h"))
     await client.trigger("a/first")
     await cluster.advance("1s")
@@ -109,8 +109,8 @@ async def test_an_edit_takes_its_waiting_run_to_the_new_queue_or_handler(cluster
     # The new deadline has long passed for the waiting run, which must not be lost to it.
     job = replace(job, start_deadline=timedelta(seconds=1))
     for validate_only in (True, False):
-        stalled = (await client.apply_job(job, validate_only=validate_only)).job.stalls
-        assert "stranded" not in [stall.kind for stall in stalled]
+        stalled = (await client.apply_job(job, validate_only=validate_only)).job.problems
+        assert "stranded" not in [problem.cause for problem in stalled]
     await cluster.advance("1s")
     moved = await client.get_run(run.name)
     assert (moved.state, moved.handler) == (RunState.SUCCEEDED, "send_v2")
@@ -140,7 +140,7 @@ async def test_the_survey_examines_only_jobs_that_may_be_stalled(cluster, monkey
     monkeypatch.setattr(
         diagnosis.Diagnosis, "of", lambda self, job: examined.append(job.name) or of(self, job)
     )
-    (group,) = await client.list_stalls()
+    (group,) = await client.list_problems()
     assert examined == list(group.jobs) == ["a/j7"]
 
 
@@ -157,7 +157,7 @@ async def test_a_survey_of_many_stalled_jobs_copies_no_index(cluster, monkeypatc
         await client.trigger(f"a/j{number}")
     await client.pause_job("a/j0", hold=True)
     await client.pause_job("a/j1", hold=True)
-    expected, suspects = await client.list_stalls(), survey.suspects
+    expected, suspects = await client.list_problems(), survey.suspects
 
     def guarded(state, *rest):
         indexes = {
@@ -169,5 +169,5 @@ async def test_a_survey_of_many_stalled_jobs_copies_no_index(cluster, monkeypatc
     monkeypatch.setattr("tocsin_node.leader.blocked.suspects.COPY_MAX", 1)
     monkeypatch.setattr(survey, "NAMES_PER_STEP", 2, raising=False)
     monkeypatch.setattr(survey, "suspects", guarded)
-    assert await client.list_stalls() == expected
+    assert await client.list_problems() == expected
     assert [group.job_count for group in expected] == [7, 1, 1]

@@ -19,6 +19,7 @@ from tocsin_node.core.command import RelayEvents
 from tocsin_node.core.rules.events import notifications
 from tocsin_node.leader import incidents
 from tocsin_node.service.problems import reminders
+from tocsin_node.service.warnings import unheard
 from tocsin_node.shards.copies import receiver, wiring
 
 ALL = Job(name="admin/all", handler="send", queue="alerts", notify=Notify(all_namespaces=True))
@@ -215,7 +216,7 @@ async def test_only_admins_see_it_and_no_team_gets_its_queue(tmp_path):
                     await call
             assert [job.name async for job in editor.list_jobs()] == ["a/job"]
             assert [each.name async for each in editor.list_runs()] == [own]
-            assert [job for each in await editor.list_stalls() for job in each.jobs] == ["a/job"]
+            assert [job for each in await editor.list_problems() for job in each.jobs] == ["a/job"]
             request = overview_pb2.SearchJobsRequest()
             found = await editor._pool.call(lambda s: s.overview.SearchJobs, request, within=30)
             assert [each.job.name for each in found.matches] == ["a/job"]
@@ -246,12 +247,14 @@ async def test_only_admins_see_it_and_no_team_gets_its_queue(tmp_path):
 
 async def test_a_viewer_of_all_namespaces_gets_no_figures_of_the_closed_one(tmp_path):
     async def shown(client):
-        stalls = await client.list_stalls()
+        stalls = await client.list_problems()
         return {
             "limits": sorted([each.name async for each in client.list_queues("NAMESPACE")]),
             "usage": sorted([each.name async for each in client.list_usage()]),
-            "pauses": sorted({each.stall.subject for each in stalls}),
-            "senders": [each.stall.kind for each in await client.list_stalls(notifications=True)],
+            "pauses": sorted({each.problem.subject for each in stalls}),
+            "senders": [
+                each.problem.cause for each in await client.list_warnings(kinds=unheard.KINDS)
+            ],
         }
 
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
@@ -281,7 +284,7 @@ async def test_a_viewer_of_all_namespaces_gets_no_figures_of_the_closed_one(tmp_
             with pytest.raises(NotAllowed, match="needs the role admin"):
                 await viewer.get_usage("admin")
             with pytest.raises(NotAllowed, match="needs the role admin"):
-                await viewer.list_stalls("admin")
+                await viewer.list_problems("admin")
 
 
 async def test_apply_names_every_missing_grant_and_role(tmp_path):

@@ -125,8 +125,11 @@ async def test_three_shards_answer_as_one_does(tmp_path):
             got, expected = [comparable(await by.call(method, **request)) for by in (many, one)]
             assert got == expected, method
         got, expected = [
-            [(g.stall.message, g.stall.fix, g.job_count, g.stall.run_count) for g in stalls.groups]
-            for stalls in (await many.call("ListStalls"), await one.call("ListStalls"))
+            [
+                (g.problem.message, str(g.problem.advice), g.job_count, g.problem.run_count)
+                for g in stalls.groups
+            ]
+            for stalls in (await many.call("ListProblems"), await one.call("ListProblems"))
         ]
         assert got == expected != []
         for method, request in [
@@ -303,7 +306,7 @@ async def test_a_team_lists_its_namespaces_while_another_shard_is_down(tmp_path,
             assert sorted(await names(team, "ListUsage", "namespaces", page_size=1)) == own
             assert len(await names(team, "ListRuns", "runs")) == len(own)
             assert (await team.call("GetOverview")).job_count == len(own)
-            for method in "ListCalendars", "ListStalls", "AuditJobs", "SearchJobs", "GetForecast":
+            for method in "ListCalendars", "ListProblems", "AuditJobs", "SearchJobs", "GetForecast":
                 await team.call(method)
             call = team.open("ListJobs", metadata=PARTIAL)
             await call

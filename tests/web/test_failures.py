@@ -130,8 +130,8 @@ async def test_stuck_slots_are_shown_with_their_worker(site):
 
 def test_late_runs_stay_listed_unless_a_stall_explains_them():
     late = [overview_pb2.RunSummary(name=f"a/{queue}/1", queue=queue) for queue in ("x", "y")]
-    stall = job_pb2.Stall(kind="queue_paused", subject="x", run_count=6)
-    stalls = [job_pb2.ListStallsResponse.Group(stall=stall)]
+    problem = job_pb2.Stall(kind="queue_paused", subject="x", run_count=6)
+    stalls = [job_pb2.ProblemGroup(stall=problem)]
     for examples, count, expected in (
         (late, 2, (late[1:], True)),
         (late[:1], 6, ([], False)),

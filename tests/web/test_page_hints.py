@@ -114,7 +114,7 @@ async def test_central_paging_watches_a_job_while_it_is_scraped(tmp_path, monkey
             assert "Central paging" not in await page(web, "/jobs/red/bill")
 
             (server,) = web.cluster.servers.values()
-            server._services.stalls.central_paging._scrape_ms -= central_paging.UNSCRAPED_MS
+            server._services.warnings.central_paging._scrape_ms -= central_paging.UNSCRAPED_MS
             assert await warned() == [True] * 4
             list(server.metrics.registry.collect())  # as a scrape does
             assert ("Central paging" in await page(web, "/jobs/red/bill")) is has_series

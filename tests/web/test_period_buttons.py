@@ -22,7 +22,7 @@ def test_a_row_from_before_the_upgrade(fix, has_button):
 
 @ADVICE
 def test_a_job_whose_unlisted_time_blocks_another(fix, has_button):
-    stall = job_pb2.Stall(repair_from_time=TIME, repair_to_time=TIME, fix=fix)
+    problem = job_pb2.Stall(repair_from_time=TIME, repair_to_time=TIME, fix=fix)
     job = job_pb2.Job(name="pay/a", schedules=[{}])
-    blocking = [job_pb2.ListStallsResponse.Group(stall=stall)]
+    blocking = [job_pb2.ProblemGroup(stall=problem)]
     assert (failed._unlisted_repair(job, None, blocking) is not None) == has_button

@@ -38,7 +38,9 @@ async def test_doctor_names_the_jobs_whose_line_is_ignored(tmp_path):
         await site.client.apply_job("red/new", command=SCRIPT, queue="red")
         (finding,) = await findings()
         assert (finding["level"], finding["message"][-9:]) == ("warning", "(red/old)")
-        counted = await (await site.teams.user("monitor")).call("ListStalls", ignored_shebangs=True)
+        counted = await (await site.teams.user("monitor")).call(
+            "ListWarnings", kinds=["ignored_shebang"]
+        )
         assert [(each.job_count, list(each.jobs)) for each in counted.groups] == [(1, [])]
         fix = finding["fix"].partition("run: tocsin ")[2].replace("JOB", "red/old")
         await run(*fix.split(), *admin)

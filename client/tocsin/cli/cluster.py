@@ -371,7 +371,7 @@ def _work_words(status: ClusterStatus) -> str:
         _counted(status.worker_count, "worker"),
     ]
     if status.alert_count:
-        words.append(f"{status.alert_count} overdue or blocked (tocsin doctor --team)")
+        words.append(f"{_counted(status.alert_count, 'alert')} (tocsin doctor)")
     else:
         words.append("no alerts")
     if status.dead_letter_count:

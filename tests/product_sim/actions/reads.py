@@ -7,7 +7,7 @@ def random_read(rng, sim):
     team = job.partition("/")[0]
     return rng.choice(
         (
-            *(("get_job", job), ("list_jobs",), ("list_runs", job), ("list_stalls",)) * 2,
+            *(("get_job", job), ("list_jobs",), ("list_runs", job), ("list_problems",)) * 2,
             *(("audit_jobs", job), ("list_occurrences", job), ("explain", job, sim.now())),
             *(("job_graph", job), ("job_grid", job), ("get_backfill", job), ("get_usage", team)),
             *(("get_demand", team), ("list_queues",)),

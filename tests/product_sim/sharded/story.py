@@ -241,7 +241,7 @@ async def replace_token(sim, rng):
 async def look(sim, rng):
     for method in "list_jobs", "list_runs", "list_hosts":
         await sim.call("admin", method)
-    await sim.call(rng.choice(TEAMS), rng.choice(("list_jobs", "list_stalls", "list_calendars")))
+    await sim.call(rng.choice(TEAMS), rng.choice(("list_jobs", "list_problems", "list_calendars")))
 
 
 async def look_at_fences(sim):
@@ -253,7 +253,7 @@ async def look_at_fences(sim):
 async def look_at_everything(sim, rng):
     await look(sim, rng)
     await look_at_fences(sim)
-    for method in "audit_jobs", "list_queues", "list_calendars", "list_stalls":
+    for method in "audit_jobs", "list_queues", "list_calendars", "list_problems":
         await sim.call("admin", method)
     await sim.call("admin", "list_queues", "NAMESPACE")
     await sim.call("admin", "export_runs", shown=lambda pages: [r for p in pages for r in p.runs])

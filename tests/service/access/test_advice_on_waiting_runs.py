@@ -10,6 +10,7 @@ from tests.support.api import until
 from tocsin import Client
 from tocsin_node.cli._returning import Returning
 from tocsin_node.service import _scans
+from tocsin_node.service.warnings import unheard
 from tocsin_node.shards.backup import namespace
 
 # ruff: noqa: F811
@@ -18,7 +19,7 @@ from tocsin_node.shards.backup import namespace
 async def test_the_advice_to_release_shows_how_to_review_first(site, user):
     run = await timer(user)
     output = await slip(site, adds_token=True)
-    stalls = (await site.root.call("GetJob", name=JOB)).job.stalls
+    stalls = (await site.root.call("GetJob", name=JOB)).job.problems
     (fix,) = (each.fix for each in stalls if each.kind == "withheld")
     assert fix in output
     assert "by key" in fix
@@ -69,14 +70,14 @@ async def test_the_suggested_sender_allows_commands_if_any_subscription_has_one(
     for name, target, count in ("a", "--destination x", 0), ("b", "-- ls", 1), ("c", "-- ls", 1):
         admin = f"--credentials {site.cluster.admin_file}"
         await command(site, f"{admin} notification create red/{name} --queue red {target}")
-        groups = await site.admin.list_stalls(notifications=True)
-        (fix,) = (each.stall.fix for each in groups if each.stall.kind == "no_sender")
+        groups = await site.admin.list_warnings(kinds=unheard.KINDS)
+        (fix,) = (str(each.problem.advice) for each in groups if each.problem.cause == "no_sender")
         assert fix.endswith("--queue red" + " --allow-commands" * count)
 
 
 async def test_a_slow_scan_does_not_report_runs_that_were_released(site, user, monkeypatch):
     async def is_reported():
-        return any(each.stall.kind == "withheld" for each in await site.admin.list_stalls())
+        return any(each.problem.cause == "withheld" for each in await site.admin.list_problems())
 
     await timer(user)
     await slip(site, adds_token=True)

@@ -90,7 +90,7 @@ async def mentions(user):
 
 async def test_no_read_mentions_an_earlier_run_except_to_an_admin(kept):
     assert await mentions(kept.root) >= {
-        *("GetJob", "ListJobs", "ListRuns", "ExportRuns", "WatchRuns", "ListStalls"),
+        *("GetJob", "ListJobs", "ListRuns", "ExportRuns", "WatchRuns", "ListProblems"),
         *("GetOverview", "SearchJobs", "GetDurations", "GetJobGraph"),
     }
     assert await mentions(kept.new) == set()
@@ -143,14 +143,14 @@ async def test_an_earlier_run_starts_only_after_the_advised_release(kept):
     own = await kept.new.trigger(JOB)
     assert await fail(session) == own
     assert "offboarded" in (await kept.root.run(WAITING)).state_reason
-    (stall,) = (await kept.root.call("GetJob", name=JOB)).job.stalls
-    assert (stall.kind, list(stall.runs)) == ("withheld", [WAITING])
+    (problem,) = (await kept.root.call("GetJob", name=JOB)).job.problems
+    assert (problem.cause, list(problem.runs)) == ("withheld", [WAITING])
     release = {"namespaces": [{"name": "red"}], "merge": True, "release_runs": True}
     owner = await kept.teams.user("owner:red")
     assert (await owner.error("ApplyAccess", **release)).reason == "PERMISSION_DENIED"
-    await command(kept.teams, stall.fix.partition("run: tocsin ")[2])
+    await command(kept.teams, str(problem.advice).partition("run: tocsin ")[2])
     assert (await session.lease()).run == WAITING
-    assert not (await kept.root.call("GetJob", name=JOB)).job.stalls
+    assert not (await kept.root.call("GetJob", name=JOB)).job.problems
     assert (await kept.new.error("GetRun", name=WAITING)).reason == "RUN_NOT_FOUND"
 
 

@@ -34,7 +34,7 @@ ALLOWED = {
         ROLES[:5]: "GetFence",
         ROLES[1:5]: "LocateLog",
         ROLES[:6]: "ListWorkers ListHosts ListQueues GetQueue ListDemand",
-        (*TEAM, "monitor"): "ListUsage ListStalls",
+        (*TEAM, "monitor"): "ListUsage ListProblems",
         ("monitor",): "GetTzdata ListMembers GetDiagnostics ListShards ListMoves PlanBalance",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership

@@ -105,8 +105,8 @@ async def test_the_next_team_does_not_get_a_run_that_was_triggered_without_a_gra
 async def test_a_changed_teams_timers_are_reported_before_they_are_due(site, user):
     run = await timer(user)
     assert "tocsin access grant red --release-runs" in await slip(site, adds_token=True)
-    groups = (await site.root.call("ListStalls")).groups
-    stalls = (each.stall for each in groups)
+    groups = (await site.root.call("ListProblems")).groups
+    stalls = (each.problem for each in groups)
     assert [list(each.runs) for each in stalls if each.kind == "withheld"] == [[run.name]]
     assert await cancel(user) == 0
 

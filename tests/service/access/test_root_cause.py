@@ -25,19 +25,21 @@ async def test_a_root_cause_is_named_only_to_its_viewers(teams, monkeypatch):
 
     both, red = await teams.user("viewer:red", "viewer:blue"), await teams.user("viewer:red")
     assert (await both.run(last)).blocked_by == root
-    assert (await both.call("GetJob", name="red/report")).job.stalls[-1].blocked_by == root
+    assert (await both.call("GetJob", name="red/report")).job.problems[-1].blocked_by == root
     run = await red.run(last)
     assert run.state_reason.endswith("because blue/feed at 2024-01-01T00:00:00Z is blocked")
     assert "secret" not in str(run) + str(await red.call("ListRuns"))
     job = (await red.call("GetJob", name="red/report")).job
     graph = await red.call("GetJobGraph", name="red/report", time={"seconds": int(day.timestamp())})
-    assert job.stalls[-1].kind == "needs_unmet"
+    assert job.problems[-1].kind == "needs_unmet"
     assert [node.blocked for node in graph.graph.nodes] == [True, True]
     assert "secret" not in str(job)
-    assert "blue" not in str(job.stalls) + str(graph) + str(await red.call("ListStalls"))
-    counted = await (await teams.user("monitor")).call("ListStalls")
+    assert "blue" not in str(job.problems) + str(graph) + str(await red.call("ListProblems"))
+    counted = await (await teams.user("monitor")).call("ListProblems")
     assert counted.job_count == 4  # The root lacks only a worker.
-    assert sum(each.job_count for each in counted.groups if each.stall.kind == "needs_unmet") == 3
+    assert (
+        sum(each.job_count for each in counted.groups if each.problem.cause == "needs_unmet") == 3
+    )
     assert "secret" not in str(counted)
 
 

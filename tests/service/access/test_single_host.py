@@ -46,8 +46,8 @@ async def work(teams):
 
 
 async def reported(user):
-    groups = (await user.call("ListStalls", single_host=True)).groups
-    return {each.stall.subject: (each.job_count, list(each.jobs)) for each in groups}
+    groups = (await user.call("ListWarnings", kinds=["single_host"])).groups
+    return {each.problem.subject: (each.job_count, list(each.jobs)) for each in groups}
 
 
 async def host_of(user, job):
@@ -184,11 +184,11 @@ async def test_doctor_prints_one_note_and_still_succeeds(teams, work, tmp_path, 
     assert [each["subject"] for each in report["notes"]] == ["web1"]
     assert {each["level"] for each in report["findings"]} == {"ok"}
 
-    def list_stalls(client, parent, **kind):
+    def list_problems(client, parent, **kind):
         if kind.get("single_host"):
             raise Unavailable("still looking")
         return original(client, parent, **kind)
 
-    original = Client.list_stalls
-    monkeypatch.setattr(Client, "list_stalls", list_stalls)
+    original = Client.list_problems
+    monkeypatch.setattr(Client, "list_problems", list_problems)
     assert "note     redundancy    cluster: still looking" in await tocsin("doctor --team")

@@ -10,21 +10,24 @@ async def test_teams_and_monitors_see_only_what_they_may(teams):
     await admin.create_job(Job(name="red/next", handler="h", queue="red", after=["blue/gone"]))
     await admin.trigger("blue/secret")
     await admin.delete_job("blue/gone")
-    assert {group.jobs for group in await admin.list_stalls()} == {("blue/secret",), ("red/next",)}
+    assert {group.jobs for group in await admin.list_problems()} == {
+        ("blue/secret",),
+        ("red/next",),
+    }
 
-    monitor = await (await teams.user("monitor")).call("ListStalls")
-    counts = {(group.stall.kind, group.job_count) for group in monitor.groups}
+    monitor = await (await teams.user("monitor")).call("ListProblems")
+    counts = {(group.problem.cause, group.job_count) for group in monitor.groups}
     assert counts == {("no_worker", 1), ("upstream_deleted", 1)}
     assert not any(word in str(monitor) for word in ("secret", "hidden", "gone", "next"))
 
     await admin.pause_queue("blue")
     red = await teams.user("viewer:red")
-    found = await red.call("ListStalls")
+    found = await red.call("ListProblems")
     assert found.HasField("scan_time")
-    (own,) = (await red.call("GetJob", name="red/next")).job.stalls
+    (own,) = (await red.call("GetJob", name="red/next")).job.problems
     assert own.message == "no worker offers handler 'h' on queue 'red'"
-    assert ([group.stall for group in found.groups], found.job_count) == ([own], 1)
-    assert (await red.error("ListStalls", parent="blue")).reason == "PERMISSION_DENIED"
+    assert ([group.problem for group in found.groups], found.job_count) == ([own], 1)
+    assert (await red.error("ListProblems", parent="blue")).reason == "PERMISSION_DENIED"
     both = await teams.user("viewer:red", "viewer:blue")
-    _, stall = (await both.call("GetJob", name="red/next")).job.stalls
-    assert stall.message == "upstream job blue/gone was deleted"
+    _, problem = (await both.call("GetJob", name="red/next")).job.problems
+    assert problem.message == "upstream job blue/gone was deleted"

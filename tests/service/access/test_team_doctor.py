@@ -23,15 +23,15 @@ pytestmark = pytest.mark.slow
 # The read barrier, the clock, and the event loop's heap, which also has unrelated timers.
 TIMING_DEPENDENT = {"_fresh", "now_ms", "elapsed_ms", "call_at"}
 CALLS = {
-    "stalls": ("ListStalls", {}),
-    "notifications": ("ListStalls", {"notifications": True}),
-    "undone": ("ListStalls", {"undone": True}),
-    "undone work": ("ListStalls", {"undone": True, "undone_work": True}),
+    "stalls": ("ListProblems", {}),
+    "notifications": ("ListProblems", {"notifications": True}),
+    "undone": ("ListProblems", {"undone": True}),
+    "undone work": ("ListProblems", {"undone": True, "undone_work": True}),
     "list": ("ListUndone", {}),
-    "jobs": ("ListStalls", {"failing": True}),
-    "leases": ("ListStalls", {"short_leases": True}),
-    "scripts": ("ListStalls", {"script_warnings": True}),
-    "redundancy": ("ListStalls", {"single_host": True}),
+    "jobs": ("ListProblems", {"failing": True}),
+    "leases": ("ListProblems", {"short_leases": True}),
+    "scripts": ("ListProblems", {"script_warnings": True}),
+    "redundancy": ("ListProblems", {"single_host": True}),
     "queues": ("ListQueues", {}),
     "advice": ("ListJobs", {"filter": "queue=red"}),
     "snoozes": ("ListRuns", {"filter": "snoozed<2100-01-01 child=any"}),
@@ -135,7 +135,7 @@ async def test_a_team_gets_the_same_findings_beside_other_teams(teams):
         answers = [await user.call(method, **fields) for method, fields in CALLS.values()]
         for group in answers[0].groups:  # Examples are in no defined order.
             group.jobs.sort()
-            group.stall.runs.sort()
+            group.problem.runs.sort()
         return [getattr(each, "groups", each) for each in answers]
 
     user = await teams.user("viewer:red")
@@ -149,13 +149,13 @@ async def test_a_team_gets_the_same_findings_beside_other_teams(teams):
 
 async def test_a_script_is_examined_once(teams, monkeypatch):
     await add_team(teams, "red")
-    first = await teams.admin.list_stalls(script_warnings=True)
-    assert [group.stall.kind for group in first] == ["bash_syntax"]
+    first = await teams.admin.list_warnings(kinds=shebangs.KINDS)
+    assert [group.problem.cause for group in first] == ["bash_syntax"]
     with monkeypatch.context() as patch:
         patch.delattr(shebangs, "mistakes")
-        assert await teams.admin.list_stalls("red", script_warnings=True) == first
+        assert await teams.admin.list_warnings("red", kinds=shebangs.KINDS) == first
     await teams.admin.update_job("red/script", payload=Job.json(command="true"))
-    assert await teams.admin.list_stalls(script_warnings=True) == []
+    assert await teams.admin.list_warnings(kinds=shebangs.KINDS) == []
 
 
 async def test_the_team_option_judges_only_the_teams_work(teams, doctor):
@@ -172,13 +172,13 @@ async def test_the_team_option_judges_only_the_teams_work(teams, doctor):
 
 @pytest.mark.parametrize(("options", "level"), [((), "warning"), (("--team",), "skipped")])
 async def test_a_slow_check_fails_alone(teams, doctor, monkeypatch, options, level):
-    def list_stalls(client, parent, **kind):
+    def list_problems(client, parent, **kind):
         if kind.get("script_warnings"):
             raise Unavailable("still looking")
         return original(client, parent, **kind)
 
-    original = Client.list_stalls
-    monkeypatch.setattr(Client, "list_stalls", list_stalls)
+    original = Client.list_problems
+    monkeypatch.setattr(Client, "list_problems", list_problems)
     await add_team(teams, "red")
     _, found = await doctor(*options)
     assert {"stalls", "notifications", "undone"} <= found.keys()
