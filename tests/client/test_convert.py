@@ -51,6 +51,8 @@ def fill(message, numbers, depth=0):
         if kind and kind.GetOptions().map_entry:
             key, value = kind.fields
             target.update({scalar(key, numbers): scalar(value, numbers) for _ in range(5)})
+        elif kind is message.DESCRIPTOR and depth >= 2:
+            continue  # A message that contains its own type must end somewhere.
         elif kind and depth < 4:
             for each in [target.add(), target.add()] if is_repeated(field) else [target]:
                 if kind.full_name.startswith("google."):

@@ -20,6 +20,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.schedule import Fire, describe, preview, surprises
 from tocsin_node.service import _convert, status
 from tocsin_node.service._exclusions import all_excluded_warning, excluded
+from tocsin_node.service._lookup import require_job
 from tocsin_node.service._pages import (
     Slices,
 )
@@ -27,7 +28,6 @@ from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.jobs import moved_days
-from tocsin_node.service.jobs._lookup import require_job
 
 PREVIEW_COUNT_DEFAULT = 5
 PREVIEW_COUNT_MAX = 1_000

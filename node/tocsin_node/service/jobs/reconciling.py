@@ -28,13 +28,13 @@ from tocsin_node.planning.outdated import Verdict
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service import status
+from tocsin_node.service._lookup import require_job
 from tocsin_node.service._pages import Slices, SortedNames
 from tocsin_node.service._sweeps import Sweeps
 from tocsin_node.service.access.caller import Caller
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import batches
-from tocsin_node.service.jobs._lookup import require_job
 
 # One log entry takes a few milliseconds for this many runs, or bytes of their input.
 BATCH_RUNS = 50

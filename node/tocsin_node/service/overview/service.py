@@ -21,6 +21,7 @@ from tocsin_node.replica import Replica
 from tocsin_node.schedule import BadSchedule, describe
 from tocsin_node.service import job_scope
 from tocsin_node.service._filters import job_filter
+from tocsin_node.service._lookup import require_job
 from tocsin_node.service._pages import (
     SORTED_AT_ONCE,
     Slices,
@@ -35,7 +36,6 @@ from tocsin_node.service.context import CallContext
 from tocsin_node.service.history import summaries
 from tocsin_node.service.history.runs import OpenArchive
 from tocsin_node.service.jobs._history import local_time
-from tocsin_node.service.jobs._lookup import require_job
 from tocsin_node.service.overview import _durations, _graph, _grid, _job_grid, _timeline
 from tocsin_node.service.overview._forecast import Forecast
 from tocsin_node.service.overview._runs import recent_runs, run_summary

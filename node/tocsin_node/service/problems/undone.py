@@ -23,6 +23,7 @@ from tocsin_node.planning.undone import Row
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
 from tocsin_node.service._convert import advice_proto, put_time
+from tocsin_node.service._lookup import require_job
 from tocsin_node.service._pages import (
     Page,
     Position,
@@ -36,7 +37,6 @@ from tocsin_node.service.access.caller import Caller, Role
 from tocsin_node.service.base import ServiceBase
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.job_scope import JobScope
-from tocsin_node.service.jobs._lookup import require_job
 
 PARTS_SHOWN = 100
 ERROR_CHARS_MAX = 200
