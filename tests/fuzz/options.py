@@ -52,7 +52,10 @@ VALUES = {
     "must_succeed_within_ms": [2 * MINUTE_MS],
     "exclusions": [(CALENDAR,)],
     "on_excluded": [m.OnExcluded.NEXT],
-    "notify.events": [m.DEFAULT_EVENTS, tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY}))],
+    "notify.events": [
+        m.DEFAULT_EVENTS,
+        tuple(sorted(set(m.EventKind) - {m.EventKind.SUMMARY, m.EventKind.REMINDER})),
+    ],
     "notify.jobs": [(UPSTREAM,)],
     "notify.after_failures": [2],
     "notify.summary_ms": [2 * MINUTE_MS],
