@@ -394,7 +394,9 @@ class History:
 
     async def notifications(self) -> None:
         job = await self.create("watched", must_succeed_within_ms=5_000)
-        events = sorted(getattr(m, "RELEASED_EVENTS", m.EventKind))
+        events = sorted(
+            kind for kind in getattr(m, "RELEASED_EVENTS", m.EventKind) if kind != "reminder"
+        )
         await self.create("subscription", notify=m.Notify(tuple(events), (job,)))
         run = await self.trigger(job)
         await self.fail(run, retryable=True)

@@ -27,7 +27,7 @@ WEIGHTS |= {"pause_silently": 1, "pause_queue": 1, "pause_subscription": 1, "rep
 
 class Shard(mixed_history.Shard):
     weights = mixed_history.Shard.weights | WEIGHTS
-    events = frozenset(m.EventKind) - {m.EventKind.SUMMARY}
+    events = frozenset(kind for kind in m.EventKind if kind not in ("summary", "reminder"))
 
     def any_spec(self, namespace, number):
         spec = super().any_spec(namespace, number)
