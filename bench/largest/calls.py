@@ -245,7 +245,7 @@ CALLS = (
         {"name": WIDE, "with_subscribers": True, "with_allowances": True},
     ),
     Call("JobService/GetJob", "1,000 dependants", {"name": ROOT}),
-    Call("JobService/GetJob", "undone work", {"name": FAILING[0], "with_failures": True}),
+    Call("JobService/GetJob", "undone work", {"name": FAILING[0]}),
     Call("JobService/ListJobs", "a page", ALL | PAGE),
     Call("JobService/ListJobs", "no match", ALL | {"filter": NO_MATCH}),
     Call("JobService/ListJobChanges", "scripts", {"name": SCRIPT} | PAGE),

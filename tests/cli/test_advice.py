@@ -101,13 +101,10 @@ def test_doctor_advises_the_worker_that_the_queue_needs(onboard):
     run = site.tocsin("job trigger fetch/page").stdout.strip()
     (queue,) = site.findings("queues")
     assert advised(queue["fix"], "worker") == "tocsin worker http --queue fetch"
-    assert [each["level"] for each in site.findings("stalls")] == ["warning"]
+    assert site.findings("blocked") == [], "the check of queues has reported it"
     site.start(advised(queue["fix"], "worker"))
     site.tocsin(f"run wait {run} --timeout 50s", 10)  # The worker refuses a loopback address.
-    assert [each["level"] for each in site.findings("queues") + site.findings("stalls")] == [
-        "ok",
-        "ok",
-    ]
+    assert [each["level"] for each in site.findings("queues") + site.findings("blocked")] == ["ok"]
     assert re.search(r"last error +address-refused: \w", site.tocsin("job get fetch/page").stdout)
     assert re.fullmatch(r"(?s).*127\.0\.0\.1.*[^\n]\n", site.tocsin(f"logs {run}").stdout)
 

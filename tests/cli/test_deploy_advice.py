@@ -274,7 +274,7 @@ async def test_onboarding_through_a_forwarded_port(team, tmp_path, monkeypatch):
         assert client.whoami().principal.name == "far-worker"
 
 
-# Stalls
+# Blocked jobs
 
 
 @pytest.mark.parametrize("source", ["job", "doctor"])
@@ -293,7 +293,7 @@ def test_a_paused_queue_or_namespace(team, kind, pause, who, source):
     if source == "job":
         team.follow(team.fix_of(kind))
     else:
-        team.follow("\n".join(each["fix"] for each in team.site.findings("stalls")))
+        team.follow("\n".join(each["fix"] for each in team.site.findings("blocked")))
     team.runs()
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.recovery_site import at, running
 from tocsin import Snooze, Worker
-from tocsin.cli.doctor import _checks
+from tocsin.cli.doctor import _jobs
 
 MISSING = "no worker offers handler 'shell' on queue 'default'"
 
@@ -20,11 +20,11 @@ def site():
 
 def test_a_missing_handler_shows_at_once_but_its_event_waits_for_a_run(site):
     site("notification create ops --webhook http://127.0.0.1:1/ --on blocked --queue other")
-    assert site.client.list_problems() == []
+    assert [group.jobs for group in site.client.list_problems()] == [("default/ops",)]
     site("job create backup --cron '0 1 * * *' --command true")
     site.advance(at(0, 59))
     assert f"blocked: default/backup: {MISSING}" in site("job list").stderr
-    (finding,) = _checks.stalls(site.client.list_problems(), [])
+    (finding,) = _jobs.problems(site.client.list_problems(), unserved={"other"})
     assert (finding.level, finding.message) == ("warning", f"{MISSING}; blocks default/backup")
     assert list(site.client.list_runs("default/ops")) == []
     site.advance(at(1, 2))
@@ -65,12 +65,12 @@ def test_a_run_that_holds_up_its_job_is_named_with_the_command_that_ends_it(site
     advice = "(if that is normal, set or raise finish_within)"
     message = f"run {run} has held up later work for over 30m {advice}"
     assert f"blocked: default/stock: {message}" in site("job list").stderr
-    (finding,) = _checks.stalls(site.client.list_problems(), [])
+    (finding,) = _jobs.problems(site.client.list_problems())
     assert finding.message == f"{message}; 1 waiting; blocks default/stock"
-    stalls = site.cluster._embedded._leader()._services.problems
+    problems = site.cluster._embedded._leader()._services.problems
 
     def gauge():
-        (family,) = asyncio.run(site.cluster._embedded.call(stalls.series()))
+        (family,) = asyncio.run(site.cluster._embedded.call(problems.series()))
         return family.name, family.samples[0].value
 
     assert gauge() == ("tocsin_held_up_jobs", 1)

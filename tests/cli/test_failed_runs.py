@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 
 import pytest
 
@@ -48,23 +49,23 @@ def reminders(tocsin):
 def test_a_success_does_not_hide_failed_runs(tocsin, reminders):
     reminders.send(*"abc", fail=True)
     reminders.send("other")
-    assert "SUCCEEDED, 3 undone" in tocsin("job list").stdout
-    assert tocsin("job list --filter failed_runs=true -o name").stdout == "default/remind\n"
-    assert json.loads(tocsin("job get remind -o json").stdout)["failedRunCount"] == "3"
-    assert undone(tocsin.client) == {"default/remind": ("failed_runs", 3)}
+    assert re.search(r"SUCCEEDED +3 undone", tocsin("job list").stdout)
+    assert tocsin("job list --filter problem=undone -o name").stdout == "default/remind\n"
+    assert json.loads(tocsin("job get remind -o json").stdout)["problems"][0]["undoneCount"] == "3"
+    assert undone(tocsin.client) == {"default/remind": 3}
     event = reminders.events[-1]
     assert (event.kind, event.failed_run_count, event.undone_count) == (EventKind.RECOVERED, 3, 3)
 
 
-def test_a_retry_a_newer_run_of_the_key_or_a_dismissal_lowers_the_count(tocsin, reminders):
+def test_a_retry_or_a_dismissal_lowers_the_count(tocsin, reminders):
     first, *_ = reminders.send(*"abcd", fail=True)
     reminders.send("b")
-    assert (reminders.job.failed_run_count, reminders.job.undone_count) == (3, 4)
+    assert reminders.job.undone_count == 4
     tocsin(f"run retry {first.name}")
     tocsin.advance("1m")
-    assert reminders.job.failed_run_count == 2
+    assert reminders.job.undone_count == 3
     tocsin("job dismiss remind")
-    assert (reminders.job.failed_run_count, undone(tocsin.client)) == (0, {})
+    assert (reminders.job.undone_count, undone(tocsin.client)) == (0, {})
 
 
 def test_the_advised_retry_leaves_dismissed_runs_alone(tocsin, reminders):
@@ -73,11 +74,11 @@ def test_the_advised_retry_leaves_dismissed_runs_alone(tocsin, reminders):
     tocsin.advance(1)
     reminders.send("a", "b", fail=True)
     reminders.send("other")
-    (group,) = tocsin.client.list_problems(undone=True)
+    (group,) = tocsin.client.list_problems()
     assert "to finish it: tocsin job repair default/remind" in tocsin("job get remind").stdout
     assert tocsin(str(group.problem.advice).removeprefix("tocsin ") + " --yes").exit_code == 0
     tocsin.advance("1m")
-    assert (reminders.job.failed_run_count, reminders.job.dead_letter_count) == (0, 1)
+    assert (reminders.job.undone_count, reminders.job.dead_letter_count) == (0, 1)
 
 
 def test_a_subscription_that_was_paused_hears_of_runs_that_are_still_failed(tocsin, reminders):
@@ -112,15 +113,12 @@ def test_the_last_success_is_listed_even_after_failures_have_evicted_it(tocsin, 
 
 def test_the_advised_retry_uses_a_corrected_definition(tocsin, reminders):
     reminders.send("a", fail=True)
-    tocsin.client.pause_job("remind", hold=False)
-    tocsin.client.resume_job("remind")
-    assert "--current" not in tocsin.client.list_problems(undone=True)[0].problem.fix
     tocsin.client.update_job("remind", handler="hear")
-    (group,) = tocsin.client.list_problems(undone=True)
+    (group,) = tocsin.client.list_problems()
     assert "to finish it: tocsin job repair default/remind" in tocsin("job get remind").stdout
     tocsin(str(group.problem.advice).removeprefix("tocsin ") + " --yes")
     tocsin.advance("1m")
-    assert reminders.job.failed_run_count == 0
+    assert reminders.job.undone_count == 0
 
 
 def test_only_the_next_success_ends_a_problem(tocsin, reminders):
@@ -137,9 +135,7 @@ def test_only_the_next_success_ends_a_problem(tocsin, reminders):
 def test_adding_blocked_shows_all_of_the_earlier_events(tocsin):
     tocsin("notification create ops --destination chat --on dead_letter,recovered,overdue")
     groups = tocsin.cluster.sync_client().list_warnings(kinds=unheard.KINDS)
-    (fix,) = (
-        str(each.problem.advice) for each in groups if each.problem.cause == "blocked_unwatched"
-    )
+    (fix,) = (str(each.advice) for each in groups if each.kind == "blocked_unwatched")
     _, old, new = tocsin(fix.removeprefix("tocsin ")).stdout.splitlines()
     before, after = (set(line.partition(": ")[2].strip("[]").split(", ")) for line in (old, new))
     assert after - before == {"blocked", "unblocked"}

@@ -14,7 +14,7 @@ from click.testing import Result
 
 from tests.support.cli import NOON, FakeClient, make_job
 from tocsin import Backfill
-from tocsin.diagnostics import Stall
+from tocsin.diagnostics import Problem
 from tocsin.errors import Overloaded
 
 Tocsin = Callable[..., Result]
@@ -90,8 +90,10 @@ def test_many_are_asked_about(
 
 @pytest.mark.parametrize("options", [["--status"], ["--status", "--wait"]])
 def test_a_backfill_that_waits_says_why_once(tocsin, client, monkeypatch, options):
-    stall = Stall(kind="no_worker", subject="q", message="no worker serves queue q", fix="")
-    client.get_job = lambda name: make_job(stalls=(stall,))
+    problem = Problem(
+        kind="blocked", cause="no_worker", subject="q", message="no worker serves queue q"
+    )
+    client.get_job = lambda name: make_job(problems=(problem,))
     states = iter([COUNTED, COUNTED, OVER])
     client.get_backfill = lambda name: next(states)
     monkeypatch.setattr("tocsin.cli.job.backfill.WATCH_EVERY_S", 0)

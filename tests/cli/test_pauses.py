@@ -5,6 +5,7 @@ from datetime import timedelta
 
 import pytest
 
+from tests.support.problems import blocked
 from tocsin import Cron, Notify, RetryPolicy
 from tocsin.errors import InvalidArgument
 from tocsin.types import EventKind
@@ -23,7 +24,7 @@ async def test_a_pause_holds_followers_of_triggers_and_a_skip_keeps_them(team, s
     reason = (await team.client.get_job("write-db")).waits_for
     assert reason == "held: job default/write-db is paused until it is resumed (ann)"
     ((problem, jobs),) = [
-        (group.problem, group.jobs) for group in await team.client.list_problems()
+        (group.problem, group.jobs) for group in blocked(await team.client.list_problems())
     ]
     assert (problem.cause, problem.run_count, jobs) == ("held", 2, ("default/write-db",))
     printed = team.tocsin("job resume write-db" + " --skip" * skip).stderr
@@ -149,7 +150,9 @@ async def test_apply_undoes_neither_a_resume_nor_the_brake(team):
     await team.cluster.advance("10m")
     assert team.started == ["a", "a"]
     assert "automatically after 2 failed runs in a row" in team.tocsin("job get a").stdout
-    assert [group.problem.cause for group in await team.client.list_problems()] == ["auto_paused"]
+    assert [group.problem.cause for group in blocked(await team.client.list_problems())] == [
+        "auto_paused"
+    ]
     assert "use tocsin job pause" in team.tocsin("job update a --paused").stdout
     assert [event.kind for event in team.events].count(EventKind.AUTO_PAUSED) == 1
 

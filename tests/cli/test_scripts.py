@@ -232,7 +232,7 @@ async def test_stored_scripts_are_listed_by_their_mistake(team):
         await team.client.apply_job(name, command=command)
     await store_as_an_older_client(team.client, name="e")
     groups = await team.client.list_warnings(kinds=shebangs.KINDS)
-    assert {group.problem.cause: list(group.jobs) for group in groups} == {
+    assert {group.kind: list(group.jobs) for group in groups} == {
         "bash_syntax": ["default/a"],
         "own_location": ["default/b"],
         "unusable_shebang": ["default/c"],

@@ -7,10 +7,11 @@ import json
 import pytest
 from click.testing import CliRunner
 
+from tests.support.problems import blocked
 from tocsin import Job, Notify, RetryPolicy, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
-from tocsin.cli.doctor import _checks, _work
+from tocsin.cli.doctor import _checks, _jobs, _work
 from tocsin.testing import Cluster
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.service.warnings import unheard
@@ -98,17 +99,20 @@ async def test_doctor_warns_until_failures_are_heard():
         async def found():
             await cluster.advance("1m")
             groups = await client.list_warnings(kinds=unheard.KINDS)
-            findings = list(_checks.job_warnings("notifications", groups))
+            findings = list(_jobs.warnings(groups))
             assert all(each.level is _checks.Level.WARNING for each in findings)
             assert all(g.jobs[0] in f.message for g, f in zip(groups, findings, strict=True))
-            return [(group.problem.cause, *group.jobs) for group in groups]
+            problems = blocked(await client.list_problems())
+            return [(group.kind, *group.jobs) for group in groups] + [
+                (group.problem.cause, *group.jobs) for group in problems
+            ]
 
         await serve("default")
         await client.create_job(Job(name="data/ingest", handler="broken", retry_policy=once))
         await client.trigger("data/ingest")
         assert await found() == [("unwatched", "data/ingest")]
         (group,) = await client.list_warnings(kinds=unheard.KINDS)
-        assert str(group.problem.advice).endswith("admin/all --all-namespaces --destination NAME")
+        assert str(group.advice).endswith("admin/all --all-namespaces --destination NAME")
         notify = Notify(["DEAD_LETTER", "BLOCKED"], all_namespaces=True)
         await client.create_job(
             Job(
@@ -119,13 +123,13 @@ async def test_doctor_warns_until_failures_are_heard():
                 retry_policy=RetryPolicy(max_attempts=40),
             )
         )
-        assert await found() == [("no_sender", "admin/all")]
+        assert await found() == [("no_worker", "admin/all")]
         await serve("n")
         assert await found() == []
         await client.trigger("data/ingest")
         assert await found() == [("delivery_failing", "admin/all")]
         await client.pause_job("admin/all", hold=False)
-        assert await found() == [("unwatched", "data/ingest")]
+        assert await found() == [("unwatched", "data/ingest"), ("delivery_failing", "admin/all")]
 
 
 def test_events_can_be_given_as_they_are_printed(tocsin):

@@ -21,7 +21,7 @@ def failures(tocsin):
 def test_a_scheduled_job_fails_it_until_a_success_or_a_dismissal(tocsin, is_dismissed):
     tocsin.job("report", 1)
     tocsin.advance("1h")
-    assert failures(tocsin) == {("jobs", "default/report"), ("undone", "default/report")}
+    assert failures(tocsin) == {("undone", "default/report")}
     if is_dismissed:
         tocsin("job dismiss report")
     tocsin.advance("1m" if is_dismissed else "1d")
@@ -32,7 +32,7 @@ def test_a_scheduled_job_fails_it_until_a_success_or_a_dismissal(tocsin, is_dism
 def test_a_late_job_fails_it(tocsin, option):
     tocsin(f"job create late --handler absent --cron '0 1 * * *' {option} 10m")
     tocsin.advance("1h")
-    assert ("jobs", "default/late") in failures(tocsin)
+    assert ("overdue", "default/late") in failures(tocsin)
 
 
 def test_a_worker_for_another_handler_does_not_hide_a_missing_one(tocsin):
@@ -40,5 +40,5 @@ def test_a_worker_for_another_handler_does_not_hide_a_missing_one(tocsin):
     tocsin.advance("5m")
     assert failures(tocsin) == set()  # Workers can scale to zero until a run is due.
     tocsin.advance("30m")
-    assert failures(tocsin) == {("stalls", "default")}
+    assert failures(tocsin) == {("blocked", "default")}
     assert "ok       queues" not in tocsin("doctor --team").stdout

@@ -1,6 +1,7 @@
 """The list of undone work in `job list`, `job get`, `doctor` and the overview."""
 
 import json
+import re
 
 import pytest
 
@@ -36,8 +37,8 @@ async def test_a_later_success_hides_a_failed_night_nowhere(nights):
     await nights.job("healthy")
     nights.broken.add("bill 01T01 globex")
     await nights.to("02T02:00")
-    assert "SUCCEEDED, 1 undone" in nights.tocsin("job list")
-    assert nights.tocsin("job list --filter undone=true -o name") == "pay/bill\n"
+    assert re.search(r"SUCCEEDED +1 undone", nights.tocsin("job list"))
+    assert nights.tocsin("job list --filter problem=undone -o name") == "pay/bill\n"
     shown = nights.tocsin("job get pay/bill")
     assert "2027-01-01 01:00:00Z globex: failed: card expired" in shown
     assert "no (because it has listed parts)" in shown
@@ -69,8 +70,8 @@ async def test_repairing_an_older_night_does_not_end_the_newer_ones_failure(nigh
     assert nights.done == ["export 01T01"]
     assert nights.tocsin("job list --filter result=FAILED -o name") == "pay/export\n"
     assert "FAILED" in nights.tocsin("job list pay/")
-    assert "has not succeeded since" in nights.tocsin("doctor --team", code=8)
-    request = overview_pb2.SearchJobsRequest(failing=True)
+    assert "pay/export has 1 item of undone work" in nights.tocsin("doctor --team", code=8)
+    request = overview_pb2.SearchJobsRequest(filter="problem=undone")
     found = await nights.client._pool.call(lambda s: s.overview.SearchJobs, request, within=10)
     assert [match.job.undone_count for match in found.matches] == [1]
     await nights.to("03T02:00")

@@ -1,11 +1,13 @@
 """Failed work stays in view until it is done or dismissed, and a repeat says that it is one."""
 
 import json
+import re
 from datetime import UTC, datetime
 
 import pytest
 
 from tests.cli.test_repair import tocsin  # noqa: F401
+from tests.support.problems import undone_counts
 from tocsin import After, Job, Param, RetryPolicy, Trigger
 from tocsin.errors import InvalidArgument, NotFound
 
@@ -113,10 +115,13 @@ def test_dropped_runs_are_reported_until_they_are_dismissed(tocsin):
     assert "3 failed triggered runs" in tocsin("run retry --filter state=FAILED --dry-run").stderr
     for filter_, count in ("job=mail", 3), ("job=sms", 0), ("state=CANCELLED", 0), ("queue=q", 0):
         assert client.retry_matching(filter_, validate_only=True).dropped_count == count
-    stalls = [
-        each.problem for each in client.list_problems(undone=True) if "default/mail" in each.jobs
+    rows = client.list_undone("default/mail")
+    assert sorted((row.kind, row.count) for row in rows) == [
+        ("dropped", 3),
+        ("failed", 1),
+        ("failed", 1),
     ]
-    assert {each.kind: each.run_count for each in stalls} == {"dropped_runs": 3, "failed_runs": 2}
+    assert undone(client)["default/mail"] == 5
     assert tocsin("job dismiss mail").exit_code == 0
     assert "default/mail" not in undone(client)
     with pytest.raises(NotFound):
@@ -124,8 +129,7 @@ def test_dropped_runs_are_reported_until_they_are_dismissed(tocsin):
 
 
 def undone(client, parent=""):
-    stalls = (group.problem for group in client.list_problems(parent, undone=True))
-    return {problem.subject: (problem.cause, problem.run_count) for problem in stalls}
+    return undone_counts(client.list_problems(parent))
 
 
 def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsin):
@@ -137,22 +141,24 @@ def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsi
     client.create_job(Job(name="p/load", handler="step", payload=broken, **fields))
     tocsin.advance("33d")
     tocsin.job("p/extract")
-    assert undone(client, "p") == {"p/extract": ("unrepaired", 1), "p/load": ("unrepaired", 3)}
-    assert "SUCCEEDED, 3 undone" in tocsin("job list").stdout
+    assert undone(client, "p") == {"p/extract": 1, "p/load": 3}
+    assert re.search(r"SUCCEEDED +3 undone", tocsin("job list").stdout)
     assert "2027-03-29 01:00:00Z: failed" in tocsin("job get p/load").stdout
-    assert [job.name for job in client.list_jobs("p", filter="unrepaired=false")] == ["p/alone"]
+    assert [job.name for job in client.list_jobs("p", filter="problem=undone")] == [
+        "p/extract",
+        "p/load",
+    ]
 
     assert tocsin("job dismiss p/load --from 2027-03-30").exit_code == 0
-    job = client.get_job("p/load")
-    assert (job.unrepaired_count, job.last_unrepaired_time) == (1, day(29))
+    assert [row.nominal_time for row in client.list_undone("p/load")] == [day(29)]
     assert client.repair("p/load", day(31), day(31)).run_count == 0
     (newest,) = client.list_runs("p/load", "state=FAILED")
     client.retry_runs([newest.name], even_if_dismissed=True)  # It fails, and is listed again.
     tocsin.advance("1m")
     client.update_job("p/load", payload=Job.json(broken=[]))
     tocsin.advance("40d")
-    assert undone(client, "p") == {"p/extract": ("unrepaired", 1), "p/load": ("unrepaired", 2)}
-    for group in client.list_problems("p", undone=True):
+    assert undone(client, "p") == {"p/extract": 1, "p/load": 2}
+    for group in client.list_problems("p"):
         tocsin(str(group.problem.advice).removeprefix("tocsin ") + " --yes")
     assert undone(client, "p") == {}
 

@@ -312,9 +312,7 @@ async def test_the_advice_about_a_declared_subscription_still_holds_after_a_sync
         await worker.sync_async(team.client)
         await team.cluster.advance(60)
         groups = await team.client.list_warnings(kinds=unheard.KINDS)
-        return [
-            str(each.problem.advice) for each in groups if each.problem.cause == "blocked_unwatched"
-        ]
+        return [str(each.advice) for each in groups if each.kind == "blocked_unwatched"]
 
     await team.create("a")
     (fix,) = await advice(["dead_letter"])

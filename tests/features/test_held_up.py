@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.features.test_blocked_events import BLOCKED, UNBLOCKED, Site
+from tests.support.problems import blocking
 from tocsin import Cron, Job, RetryPolicy, Snooze, Worker
 from tocsin.testing import Cluster
 from tocsin_node.leader import incidents
@@ -52,7 +53,7 @@ class Shop(Site):
         await self.advance(START + minute * MINUTE)
 
     async def stalls(self):
-        return [(each.kind, each.blocked_by) for each in (await self.client.get_job("a")).problems]
+        return [(each.cause, each.blocked_by) for each in blocking(await self.client.get_job("a"))]
 
     async def expect_block(self, minute, run=0):
         await self.until(minute - 1)

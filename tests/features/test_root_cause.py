@@ -129,7 +129,7 @@ async def test_a_later_run_that_is_blocked_is_found_behind_one_that_only_waits(p
     await p.job("orders", DAILY, "ingest", needs_timeout=LONG)
     await p.to("03 00:01")
     await p.client.cancel_runs(["default/ingest/20270302T140000Z"])
-    found = [s for s in (await p.client.get_job("orders")).problems if s.kind == "needs_unmet"]
+    found = [s for s in (await p.client.get_job("orders")).problems if s.cause == "needs_unmet"]
     assert [problem.runs for problem in found] == [("default/orders/20270303T000000Z",)]
 
 

@@ -105,9 +105,9 @@ MUTATIONS = (
     ),
     Mutation(
         "the next success ends the page",
-        ProblemScan.undone,
-        "if counts.loud:",
-        "if counts.loud and name in state.streaks:",
+        ProblemScan._undone,
+        "counts.loud > 0 and",
+        "counts.loud > 0 and job.name in self._state.streaks and",
         noticed_by=_by("Paged"),
     ),
     Mutation(

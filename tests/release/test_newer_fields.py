@@ -16,8 +16,7 @@ EXEMPT = {
     "an older leader infers nothing": "Job.inferred Job.has_earlier_defaults",
     "an older leader refuses no trigger": "TriggerJobRequest.again TriggerJobLaterRequest.again "
     "TriggerJobsRequest.Trigger.again",
-    "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count",
-    "doctor checks the kind of each result": "ListProblemsRequest.outdated_defaults",
+    "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count Job.problems",
 }
 
 

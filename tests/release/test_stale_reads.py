@@ -20,7 +20,12 @@ from tocsin_node.verify.scratch import Scratch
 
 STALE_READS = {each.name for each in METHODS.values() if each.route is Route.LOCAL_IF_STALE_OK}
 LISTS = (
-    *("JobService/ListJobs", "JobService/ListProblems", "JobService/ListUndone"),
+    *(
+        "JobService/ListJobs",
+        "JobService/ListProblems",
+        "JobService/ListUndone",
+        "JobService/ListWarnings",
+    ),
     *("CalendarService/ListCalendars", "UsageService/ListUsage"),
     *("OverviewService/GetOverview", "OverviewService/GetForecast", "OverviewService/SearchJobs"),
 )
@@ -104,7 +109,7 @@ class Reader:
 
     async def read_job(self, job):
         await asyncio.gather(*(self.read(name, name=job.name) for name in OF_A_JOB))
-        await self.read("JobService/ListUndone", parent=job.name)
+        await self.read("JobService/ListUndone", "JobService/ListWarnings", parent=job.name)
         start = job.create_time
         period = {"from_time": start, "to_time": {"seconds": start.seconds + 86_400}}
         await self.read("JobService/ListOccurrences", name=job.name, **period)

@@ -183,7 +183,7 @@ async def test_the_advice_about_a_declared_jobs_lease_names_the_option(teams, mo
         await teams.root.trigger(name)
         await session.report(items=[{"lease": await session.lease(), "result": b""}])
     found = await (await teams.user("viewer:red")).call("ListWarnings", kinds=["short_lease"])
-    fixes = {job: str(group.problem.advice) for group in found.groups for job in group.jobs}
+    fixes = {job: group.advice.check for group in found.warnings for job in group.jobs}
     assert 'lease="10m"' in fixes["red/declared"]
     assert "job update" not in fixes["red/declared"]
     assert "tocsin job update JOB --lease 10m" in fixes["red/other"]
@@ -200,7 +200,7 @@ async def test_doctor_names_long_jobs_with_short_leases(teams, monkeypatch):
     async def listed(role):
         teams.server._services.warnings.forget()
         found = await (await teams.user(role)).call("ListWarnings", kinds=["short_lease"])
-        return [(each.job_count, list(each.jobs)) for each in found.groups]
+        return [(each.job_count, list(each.jobs)) for each in found.warnings]
 
     assert await doctor(teams.cluster, "leases") == ["warning leases red"]
     assert await listed("viewer:red") == [(1, ["red/long"])]

@@ -125,10 +125,9 @@ def test_what_runs_cannot_be_asked_for_is_refused(text: str) -> None:
     [
         ("job=prod/ny namespace=prod queue=slow handler=report key=db label.team=pay", True),
         ("key=other", False),
-        ("paused=false finished=false alert=false dead_letters=false", True),
+        ("paused=false finished=false dead_letters=false", True),
         ("paused=true", False),
         ("finished=true", False),
-        ("alert=true", False),
         ("dead_letters=true", False),
     ],
 )
@@ -145,12 +144,12 @@ def test_jobs_are_found_by_where_they_stand() -> None:
     job = replace(replace(JOB, template=spec, watch=watch), paused=True)
     put_job(state, job)
     put_run(state, RUN)
-    wanted = job_filter("paused=true alert=true dead_letters=true", Violations())
+    wanted = job_filter("paused=true problem=overdue dead_letters=true", Violations())
     assert wanted.matches(job, state)
+    assert wanted.problems == ("overdue",)
     put_job(state, replace(job, watch=AlertState(0, last_success_ms=9)))
     drop_run(state, RUN.name)
-    for text in ("alert=true", "dead_letters=true"):
-        assert not job_filter(text, Violations()).matches(job, state)
+    assert not job_filter("dead_letters=true", Violations()).matches(job, state)
     assert (len(state.alerts.raised), state.failed_count) == (0, 0)
 
 

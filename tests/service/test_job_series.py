@@ -14,8 +14,9 @@ from tocsin import Permanent, Snooze, Worker
 from tocsin_node.config import ConfigError
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy
+from tocsin_node.service._problem import Problem
 from tocsin_node.service.problems import shares
-from tocsin_node.service.problems.scan import Problem, ProblemScan
+from tocsin_node.service.problems.scan import ProblemScan
 
 A, OFTEN = "default/a", "*/5 * * * *"
 FAIL, ONCE = Does(1, "fail"), RetryPolicy(1)
@@ -79,15 +80,15 @@ def test_a_new_run_does_not_hide_older_undone_work(t, overlap):
         assert problems(t, minute) == [("blocked", "no_worker")]
 
 
-def test_a_scheduled_job_is_failing_until_it_succeeds_or_is_dismissed(t):
+def test_a_scheduled_job_is_undone_until_it_succeeds_or_is_dismissed(t):
     t.job(A, OFTEN, FAIL, retry=ONCE)
-    assert problems(t, 2) == [("failing", "dead_letter")]
+    assert undone_count(t, 2) == 1
     t.done(c.DismissFailures(t.request(), A, None, None))
-    assert problems(t, 3) == []
-    assert problems(t, 7) == [("failing", "dead_letter")]
+    assert undone_count(t, 3) == 0
+    assert undone_count(t, 7) == 1
     t.handlers[A] = 1
-    assert problems(t, 10.5) == [("failing", "dead_letter")]
-    assert problems(t, 12) == []
+    assert undone_count(t, 10.5) == 1
+    assert undone_count(t, 12) == 0
 
 
 def test_another_success_does_not_settle_a_failed_triggered_run(t):
@@ -96,15 +97,19 @@ def test_another_success_does_not_settle_a_failed_triggered_run(t):
     t.until(2)
     t.handlers[A] = 1
     t.send(A)
-    assert problems(t, 4) == [("failing", "failed_runs")]
+    assert undone_count(t, 4) == 1
     t.done(c.DismissFailures(t.request(), A, None, None))
-    assert problems(t, 5) == []
+    assert undone_count(t, 5) == 0
 
 
 def undone(t, minute):
     t.until(minute)
     found = ProblemScan(t.state, t.now_ms, t.fleet.serving).undone()
-    return [(each.undone_count, each.undone_time_ms) for each in found if each]
+    return [(each.undone_count, each.news_ms) for each in found if each]
+
+
+def undone_count(t, minute):
+    return sum(count for count, _ in undone(t, minute))
 
 
 def test_a_failed_time_pages_through_later_successes_and_a_failover_until_it_is_dismissed(t):
@@ -147,10 +152,10 @@ def test_a_running_run_is_overdue_until_it_ends(t):
     assert problems(t, 11) == []
 
 
-def test_a_job_that_cannot_be_planned_has_an_alert(t):
+def test_a_job_that_cannot_be_planned_is_blocked(t):
     t.job(A, OFTEN)
     t.state.alerts.plan_failed(t.state.jobs[A], "unknown zone", t.now_ms)
-    assert [(each.kind, each.cause) for each in steps(t) if each] == [("alert", "planning")]
+    assert [(each.kind, each.cause) for each in steps(t) if each] == [("blocked", "planning")]
 
 
 def test_healthy_jobs_add_no_step_to_a_scan(t):
@@ -247,7 +252,7 @@ def test_undone_work_has_its_own_budget_and_obeys_a_silent_pause(site, monkeypat
     site.client.trigger_many(["a", "a"])
     site.advance(5)
     named, omitted, (count,), *_ = exported(site)
-    assert (sorted(each.labels["kind"] for each in named), omitted) == (["failing", "undone"], [])
+    assert (sorted(each.labels["kind"] for each in named), omitted) == (["undone"], [])
     assert (count.labels["tocsin_job"], count.value) == (A, 2)
     site("job pause --schedule-only a --until 2027-03-01T09:00:00Z --silent")
     assert causes(site) == []
@@ -264,7 +269,7 @@ def test_undone_work_has_its_own_budget_and_obeys_a_silent_pause(site, monkeypat
 )
 def test_the_largest_shares_shrink_first_in_any_order(monkeypatch, most, expected):
     monkeypatch.setattr(shares, "SERIES_MAX", most)
-    needs = ("a", "blocked", 1), ("a", "failing", 300), ("b", "failing", 40), ("c", "failing", 2)
+    needs = ("a", "blocked", 1), ("a", "overdue", 300), ("b", "overdue", 40), ("c", "overdue", 2)
     found = [
         Problem(SimpleNamespace(name=f"{team}/{number:03}"), kind, "")
         for team, kind, count in needs

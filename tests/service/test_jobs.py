@@ -53,7 +53,7 @@ async def test_a_created_job_can_be_read(one: Stubs) -> None:
     assert created.next_fire_time.seconds - created.create_time.seconds in (HOUR - 1, HOUR)
     assert created.overlap_policy == job_pb2.OVERLAP_POLICY_QUEUE_ONE
     read = await get(one, "default/report")
-    assert read.problems.pop().kind == "no_worker"
+    assert read.problems.pop().cause == "no_worker"
     assert read == created
 
 
@@ -73,7 +73,7 @@ async def test_what_was_read_can_be_sent_back_unchanged(one: Stubs) -> None:
     created = await create(one, schedules=[cron, every(HOUR)], priority=0)
     answer = await update(one, created)
     assert not answer.changed
-    assert answer.job.problems.pop().kind == "no_worker"
+    assert answer.job.problems.pop().cause == "no_worker"
     assert answer.job == created
 
 
@@ -380,8 +380,7 @@ async def test_a_job_that_does_not_succeed_in_time_shows_an_alert(one: Stubs) ->
     assert found.alert.raise_time.seconds >= created.create_time.seconds + 1
     assert found.alert.log_index > created.uid
     assert found.alert.message == "no run has succeeded within 1 s"
-    assert await names(one, filter="alert=true") == ["default/late"]
-    assert await names(one, filter="alert=false") == ["default/fine"]
+    assert await names(one, filter="problem=overdue") == ["default/late"]
     answer = await update(one, found)
     assert not answer.changed, "what was read can be sent back"
 

@@ -76,7 +76,7 @@ async def test_the_timeline_has_each_occurrence_once_across_edits_and_pages(clus
     assert entries[-3].range.outcome == job_pb2.OCCURRENCE_OUTCOME_COALESCED
 
 
-async def test_the_overview_groups_current_failures_by_error(cluster):
+async def test_the_overview_counts_results_and_a_search_finds_the_undone_jobs(cluster):
     worker, errors = Worker(), {"a": "port 1", "b": "port 22", "c": "disk", "d": "once"}
 
     @worker.handler
@@ -92,10 +92,9 @@ async def test_the_overview_groups_current_failures_by_error(cluster):
     del errors["d"]
     await cluster.advance("1h")
     found = await ask(cluster, "GetOverview")
-    assert [(g.error_message, g.job_count) for g in found.failures] == [("port 1", 2), ("disk", 1)]
-    assert (found.job_count, found.failing_count, found.late_count) == (5, 3, 1)
+    assert (found.job_count, found.late_count) == (5, 1)
     assert [(h.succeeded_count, h.failed_count) for h in found.hours[-2:]] == [(0, 4), (1, 3)]
-    assert len((await ask(cluster, "SearchJobs", failing=True)).matches) == 3
+    assert len((await ask(cluster, "SearchJobs", filter="problem=undone")).matches) == 3
 
 
 @pytest.mark.parametrize("search_ms", [-1, 2000])

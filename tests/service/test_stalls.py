@@ -7,10 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.problems import blocked, blocking
 from tocsin import After, AfterCondition, Every, Job, Permanent, RunState, Worker
 from tocsin.testing import Cluster
 from tocsin_node.leader.blocked import diagnosis
-from tocsin_node.service.problems import groups as survey
+from tocsin_node.service.problems import scan
 
 
 @pytest.fixture
@@ -29,43 +30,45 @@ async def serve(cluster, *handlers):
     await cluster.serve(worker)
 
 
-async def stalls(client):
-    """The kinds and subjects by job, on which get, list and the grouped survey must agree."""
-    listed = {job.name: job.problems async for job in client.list_jobs() if job.problems}
+async def causes(client):
+    """The causes and subjects by job, on which get, list and the grouped survey must agree."""
+    listed = {job.name: blocking(job) async for job in client.list_jobs() if blocking(job)}
     for name, found in listed.items():
-        assert (await client.get_job(name)).problems == found
-    grouped = {(job, g.problem.message) for g in await client.list_problems() for job in g.jobs}
+        assert blocking(await client.get_job(name)) == found
+    grouped = {
+        (job, g.problem.message) for g in blocked(await client.list_problems()) for job in g.jobs
+    }
     assert grouped == {
         (name, each.message)
         for name, found in listed.items()
         for each in found
-        if each.run_count or each.kind.startswith(("upstream", "no_worker"))
+        if each.run_count or each.cause.startswith(("upstream", "no_worker"))
     }
-    return {name: [(each.kind, each.subject) for each in found] for name, found in listed.items()}
+    return {name: [(each.cause, each.subject) for each in found] for name, found in listed.items()}
 
 
 async def test_a_missing_handler_is_reported_on_a_queue_that_has_workers(cluster):
     client = cluster.client
     await serve(cluster, "other")
     await client.create_job(Job(name="a/j", handler="nobody"))
-    assert await stalls(client) == {}
+    assert await causes(client) == {}
     await client.trigger("a/j", delay="1h")
-    assert await stalls(client) == {"a/j": [("no_worker", "default")]}
+    assert await causes(client) == {"a/j": [("no_worker", "default")]}
     for _ in range(30):
         await client.trigger("a/j")
-    assert await stalls(client) == {"a/j": [("no_worker", "default")]}
+    assert await causes(client) == {"a/j": [("no_worker", "default")]}
     (problem,) = (await client.get_job("a/j")).problems
     assert problem.message == (await client.get_run(problem.runs[0])).state_reason
     assert (problem.run_count, len(problem.runs)) == (30, 5)
     await serve(cluster, "nobody")
-    assert await stalls(client) == {}
+    assert await causes(client) == {}
 
 
 async def test_a_paused_queue_is_reported_before_any_run_waits(cluster):
     client = cluster.client
     await client.create_job(Job(name="a/j", handler="h"))
     await client.pause_queue("default", note="disk")
-    assert await stalls(client) == {"a/j": [("queue_paused", "default")]}
+    assert await causes(client) == {"a/j": [("queue_paused", "default")]}
     for count in (0, 1):
         (group,) = await client.list_problems()
         assert group.problem.message == "queue default is paused (disk)"
@@ -85,16 +88,16 @@ async def test_a_failed_or_deleted_upstream_is_reported_down_the_chain(cluster):
     await client.trigger("a/first")
     await cluster.advance("1s")
     failed = [("upstream_failed", "a/first")]
-    assert await stalls(client) == {"a/second": failed, "a/third": failed}
+    assert await causes(client) == {"a/second": failed, "a/third": failed}
     ended = (await client.get_job("a/first")).last_run_time
     assert (await client.get_job("a/third")).problems[0].since_time == ended
     await client.apply_job(Job(name="a/first", handler="h"))
     await client.trigger("a/first")
     await cluster.advance("1s")
-    assert await stalls(client) == {}
+    assert await causes(client) == {}
     await client.delete_job("a/first")
     deleted = [("upstream_deleted", "a/first")]
-    assert await stalls(client) == {"a/second": deleted, "a/third": deleted, "a/tidy": deleted}
+    assert await causes(client) == {"a/second": deleted, "a/third": deleted, "a/tidy": deleted}
 
 
 @pytest.mark.parametrize("old", [{"handler": "send"}, {"queue": "old"}])
@@ -117,7 +120,7 @@ async def test_an_edit_takes_its_waiting_run_to_the_new_queue_or_handler(cluster
     assert moved.idempotency_key == run.idempotency_key
     (audit,) = await client.audit_jobs("a/digest")
     assert (audit.fault_count, audit.succeeded_count) == (0, audit.occurrence_count)
-    assert await stalls(client) == {}
+    assert await causes(client) == {}
 
 
 async def test_many_runs_are_moved_and_keep_a_later_due_time(cluster, monkeypatch):
@@ -138,7 +141,7 @@ async def test_the_survey_examines_only_jobs_that_may_be_stalled(cluster, monkey
     await client.trigger("a/j7")
     examined, of = [], diagnosis.Diagnosis.of
     monkeypatch.setattr(
-        diagnosis.Diagnosis, "of", lambda self, job: examined.append(job.name) or of(self, job)
+        diagnosis.Diagnosis, "of", lambda self, job, _: examined.append(job.name) or of(self, job)
     )
     (group,) = await client.list_problems()
     assert examined == list(group.jobs) == ["a/j7"]
@@ -157,7 +160,7 @@ async def test_a_survey_of_many_stalled_jobs_copies_no_index(cluster, monkeypatc
         await client.trigger(f"a/j{number}")
     await client.pause_job("a/j0", hold=True)
     await client.pause_job("a/j1", hold=True)
-    expected, suspects = await client.list_problems(), survey.suspects
+    expected, suspects = await client.list_problems(), scan.suspects
 
     def guarded(state, *rest):
         indexes = {
@@ -167,7 +170,7 @@ async def test_a_survey_of_many_stalled_jobs_copies_no_index(cluster, monkeypatc
         return suspects(SimpleNamespace(dependants={}, needed_by={}, leases={}, **indexes), *rest)
 
     monkeypatch.setattr("tocsin_node.leader.blocked.suspects.COPY_MAX", 1)
-    monkeypatch.setattr(survey, "NAMES_PER_STEP", 2, raising=False)
-    monkeypatch.setattr(survey, "suspects", guarded)
+    monkeypatch.setattr("tocsin_node.service.job_scope.NAMES_PER_STEP", 2)
+    monkeypatch.setattr(scan, "suspects", guarded)
     assert await client.list_problems() == expected
     assert [group.job_count for group in expected] == [7, 1, 1]

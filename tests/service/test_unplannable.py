@@ -24,7 +24,7 @@ async def test_the_alert_shows_everywhere_and_clears(tmp_path, monkeypatch):
 
         async def observe():
             job = (await stubs.jobs.GetJob(job_pb2.GetJobRequest(name="report"))).job
-            listed = await stubs.jobs.ListJobs(job_pb2.ListJobsRequest(filter="alert=true"))
+            listed = await stubs.jobs.ListJobs(job_pb2.ListJobsRequest(filter="problem=blocked"))
             status = await cluster.stubs[leader].cluster.GetStatus(cluster_pb2.GetStatusRequest())
             metrics.refresh()
             counts = len(listed.jobs), status.alert_count, value(metrics, "tocsin_alerts")

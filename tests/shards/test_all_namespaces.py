@@ -19,7 +19,6 @@ from tocsin_node.core.command import RelayEvents
 from tocsin_node.core.rules.events import notifications
 from tocsin_node.leader import incidents
 from tocsin_node.service.problems import reminders
-from tocsin_node.service.warnings import unheard
 from tocsin_node.shards.copies import receiver, wiring
 
 ALL = Job(name="admin/all", handler="send", queue="alerts", notify=Notify(all_namespaces=True))
@@ -247,14 +246,14 @@ async def test_only_admins_see_it_and_no_team_gets_its_queue(tmp_path):
 
 async def test_a_viewer_of_all_namespaces_gets_no_figures_of_the_closed_one(tmp_path):
     async def shown(client):
-        stalls = await client.list_problems()
+        groups = await client.list_problems()
         return {
             "limits": sorted([each.name async for each in client.list_queues("NAMESPACE")]),
             "usage": sorted([each.name async for each in client.list_usage()]),
-            "pauses": sorted({each.problem.subject for each in stalls}),
-            "senders": [
-                each.problem.cause for each in await client.list_warnings(kinds=unheard.KINDS)
-            ],
+            "pauses": sorted(
+                {each.problem.subject for each in groups if each.problem.cause != "no_worker"}
+            ),
+            "senders": [each.problem.cause for each in groups if each.problem.cause == "no_worker"],
         }
 
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
@@ -271,7 +270,7 @@ async def test_a_viewer_of_all_namespaces_gets_no_figures_of_the_closed_one(tmp_
 
         async with await client_with("both", "viewer:*", "monitor") as monitor:
             both = ["a", "admin"]
-            senders = ["no_sender"]
+            senders = ["no_worker"]
             everything = {"limits": both, "usage": both, "pauses": both, "senders": senders}
             assert await shown(admin) == await shown(monitor) == everything
             assert (await monitor.get_queue("admin", "NAMESPACE")).paused

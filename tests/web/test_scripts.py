@@ -41,7 +41,7 @@ async def test_doctor_names_the_jobs_whose_line_is_ignored(tmp_path):
         counted = await (await site.teams.user("monitor")).call(
             "ListWarnings", kinds=["ignored_shebang"]
         )
-        assert [(each.job_count, list(each.jobs)) for each in counted.groups] == [(1, [])]
+        assert [(each.job_count, list(each.jobs)) for each in counted.warnings] == [(1, [])]
         fix = finding["fix"].partition("run: tocsin ")[2].replace("JOB", "red/old")
         await run(*fix.split(), *admin)
         assert await findings() == []

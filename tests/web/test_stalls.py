@@ -76,12 +76,15 @@ async def test_blocked_work_appears_in_every_command_and_page(web):
         "red/load": "upstream job red/extract failed",
         "blue/report": "queue blue is paused",
     }
-    lists = await tocsin(web, "job list"), await page(web, "/"), await page(web, "/jobs")
+    lists = await tocsin(web, "job list"), await page(web, "/jobs")
     for job, cause in causes.items():
         # Without an occurrence to explain, the exit code is that of a missing argument.
         own = await tocsin(web, f"job explain {job}", code=2), await tocsin(web, f"job get {job}")
         for text in (*lists, *own, await page(web, f"/jobs/{job}")):
             assert cause in text.lower()
+        # On the overview, the job that a failure blocks is listed below that failure.
+        shown = f'blocks</small><a href="/jobs/{job}">' if job == "red/load" else cause
+        assert shown in (await page(web, "/")).lower()
     assert causes["red/digest"] in (await page(web, "/queues")).lower()
 
 
@@ -108,7 +111,7 @@ async def test_doctor_finds_a_closed_web_port_an_extra_root_admin_and_a_missing_
 
     async def expect(*expected):
         async with asyncio.timeout(DEADLINE_S):
-            while (found := await findings("web", "admins", "stalls")) != set(expected):
+            while (found := await findings("web", "admins", "blocked")) != set(expected):
                 print(found)
 
     async with web_cluster(tmp_path, 3, secured=True) as web:
@@ -125,7 +128,7 @@ async def test_doctor_finds_a_closed_web_port_an_extra_root_admin_and_a_missing_
                 ("warning", "web", "n1"),
                 ("warning", "web", "n2"),
                 ("warning", "admins", "cluster"),
-                ("warning", "stalls", "red"),
+                ("warning", "blocked", "red"),
             )
 
 
@@ -186,7 +189,8 @@ async def test_a_run_that_holds_up_its_job_is_named_with_its_fix(web, monkeypatc
     for path in ("/", "/jobs/red/stock"):
         text = await page(web, path)
         assert f'href="/runs/{run.name}"' in text
-        assert fix in text
+        assert "Holds up the job\u2019s later runs" in text
+        assert text.count(">Repair</button>") == 1
     assert f"run {run.name} has held up" in await page(web, "/jobs")
     assert fix in await tocsin(web, "doctor")
 

@@ -256,7 +256,7 @@ async def test_the_next_team_sees_and_runs_nothing_of_the_earlier_one(site, opti
         await new.job("mail")
     found = {"rows": await new.rows()}
     found["counts"] = [job.name async for job in new.client.list_jobs() if job.undone_count]
-    found["filter"] = [job.name async for job in new.client.list_jobs(filter="undone=true")]
+    found["filter"] = [job.name async for job in new.client.list_jobs(filter="problem=undone")]
     found["steps"] = (await new.post("RepairUndone", parent="red", gap=True))["plan"]["steps"]
     page = await site.http("/?namespace=red", token=new.editor.secret)
     found["page"] = [] if b"Nothing needs attention" in page.content else ["overview"]

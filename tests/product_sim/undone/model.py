@@ -530,7 +530,7 @@ class Model:
         if is_repeated or work.is_superseded:
             entry.is_certain = False
         if not self.is_upgraded:
-            entry.before_upgrade, entry.quiet, entry.is_certain = True, True, False
+            entry.before_upgrade, entry.quiet, entry.is_certain = True, None, False
         if entry.latest_only:
             self._keep_newest(job, work)
 

@@ -98,7 +98,8 @@ async def test_no_read_mentions_an_earlier_run_except_to_an_admin(kept):
     job = (await kept.new.call("GetJob", name=JOB)).job
     assert (job.last_run_state, job.dead_letter_count) == (0, 0)
     overview = await kept.new.call("GetOverview", parent="red")
-    assert (overview.job_count, overview.failing_count, overview.waiting_count) == (1, 0, 0)
+    assert (overview.job_count, overview.waiting_count) == (1, 0)
+    assert not (await kept.new.call("ListProblems", parent="red")).job_counts
 
 
 async def test_an_earlier_run_is_not_found_by_name_or_key(kept):

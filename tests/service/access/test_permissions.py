@@ -34,7 +34,7 @@ ALLOWED = {
         ROLES[:5]: "GetFence",
         ROLES[1:5]: "LocateLog",
         ROLES[:6]: "ListWorkers ListHosts ListQueues GetQueue ListDemand",
-        (*TEAM, "monitor"): "ListUsage ListProblems",
+        (*TEAM, "monitor"): "ListUsage ListProblems ListWarnings",
         ("monitor",): "GetTzdata ListMembers GetDiagnostics ListShards ListMoves PlanBalance",
         ("backup",): "StreamSnapshot",
         (): """DrainWorker UpdateQueue PauseQueue ResumeQueue DeleteQueue TransferLeadership

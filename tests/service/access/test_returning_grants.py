@@ -106,8 +106,8 @@ async def test_a_changed_teams_timers_are_reported_before_they_are_due(site, use
     run = await timer(user)
     assert "tocsin access grant red --release-runs" in await slip(site, adds_token=True)
     groups = (await site.root.call("ListProblems")).groups
-    stalls = (each.problem for each in groups)
-    assert [list(each.runs) for each in stalls if each.kind == "withheld"] == [[run.name]]
+    problems = (each.problem for each in groups)
+    assert [list(each.runs) for each in problems if each.cause == "withheld"] == [[run.name]]
     assert await cancel(user) == 0
 
 

@@ -31,7 +31,7 @@ async def test_a_root_cause_is_named_only_to_its_viewers(teams, monkeypatch):
     assert "secret" not in str(run) + str(await red.call("ListRuns"))
     job = (await red.call("GetJob", name="red/report")).job
     graph = await red.call("GetJobGraph", name="red/report", time={"seconds": int(day.timestamp())})
-    assert job.problems[-1].kind == "needs_unmet"
+    assert job.problems[-1].cause == "needs_unmet"
     assert [node.blocked for node in graph.graph.nodes] == [True, True]
     assert "secret" not in str(job)
     assert "blue" not in str(job.problems) + str(graph) + str(await red.call("ListProblems"))

@@ -46,8 +46,8 @@ async def work(teams):
 
 
 async def reported(user):
-    groups = (await user.call("ListWarnings", kinds=["single_host"])).groups
-    return {each.problem.subject: (each.job_count, list(each.jobs)) for each in groups}
+    groups = (await user.call("ListWarnings", kinds=["single_host"])).warnings
+    return {each.subject: (each.job_count, list(each.jobs)) for each in groups}
 
 
 async def host_of(user, job):

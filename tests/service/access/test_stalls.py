@@ -1,4 +1,4 @@
-"""A stall reveals nothing about a namespace that the caller may not view."""
+"""A problem reveals nothing about a namespace that the caller may not view."""
 
 from tocsin import Job
 
@@ -26,7 +26,7 @@ async def test_teams_and_monitors_see_only_what_they_may(teams):
     assert found.HasField("scan_time")
     (own,) = (await red.call("GetJob", name="red/next")).job.problems
     assert own.message == "no worker offers handler 'h' on queue 'red'"
-    assert ([group.problem for group in found.groups], found.job_count) == ([own], 1)
+    assert ([group.problem for group in found.groups], found.job_counts) == ([own], {})
     assert (await red.error("ListProblems", parent="blue")).reason == "PERMISSION_DENIED"
     both = await teams.user("viewer:red", "viewer:blue")
     _, problem = (await both.call("GetJob", name="red/next")).job.problems

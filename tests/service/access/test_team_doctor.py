@@ -23,15 +23,9 @@ pytestmark = pytest.mark.slow
 # The read barrier, the clock, and the event loop's heap, which also has unrelated timers.
 TIMING_DEPENDENT = {"_fresh", "now_ms", "elapsed_ms", "call_at"}
 CALLS = {
-    "stalls": ("ListProblems", {}),
-    "notifications": ("ListProblems", {"notifications": True}),
-    "undone": ("ListProblems", {"undone": True}),
-    "undone work": ("ListProblems", {"undone": True, "undone_work": True}),
+    "problems": ("ListProblems", {}),
+    "warnings": ("ListWarnings", {}),
     "list": ("ListUndone", {}),
-    "jobs": ("ListProblems", {"failing": True}),
-    "leases": ("ListProblems", {"short_leases": True}),
-    "scripts": ("ListProblems", {"script_warnings": True}),
-    "redundancy": ("ListProblems", {"single_host": True}),
     "queues": ("ListQueues", {}),
     "advice": ("ListJobs", {"filter": "queue=red"}),
     "snoozes": ("ListRuns", {"filter": "snoozed<2100-01-01 child=any"}),
@@ -136,7 +130,9 @@ async def test_a_team_gets_the_same_findings_beside_other_teams(teams):
         for group in answers[0].groups:  # Examples are in no defined order.
             group.jobs.sort()
             group.problem.runs.sort()
-        return [getattr(each, "groups", each) for each in answers]
+        for each in answers[:2]:
+            each.ClearField("scan_time")
+        return answers
 
     user = await teams.user("viewer:red")
     await add_team(teams, "red")
@@ -150,7 +146,7 @@ async def test_a_team_gets_the_same_findings_beside_other_teams(teams):
 async def test_a_script_is_examined_once(teams, monkeypatch):
     await add_team(teams, "red")
     first = await teams.admin.list_warnings(kinds=shebangs.KINDS)
-    assert [group.problem.cause for group in first] == ["bash_syntax"]
+    assert [warning.kind for warning in first] == ["bash_syntax"]
     with monkeypatch.context() as patch:
         patch.delattr(shebangs, "mistakes")
         assert await teams.admin.list_warnings("red", kinds=shebangs.KINDS) == first
@@ -172,15 +168,12 @@ async def test_the_team_option_judges_only_the_teams_work(teams, doctor):
 
 @pytest.mark.parametrize(("options", "level"), [((), "warning"), (("--team",), "skipped")])
 async def test_a_slow_check_fails_alone(teams, doctor, monkeypatch, options, level):
-    def list_problems(client, parent, **kind):
-        if kind.get("script_warnings"):
-            raise Unavailable("still looking")
-        return original(client, parent, **kind)
+    def list_problems(client):
+        raise Unavailable("still looking")
 
-    original = Client.list_problems
     monkeypatch.setattr(Client, "list_problems", list_problems)
     await add_team(teams, "red")
     _, found = await doctor(*options)
-    assert {"stalls", "notifications", "undone"} <= found.keys()
-    assert found["scripts"]["level"] == level
-    assert "release" not in found["scripts"]["fix"]
+    assert {"queues", "scripts"} <= found.keys()
+    assert found["jobs"]["level"] == level
+    assert "release" not in found["jobs"]["fix"]

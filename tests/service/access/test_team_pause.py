@@ -26,7 +26,7 @@ async def test_a_team_stops_and_restarts_its_work_and_no_job_changes(teams):
     run = await red.trigger("red/a")
     job = (await red.call("GetJob", name="red/a")).job
     assert (job.etag, job.paused) == (created.etag, False)
-    assert [(each.message, each.fix, each.run_count) for each in job.problems] == [
+    assert [(each.message, each.advice.command, each.run_count) for each in job.problems] == [
         (
             "namespace red is paused by its team (bad deploy)",
             "tocsin namespace resume red --team",
