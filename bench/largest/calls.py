@@ -213,11 +213,6 @@ async def _token(team: Team) -> Fields:
     return {"id": (await team.admin.create_token(f"{NAME}:spare", data.MEMBER_ROLES)).token.id}
 
 
-def _every_flag(method: str) -> Fields:
-    fields = data.descriptor(method).input_type.fields
-    return {each.name: True for each in fields if each.type == each.TYPE_BOOL}
-
-
 _WIDE_EDIT = {
     "job": data.wide_job(WIDE, 1),
     "related": [data.wide_job(f"{WIDE}{n}", n) for n in range(32)],
@@ -273,7 +268,8 @@ CALLS = (
     ),
     Call("JobService/ExplainOccurrence", "every list", {"name": WIDE, "time": NOW}),
     Call("JobService/GetBackfill", "1,000 times", {"name": FAILING[0]}),
-    Call("JobService/ListProblems", "every check", ALL | _every_flag("JobService/ListProblems")),
+    Call("JobService/ListProblems", "the namespace", ALL),
+    Call("JobService/ListWarnings", "every check", ALL),
     Call("JobService/ListUndone", "the namespace", ALL | PAGE | {"rows_per_job": BATCH}),
     Call("JobService/ListUndone", "one job", {"parent": FAILING[0]} | PAGE),
     Call("JobService/RepairUndone", "a plan", ALL | {"validate_only": True}),

@@ -20,6 +20,7 @@ from tests.support.waiting import until
 from tocsin import Client, Snooze, Worker
 from tocsin._transport import credentials
 from tocsin._transport.addresses import split_address
+from tocsin.diagnostics import Advice
 from tocsin.errors import SyncError
 
 NUMBERS = itertools.count()
@@ -58,8 +59,8 @@ class Team:
 
     def fix_of(self, kind, job="a"):
         def fixes():
-            stalls = self.site.json(f"job get {self.name}/{job}").get("stalls", [])
-            return [each["fix"] for each in stalls if each["kind"] == kind]
+            problems = self.site.json(f"job get {self.name}/{job}").get("problems", [])
+            return [str(Advice(**each["advice"])) for each in problems if each["cause"] == kind]
 
         return until(fixes)[0]
 

@@ -40,9 +40,9 @@ async def test_hung_runs_that_fill_the_slots_are_one_incident_across_a_failover(
         assert (site.kinds(), list(await site.client.list_problems())) == ([], [])
         await site.advance(3 * MINUTE)
         (incident,), (group,) = site.incidents(), await site.client.list_problems()
-        for each in incident, group.problem:
+        for each, fix in (incident, incident.fix), (group.problem, str(group.problem.advice)):
             assert all(run in each.message for run in runs)
-            assert each.fix == advice.for_slow(each.blocked_by), "a first run may take 4 hours"
+            assert fix == str(advice.for_slow(each.blocked_by)), "a first run may take 4 hours"
 
         await site.change_leader()
         assert (await site.client.get_job("starves")).problems

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.features.test_blocked_events import BLOCKED, UNBLOCKED, Site
-from tests.support.problems import blocking
+from tests.support.problems import blocked, blocking
 from tocsin import Cron, Job, RetryPolicy, Snooze, Worker
 from tocsin.testing import Cluster
 from tocsin_node.leader import incidents
@@ -61,10 +61,11 @@ class Shop(Site):
         await self.until(minute + 1.5)
         (incident,), name = self.incidents(), self.runs[run]
         assert await self.stalls() == [("held_up", name)]
-        (group,) = await self.client.list_problems()
+        (group,) = blocked(await self.client.list_problems())
+        fix = f"tocsin job repair default/a --run {name.partition('@')[0]}"
+        assert incident.fix == group.problem.advice.command == fix
         for each in (incident, group.problem):
-            fix = f"tocsin job repair default/a --run {name.partition('@')[0]}"
-            assert (each.blocked_by, each.fix) == (name, fix)
+            assert each.blocked_by == name
             assert name in each.message
 
 

@@ -1,4 +1,4 @@
-"""undone.md: a trigger does not repeat the finished parts of an undone time by accident."""
+"""problems.md: a trigger does not repeat the finished parts of an undone time by accident."""
 
 import pytest
 

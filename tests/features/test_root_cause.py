@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.pipeline import Pipeline
 from tocsin import After, AfterCondition, Calendar, Job, Need
-from tocsin.cli.doctor import _checks
+from tocsin.cli.doctor import _jobs
 from tocsin.testing import Cluster
 from tocsin_node.planning import causes, needs
 
@@ -48,12 +48,16 @@ async def test_every_view_of_the_last_job_names_the_run_that_failed(p):
     for job, count in (("orders", 2), ("report", 2), ("publish", 0)):
         (problem,) = (await p.client.get_job(job)).problems
         assert (problem.message, problem.blocked_by, problem.run_count) == (CAUSE, FAILED, count)
-    (group,) = await p.client.list_problems()
+    (failure,) = await p.client.list_problems()
+    (group,) = failure.effects
     assert (group.job_count, group.problem.run_count, group.problem.blocked_by) == (4, 6, FAILED)
     assert run.state_reason.endswith(f"tocsin job repair default/ingest --run {FAILED}")
-    assert str(group.problem.advice) == "tocsin job repair default/ingest"
-    (finding,) = _checks.stalls([group], [])
-    assert all(part in finding.message for part in ("6 waiting", "default/report", FAILED))
+    assert str(failure.problem.advice) == "tocsin job repair default/ingest"
+    assert not group.problem.advice
+    (finding,) = _jobs.problems([failure])
+    assert all(
+        part in finding.message for part in ("6 waiting", "default/report", "default/ingest has 2")
+    )
 
     p.broken.clear()
     await p.client.retry_runs([FAILED, "default/ingest/20270302T020000Z"])

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 NEEDS = {"cron": "0 * * * *", "needs": [Need(BILL)]}
 
 
-async def stall_fix(billing):
+async def problem_fix(billing):
     (group,) = await billing.client.list_problems()
     return str(group.problem.advice)
 
@@ -21,7 +21,7 @@ async def row_fix(billing):
     return work.fix
 
 
-@pytest.mark.parametrize("source", [stall_fix, row_fix])
+@pytest.mark.parametrize("source", [problem_fix, row_fix])
 @pytest.mark.parametrize("part", ["globex", None])
 async def test_the_advice_for_a_hang_gets_the_work_done(billing, part, source):
     await billing.start_and_hang(part)
@@ -33,7 +33,7 @@ async def test_the_advice_for_a_hang_gets_the_work_done(billing, part, source):
     assert billing.reports == [1, 2]
 
 
-@pytest.mark.parametrize("source", [stall_fix, row_fix])
+@pytest.mark.parametrize("source", [problem_fix, row_fix])
 @pytest.mark.parametrize("report", [None, NEEDS], ids=["after", "needs"])
 async def test_the_advice_for_one_failed_customer_charges_only_that_one(billing, report, source):
     billing.failing.add((1, "globex"))
@@ -60,7 +60,7 @@ async def test_a_cancellation_says_how_to_finish_the_work(billing, suffix):
     assert billing.reports == [1, 2]
 
 
-@pytest.mark.parametrize("source", [stall_fix, row_fix])
+@pytest.mark.parametrize("source", [problem_fix, row_fix])
 async def test_the_advice_for_a_hang_names_an_outdated_list(billing, source):
     await billing.start_and_hang("globex")
     billing.tocsin(f"job update {BILL} --payload '{{}}'")

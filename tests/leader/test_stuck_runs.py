@@ -1,4 +1,4 @@
-"""Which runs and parts count as stuck, for the list of undone work (blocked-jobs.md)."""
+"""Which runs and parts count as stuck, for the list of undone work (problems.md)."""
 
 import pytest
 

@@ -209,7 +209,7 @@ class History:
         earlier = (run for each in lives for run in reversed(each.runs))
         if run := next((each for each in earlier if each.name == shown.name), None):
             self.runs[run.name], run.was_assigned = run, False
-            if run.life is not life:  # undone.md: a job that returns gets its rows back.
+            if run.life is not life:  # problems.md: a job that returns gets its rows back.
                 run.life = life
                 life.runs.append(run)
         return run

@@ -32,3 +32,8 @@ def paging_series(cluster_folder):
 
     found = (each.labels for each in until(after_scan) if each.name == "tocsin_job_needs_attention")
     return sorted(f"{labels['tocsin_job']} {labels['kind']}" for labels in found)
+
+
+def in_three_kinds(recorded):
+    """The series that replace those of a release which also had the kind `failing`."""
+    return {each.replace(" failing", " undone") for each in recorded}

@@ -144,8 +144,7 @@ async def test_failures_from_before_the_upgrade_are_quiet_and_page_nobody(cluste
 
         def new_series():
             found = set(billing.paging_series(scratch.folder / "fixture"))
-            earlier = {each.replace(" failing", " undone") for each in scratch.expected["paging"]}
-            return found ^ earlier
+            return found ^ billing.in_three_kinds(scratch.expected["paging"])
 
         until(lambda: "pay/new undone" in new_series())
         assert new_series() == {"pay/new undone"}

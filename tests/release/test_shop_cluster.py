@@ -4,6 +4,7 @@ A stored job keeps its settings when a default changes, so no such change may al
 """
 
 import json
+import re
 from collections import Counter
 
 import pytest
@@ -18,6 +19,7 @@ from tests.release.test_sharded_cluster import (
     unpacked,
     without_new_keys,
 )
+from tests.release.withdrawn import WITHDRAWN
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_9
 from tests.support.upgrades import until_schema
@@ -28,8 +30,9 @@ KINDS = {"failed", "cancelled", "skipped", "tolerated", "gap", "older"}
 KINDS |= {"stuck", "retrying", "dropped", "retried"}
 # The downtime changes these. It makes the timer of `paused` due.
 TIMED_ROW_KEYS = {"stuckFor"}
-TIMED_JOB_KEYS = {"stalls", "waitsFor"}
+TIMED_JOB_KEYS = {"waitsFor"}
 TIMED_JOB_KEYS |= {"deferredRunCount", "nextDeferredTime", "onlyDeferred"}
+WITHDRAWN_KEYS = {re.sub("_(.)", lambda found: found[1].upper(), name) for name in WITHDRAWN}
 
 
 @pytest.fixture
@@ -109,7 +112,9 @@ async def test_the_settings_runs_and_rows_are_those_of_the_release(cluster, shop
     expected = cluster.scratch.expected
     assert {row["kind"] for row in expected["undone"]} == KINDS
     assert_whole(cluster)
-    assert_kept(listed(cluster, "job", "list"), expected["definitions"], TIMED_JOB_KEYS)
+    assert_kept(
+        listed(cluster, "job", "list"), expected["definitions"], TIMED_JOB_KEYS | WITHDRAWN_KEYS
+    )
     assert_kept(listed(cluster, "job", "list", "--undone"), expected["undone"], TIMED_ROW_KEYS)
 
     for job in expected["definitions"]:
@@ -139,10 +144,8 @@ async def test_each_token_keeps_its_roles(cluster, shop):
 
 async def test_the_upgrade_sends_no_event_and_starts_only_what_is_due(cluster, shop):
     await shop.start_worker()
-    assert (
-        billing.paging_series(cluster.scratch.folder / "fixture")
-        == (cluster.scratch.expected["paging"])
-    )
+    found = billing.paging_series(cluster.scratch.folder / "fixture")
+    assert set(found) == billing.in_three_kinds(cluster.scratch.expected["paging"])
     # A new failure does send an event, which any earlier one would precede.
     await shop.client.apply_job("pay/new", handler="decline", queue="pay")
     await shop.client.trigger("pay/new")

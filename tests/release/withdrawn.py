@@ -6,6 +6,11 @@ WITHDRAWN |= {"listing_warning", "listing_warning_run", "compresses_failures"}
 WITHDRAWN |= {"--strict", "strict"}
 WITHDRAWN |= {"--move-runs", "move-runs", "move_runs", "update_runs", "RunUpdate", "moved"}
 WITHDRAWN |= {"MoveRuns", "MoveRunsRequest", "MoveRunsResponse"}
+WITHDRAWN |= {"list_stalls", "ListStalls", "ListStallsRequest", "ListStallsResponse"}
+WITHDRAWN |= {"stalls", "Stall", "StallGroup", "with_failures", "Failures", "FailureGroup"}
+WITHDRAWN |= {"unrepaired_count", "first_unrepaired_time", "last_unrepaired_time"}
+WITHDRAWN |= {"failed_run_count", "first_failed_run_time", "failed_runs_outdated"}
+WITHDRAWN |= {"dropped_run_count", "last_dropped_run_time", "failing_count", "alert_jobs"}
 # The new defaults of Python parameters, by method and parameter.
 NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
 NEW_DEFAULTS |= {(job, "min_parts"): "None" for job in ("tocsin:Job", "types:Job")}

@@ -1,4 +1,4 @@
-"""A job is failing until a run succeeds, and a hung run is linked."""
+"""A job is undone until a run succeeds, and a hung run is linked."""
 
 import asyncio
 import re
@@ -18,14 +18,14 @@ async def trigger(site, count=1, **options):
     return names
 
 
-async def test_a_job_is_failing_until_a_run_succeeds(site):
+async def test_a_job_is_undone_until_a_run_succeeds(site):
     await site.create("ingest", **ONCE)
-    for is_failing in True, False:
+    for is_undone in True, False:
         await trigger(site)
         await site.client.cancel_runs(await trigger(site, delay="1h"))
-        assert (">Failing</span>" in await site.page("/")) is is_failing
-        assert (PAGE in await site.page("/jobs?show=failing")) is is_failing
-        assert (">Failing<" in await site.page(PAGE)) is is_failing
+        assert ('<li class="entry">' in await site.page("/")) is is_undone
+        assert (PAGE in await site.page("/jobs?show=undone")) is is_undone
+        assert (" undone</span>" in await site.page(PAGE)) is is_undone
         site.failing.clear()
 
 

@@ -12,7 +12,7 @@ from tests.support.dashboard import Pages, dashboard
 from tocsin import Cron, Job, Notify, RetryPolicy, Worker
 from tocsin.v1 import job_pb2, overview_pb2
 from tocsin_node.service import _scans
-from tocsin_node.web.pages import attention
+from tocsin_node.web.pages import overview
 
 ONCE = {"retry_policy": RetryPolicy(max_attempts=1)}
 ONE, TWO = "2025-03-01T01:00:00Z", "2025-03-01T02:00:00Z"
@@ -60,13 +60,14 @@ def repair(label, first, last):
 async def test_a_failed_time_is_offered_for_as_long_as_it_blocks_a_job(site):
     await pipeline(site)
     assert await main_button(site, "ingest") == REPAIR
-    assert "failed with RuntimeError: broken" in await site.page("/jobs/default/ingest")
+    page = await site.page("/jobs/default/ingest")
+    assert "broken" in re.search(r'(?s)<li class="entry">.*?</li>', page)[0]
+    assert page.count(">Repair</button>") == 1
     site.failing.clear()
     await site.cluster.advance("61m")
     assert await main_button(site, "ingest") == REPAIR
     page = text(await site.page("/jobs/default/ingest"))
-    assert f"Blocks 1 job: default/ingest at {ONE} failed" in page
-    assert "Failing" not in page
+    assert "Blocks default/report 1 run waiting" in page
     site.tocsin(f"job repair ingest --from {ONE} --to {ONE}")
     await site.cluster.advance(5)
     assert site.started[-2:] == ["ingest", "report"]
@@ -78,13 +79,14 @@ async def test_a_failure_is_listed_once_with_what_it_blocks(site):
     await site.cluster.advance("61m")
     assert await main_button(site, "ingest") == REPAIR
     (row,) = await problems(site)
-    assert row.startswith(f"Failing RuntimeError broken default/ingest default/ingest at {ONE}")
-    assert "Blocks default/report" in row
-    assert (await site.page("/")).count('<li class="entry">') == 2
+    assert row.startswith("Warning Nobody is notified")
+    page = await site.page("/")
+    assert page.count('<li class="entry">') == 2
+    assert text(page).count("Blocks default/report") == 1
     assert "Default/" not in await site.page("/runs/default/report/20250301T020100Z")
 
 
-async def test_a_failed_trigger_shows_its_message_and_is_retried_as_a_run(site):
+async def test_a_failed_trigger_shows_its_message_and_is_not_advised_once_dismissed(site):
     await site.create("ingest", **ONCE)
     await site.run("ingest")
     run = (await site.client.get_job("ingest")).last_run
@@ -92,12 +94,8 @@ async def test_a_failed_trigger_shows_its_message_and_is_retried_as_a_run(site):
     assert text(banner) == "RuntimeError: broken 1 of 1 attempts used"
     assert await main_button(site, "ingest") == REPAIR
     await site.client.dismiss_failures("ingest")
-    body = {"names": [run], "currentDefinition": True}
-    assert await main_button(site, "ingest") == (
-        "Retry the failed run",
-        "RunService/RetryRuns",
-        body,
-    )
+    assert "Retry" not in await site.page("/jobs/default/ingest")
+    assert (await main_button(site, "ingest"))[0] == "Trigger"
 
 
 async def test_a_queue_without_a_worker_is_listed_once(site):
@@ -107,7 +105,7 @@ async def test_a_queue_without_a_worker_is_listed_once(site):
     await site.create("idle", queue="spare")
     await site.cluster.advance("2m")
     waiting, idle = await problems(site)
-    assert waiting.startswith("No worker No worker serves queue 'gpu' · 2 runs waiting")
+    assert waiting.startswith("Blocked No worker serves queue 'gpu' · 2 runs waiting")
     assert idle.startswith("No worker Queues that no worker serves spare")
     assert ">No workers<" not in await site.page("/queues")
 
@@ -128,19 +126,11 @@ async def test_stuck_slots_are_shown_with_their_worker(site):
         released.set()
 
 
-def test_late_runs_stay_listed_unless_a_stall_explains_them():
-    late = [overview_pb2.RunSummary(name=f"a/{queue}/1", queue=queue) for queue in ("x", "y")]
-    problem = job_pb2.Stall(kind="queue_paused", subject="x", run_count=6)
-    stalls = [job_pb2.ProblemGroup(stall=problem)]
-    for examples, count, expected in (
-        (late, 2, (late[1:], True)),
-        (late[:1], 6, ([], False)),
-        (late[:1], 7, ([], True)),
-    ):
-        jobs = [{"run": run, "run_count": 1} for run in examples]
-        summary = overview_pb2.GetOverviewResponse(late_jobs=jobs, late_count=count)
-        found = attention.arrange(summary, stalls, {"x", "y"}, [])
-        assert ([job.run for job in found.late_jobs], found.has_late_runs) == expected
+def test_a_late_run_stays_listed_unless_a_problem_explains_it():
+    paused = job_pb2.Problem(kind="blocked", cause="queue_paused", subject="x", run_count=6)
+    groups = [job_pb2.ProblemGroup(problem=paused, job_count=1, jobs=["a/x"])]
+    late = [overview_pb2.RunSummary(name=f"a/{queue}/1", queue=queue) for queue in "xyz"]
+    assert [overview._is_explained(run, groups, ["z"]) for run in late] == [True, False, True]
 
 
 async def test_a_state_has_a_plain_word(site):
@@ -164,9 +154,8 @@ async def test_the_overview_names_failures_that_nobody_would_hear_of(site):
     await site.create("ingest", **ONCE)
     await site.run("ingest")
     (row,) = await problems(site)
-    assert "No subscription watches this job" in row
+    assert "No subscription watches 1 job with undone work" in row
     await site.create("ops", queue="alerts", notify=Notify())
-    failure, sender = await problems(site)
-    assert "subscription" not in failure
+    (sender,) = await problems(site)
     assert "cannot be sent" in sender
     assert "default/ops" in sender

@@ -53,7 +53,8 @@ async def test_a_blocking_job_offers_the_widest_repair(site, reworded):
         await site.create(name, schedules=[Cron("0 1 * * *")], needs=needs)
     await pipeline(site)
     await site.cluster.advance("61m")
-    (group,) = await site.client.list_problems()
+    (failure,) = await site.client.list_problems()
+    (group,) = failure.effects
     assert (group.job_count, group.problem.repair_to_time) == (3, datetime.fromisoformat(TWO))
     assert await main_button(site, "ingest") == REPAIR
     await site.client.dismiss_failures("ingest")

@@ -101,7 +101,12 @@ async def test_stuck_slots_are_shown_until_their_handlers_end(site):
     assert [*row[:3], row[-1]] == ["w", "0/2", "2", "stuck"]
     (finding,) = _checks.stuck_slots(await site.client.list_workers())
     assert "2 of 2 slots are stuck" in str(finding)
-    (group,) = [each for each in await site.client.list_problems() if each.problem.subject != "ops"]
+    groups = await site.client.list_problems()
+    (group,) = [
+        each
+        for each in groups
+        if each.problem.cause == "no_worker" and each.problem.subject != "ops"
+    ]
     assert list(group.jobs) == ["default/healthy"]
     assert str(group.problem.advice).startswith("restart the workers")
     (blocked,) = await site.cluster.runs("ops")
@@ -130,7 +135,9 @@ async def test_a_worker_exits_at_its_limit_of_stuck_slots(site, runs, limit, exi
     await site.start(runs, max_stuck=limit)
     await site.advance(50)
     assert [each.stuck for each in await site.client.list_workers()] == ([] if exits else [runs])
-    assert not await site.client.list_problems()
+    assert not [
+        each for each in await site.client.list_problems() if each.problem.kind == "blocked"
+    ]
 
 
 def test_an_attempt_is_not_stuck_while_a_new_leader_could_accept_its_result():

@@ -140,7 +140,7 @@ def _is_met_in_backfill(request, upstream, time_ms, *, is_strict):
 def _is_met(run, need, upstream, time_ms, *, is_strict):
     result = upstream.result_at(time_ms)
     if time_ms <= upstream.first_mark_ms:
-        # undone.md: a job that returns still owes its gap, and what it had left undone.
+        # problems.md: a job that returns still owes its gap, and what it had left undone.
         may_be_deleted = upstream.has_returned or upstream.create_index > run.create_index
         return not is_strict or (result in (None, "SUCCEEDED") and not may_be_deleted)
     is_to_come = time_ms > upstream.mark_ms and is_left_out(upstream.definition, time_ms)

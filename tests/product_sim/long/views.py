@@ -175,7 +175,7 @@ class LastResults(View):
                 continue  # it has never ended a run, or that run is being retried
             states = {run.state for run in life.last_runs}
             if any(_has_newer_failure(life, run) for run in life.last_runs):
-                states.add("FAILED")  # undone.md: repairing an older time does not hide it.
+                states.add("FAILED")  # problems.md: repairing an older time does not hide it.
             if job := listed.get(life.name):
                 shown = job.last_run_state
                 assert shown in states, f"{life.last_runs} ended as {states}, not {shown}"

@@ -1,4 +1,4 @@
-"""One job's due work and its two signals, written from reference/blocked-jobs.md.
+"""One job's due work and its two signals, written from reference/problems.md.
 
 It follows runs as users are shown them. Other checks tie those to requests and handler calls.
 """

@@ -1,4 +1,4 @@
-"""Due work succeeds, is dead-lettered, or is reported in time (reference/blocked-jobs.md).
+"""Due work succeeds, is dead-lettered, or is reported in time (reference/problems.md).
 
 Every swarm seed has an admin's subscription to the incidents of all jobs. due_work.py says when a
 job must be blocked, and knows no cause.

@@ -1,7 +1,7 @@
 """Histories with undone work on both sides of each bound: 20 runs, 100 periods and 1,000 rows.
 
 One team's runs fail in bulk, while it cancels repairs, sets keys again and dismisses rows. The
-expected list comes from requests and handler calls alone. Each step checks one rule of undone.md:
+expected list comes from requests and handler calls alone. Each step checks one rule of problems.md:
 
     Repairable    A plan refuses no row, and a repair does each row's work once, with its input.
     Dismissed     A dismissal removes exactly the rows that it selects, and adds none.

@@ -10,7 +10,6 @@ from tests.support.api import until
 from tocsin import Client
 from tocsin_node.cli._returning import Returning
 from tocsin_node.service import _scans
-from tocsin_node.service.warnings import unheard
 from tocsin_node.shards.backup import namespace
 
 # ruff: noqa: F811
@@ -19,8 +18,8 @@ from tocsin_node.shards.backup import namespace
 async def test_the_advice_to_release_shows_how_to_review_first(site, user):
     run = await timer(user)
     output = await slip(site, adds_token=True)
-    stalls = (await site.root.call("GetJob", name=JOB)).job.problems
-    (fix,) = (each.fix for each in stalls if each.kind == "withheld")
+    problems = (await site.root.call("GetJob", name=JOB)).job.problems
+    (fix,) = (each.advice.check for each in problems if each.cause == "withheld")
     assert fix in output
     assert "by key" in fix
     listed = (await command(site, re.search(r"run list \S+ --state \w+", fix)[0])).stdout
@@ -70,8 +69,8 @@ async def test_the_suggested_sender_allows_commands_if_any_subscription_has_one(
     for name, target, count in ("a", "--destination x", 0), ("b", "-- ls", 1), ("c", "-- ls", 1):
         admin = f"--credentials {site.cluster.admin_file}"
         await command(site, f"{admin} notification create red/{name} --queue red {target}")
-        groups = await site.admin.list_warnings(kinds=unheard.KINDS)
-        (fix,) = (str(each.problem.advice) for each in groups if each.problem.cause == "no_sender")
+        groups = await site.admin.list_problems()
+        (fix,) = (str(each.problem.advice) for each in groups if each.problem.cause == "no_worker")
         assert fix.endswith("--queue red" + " --allow-commands" * count)
 
 

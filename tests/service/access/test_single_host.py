@@ -184,11 +184,8 @@ async def test_doctor_prints_one_note_and_still_succeeds(teams, work, tmp_path, 
     assert [each["subject"] for each in report["notes"]] == ["web1"]
     assert {each["level"] for each in report["findings"]} == {"ok"}
 
-    def list_problems(client, parent, **kind):
-        if kind.get("single_host"):
-            raise Unavailable("still looking")
-        return original(client, parent, **kind)
+    def list_warnings(client):
+        raise Unavailable("still looking")
 
-    original = Client.list_problems
-    monkeypatch.setattr(Client, "list_problems", list_problems)
-    assert "note     redundancy    cluster: still looking" in await tocsin("doctor --team")
+    monkeypatch.setattr(Client, "list_warnings", list_warnings)
+    assert "warning  setup         cluster: still looking" in await tocsin("doctor --team")
