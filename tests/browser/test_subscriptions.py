@@ -1,8 +1,8 @@
 """What the dashboard says about who is notified, judged by what a webhook receives."""
 
-import asyncio
 import json
 import threading
+from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -11,10 +11,11 @@ from playwright.async_api import expect
 from tests.support import api, web_cluster
 from tests.support.async_waiting import until
 from tests.support.http_jobs import LOCAL
-from tests.web.test_page_hints import read
-from tocsin import Job, Notify, Permanent, Worker
+from tocsin import Job, Notify, Permanent, RetryPolicy, Worker
 from tocsin.workers.notify import create_notify_worker
 from tocsin.workers.notify_payload import NotifyPayload, Webhook
+
+SECOND = timedelta(seconds=1)
 
 
 class Receiver(BaseHTTPRequestHandler):
@@ -69,8 +70,9 @@ async def site(tmp_path, page, monkeypatch):
 async def subscribe(site, url):
     payload = NotifyPayload(webhook=Webhook(url=url)).to_json_bytes()
     notify = Notify(["problems"])
-    job = Job(name="ops", handler="notify", queue="notifications", payload=payload, notify=notify)
-    await site.client.create_job(job)
+    retry = RetryPolicy(max_attempts=1_000, initial_backoff=SECOND, max_backoff=SECOND)
+    fields = {"payload": payload, "notify": notify, "retry_policy": retry}
+    await site.client.create_job(Job(name="ops", handler="notify", queue="notifications", **fields))
 
 
 async def test_problems_is_one_choice_that_reports_a_failure(site, page, inspect, click, receiver):
@@ -118,6 +120,26 @@ async def test_a_job_claims_central_paging_only_after_a_scrape(site, page):
     await page.goto(f"{site.url}/jobs/default/bill")
     await expect(page.locator("#subscribers")).to_contain_text("No subscription watches this job")
     await expect(page.locator("#subscribers")).not_to_contain_text("Central paging")
-    await asyncio.to_thread(read, site.metrics_url)
+    assert (await page.request.get(site.metrics_url)).ok
     await page.reload()
     await expect(page.locator("#subscribers")).to_contain_text("Central paging")
+
+
+async def test_a_subscription_whose_attempts_fail_does_not_look_healthy(
+    site, page, inspect, receiver
+):
+    receiver.status = 500
+    await subscribe(site, f"{receiver.url}/hook")
+    await site.client.trigger("bill")
+    await until(lambda: len(receiver.events) >= 2)
+    for path, place in ("/jobs/default/bill", "#subscribers"), ("/subscriptions", "tbody tr"):
+        await page.goto(f"{site.url}{path}")
+        await expect(page.locator(place)).to_contain_text("Cannot deliver")
+    await inspect("subscriptions-failing")
+    await page.get_by_role("link", name="is retrying").click()
+    await expect(page.locator("main")).to_contain_text("500")
+
+    receiver.status, failed_count = 200, len(receiver.events)
+    await until(lambda: len(receiver.events) > failed_count)
+    await page.goto(f"{site.url}/subscriptions")
+    await expect(page.locator("tbody tr")).not_to_contain_text("Cannot deliver")

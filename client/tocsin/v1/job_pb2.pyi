@@ -2673,18 +2673,20 @@ class Subscribers(_message.Message):
         EVENTS_FIELD_NUMBER: _builtins.int
         AFTER_FAILURES_FIELD_NUMBER: _builtins.int
         PAUSED_FIELD_NUMBER: _builtins.int
-        UNSERVED_FIELD_NUMBER: _builtins.int
+        PROBLEMS_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Its full name. Empty if the caller may not view it."""
         after_failures: _builtins.int
         """As in `Notify`."""
         paused: _builtins.bool
         """It is paused, so its events are held back."""
-        unserved: _builtins.bool
-        """No worker takes its deliveries. False if the node does not know, or `name` is empty."""
         @_builtins.property
         def events(self) -> _containers.RepeatedScalarFieldContainer[_run_pb2.EventKind.ValueType]:
             """The events of the job that it gets."""
+
+        @_builtins.property
+        def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
+            """Why it cannot deliver. Empty if `name` is, or if another shard delivers for it."""
 
         def __init__(
             self,
@@ -2693,11 +2695,11 @@ class Subscribers(_message.Message):
             events: _abc.Iterable[_run_pb2.EventKind.ValueType] | None = ...,
             after_failures: _builtins.int = ...,
             paused: _builtins.bool = ...,
-            unserved: _builtins.bool = ...,
+            problems: _abc.Iterable[Global___Problem] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "events", b"events", "name", b"name", "paused", b"paused", "unserved", b"unserved"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["after_failures", b"after_failures", "events", b"events", "name", b"name", "paused", b"paused", "problems", b"problems"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -6,16 +6,15 @@ from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ALARM_EVENTS, EventKind
 from tocsin_node.core.rules.events import notifications, selection
 from tocsin_node.core.store.state import State
-from tocsin_node.leader.blocked.diagnosis import Diagnosis
 from tocsin_node.service import _convert
 from tocsin_node.service.access.caller import Caller
+from tocsin_node.service.problems.messages import problem_proto
+from tocsin_node.service.problems.scan import ProblemScan
 
 _JOB_EVENTS = [kind for kind in EventKind if kind not in ALARM_EVENTS]
 
 
-def subscribers(
-    state: State, job: str, caller: Caller, diagnosis: Diagnosis
-) -> job_pb2.Subscribers:
+def subscribers(state: State, job: str, caller: Caller, scan: ProblemScan) -> job_pb2.Subscribers:
     found = job_pb2.Subscribers()
     if notifications.watched_job(state, job) is None:
         return found
@@ -33,5 +32,5 @@ def subscribers(
         if caller.sees(subscription.name):
             shown.name = subscription.name
             if subscription.name not in state.relay.copies:  # The home shard delivers those.
-                shown.unserved = bool(diagnosis.unserved((spec.queue, spec.handler, ())))
+                shown.problems.extend(map(problem_proto, scan.blocked(subscription)))
     return found
