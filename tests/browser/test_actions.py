@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -154,7 +155,9 @@ async def test_calendars_subscriptions_and_definitions(site, page, inspect, clic
     await expect(rows.first).to_contain_text(LINK)
     await inspect("calendars")
     await click("data/holidays", "link")
-    await expect(rows.last).to_contain_text(f"{year}-12-27 00:00")
+    await expect(page.locator(".fires li").last).to_contain_text(
+        re.compile(f"{year}-12-24 through ... {year}-12-26")
+    )
     await expect(page.get_by_text("Delete calendar")).to_have_count(0)
     await inspect("calendar")
     await click("1 job", "link")
