@@ -111,6 +111,13 @@ MUTATIONS = (
         noticed_by=_by("Paged"),
     ),
     Mutation(
+        "the filter problem=undone matches a job with only quiet or silenced work",
+        ProblemScan.has_urgent,
+        "any(problem.is_urgent for problem in",
+        "any(True for problem in",
+        noticed_by=_by("Agreed"),
+    ),
+    Mutation(
         "a reminder does not wait for its day",
         reminders.would_apply,
         "if now_ms < due_ms(day):",

@@ -29,6 +29,11 @@ async def test_a_released_cluster_is_upgraded_node_by_node_under_load(mixed, rel
         await make_leader(mixed, client, "n1")
 
         await replace_node(load, "n1", released=False)
+        await make_leader(mixed, client, "n2")
+        findings = json.loads(mixed.tocsin("doctor", "-o", "json").stdout)["findings"]
+        by_check = {each["check"]: each for each in findings}
+        assert (by_check["quorum"]["level"], by_check["jobs"]["level"]) == ("ok", "warning")
+        assert "need upgraded nodes" in by_check["jobs"]["message"]
         await replace_node(load, "n1", released=True)  # The way back is still open.
         await replace_node(load, "n1", released=False)
         await replace_node(load, "n2", released=False)

@@ -16,3 +16,10 @@ def undone_counts(groups):
     """By job, the number of undone items that are urgent."""
     problems = (group.problem for group in groups if group.problem.kind == "undone")
     return {problem.subject: problem.undone_count for problem in problems if problem.urgent}
+
+
+def urgent(groups):
+    """The job and kind of each urgent problem. Every group must name all its jobs."""
+    every = [each for group in groups for each in (group, *group.effects) if each.problem.urgent]
+    assert all(len(group.jobs) == group.job_count for group in every)
+    return {(job, group.problem.kind) for group in every for job in group.jobs}

@@ -1,5 +1,6 @@
 """A page lasts until a team has finished its billing, and finishing it charges nobody twice."""
 
+import json
 import re
 import shlex
 
@@ -38,3 +39,18 @@ def test_three_commands_end_a_page_that_outlasts_successes_and_a_killed_leader(t
         assert billing.lines("ledger") == sorted([*charges, "1 globex"])
         assert billing.lines("reports") == list(map(str, NIGHTS))
         until(lambda: not any(each.is_open for each in billing.pager.incidents.copy().values()))
+
+
+def test_the_dismissal_of_each_run_ends_the_page_and_no_other_page_follows(tmp_path):
+    with paged_billing(tmp_path) as billing:
+        charged = billing.lines("ledger")
+        for row in json.loads(billing.tocsin("job", "list", "pay/bill", "--undone", "-o", "json")):
+            billing.tocsin("job", "dismiss", "pay/bill", "--run", row["run"], "--yes")
+        until(lambda: billing.lines("reports") == ["1", "4", "6"])
+
+        until(lambda: undone_pages(billing, "resolved"))
+        until_lasting(billing.pager, 'absent(ALERTS{tocsin_namespace="pay"})')
+        until(lambda: not any(each.is_open for each in billing.pager.incidents.copy().values()))
+        billing.tocsin("doctor", "--team")
+        added = set(billing.lines("ledger")) - set(charged)
+        assert not added & {"2 globex", "3 hooli", "5 initech"}

@@ -14,7 +14,16 @@ from typing import NamedTuple
 
 from tests.product_sim import site
 from tests.product_sim.sharded import cluster
-from tests.product_sim.undone import actions, advice, jobs, listed, paged, reminded, terminal
+from tests.product_sim.undone import (
+    actions,
+    advice,
+    agreed,
+    jobs,
+    listed,
+    paged,
+    reminded,
+    terminal,
+)
 from tests.product_sim.undone.handlers import TeamWorker
 from tests.product_sim.undone.model import Model
 from tests.scheduler_sim import simulation
@@ -34,7 +43,7 @@ HOUR_MS = 60 * MINUTE_MS
 QUIET = 0.03  # seconds without a log entry, after which time may jump
 IDLE = 0.3  # the same before a review; a leader retries a rejected command in that time
 MOVE_WITHIN = 5  # seconds
-ORACLES = ("Listed", "Advice", "Paged", "Reminded")
+ORACLES = ("Listed", "Advice", "Paged", "Reminded", "Agreed")
 EVENTS = ("DEAD_LETTER", "RECOVERED", "BLOCKED", "UNBLOCKED")
 ENTRIES_BOUND = "rules.undone_work.undone.ENTRIES_MAX"
 FORGETTING = {"store.ledger.RANGES_MAX", "store.retention.RESULTS_MAX"}
@@ -182,15 +191,13 @@ class Simulation(simulation.Simulation):
                 if family.name == "tocsin_job_needs_attention":
                     yield from (sample.labels for sample in family.samples)
 
-    def paged_jobs(self):
-        return [labels["tocsin_job"] for labels in self.read_series() if labels["kind"] == "undone"]
-
     def review(self):
         """Lets the cluster come to rest, and compares the list and the series with the model."""
         self.pass_time(MINUTE_MS // 2)  # longer than a first backoff
         self._settle(IDLE)
         self.model.settle()
         self._rows = []
+        series = list(self.read_series())
         for team in self.teams:
             rows = self.read_list(team)
             self._rows += rows
@@ -198,7 +205,10 @@ class Simulation(simulation.Simulation):
             is_bounded = ENTRIES_BOUND in self.bounds
             for fault in listed.faults(self.model, team, rows, self.now(), is_bounded=is_bounded):
                 self.report("Listed", fault)
-        for fault in paged.faults(self.model, self.paged_jobs()):
+            for fault in agreed.faults(self.terminals[team].client, team, rows, series):
+                self.report("Agreed", fault)
+        paged_jobs = [labels["tocsin_job"] for labels in series if labels["kind"] == "undone"]
+        for fault in paged.faults(self.model, paged_jobs):
             self.report("Paged", fault)
         for reminders in self.reminders.values():
             for fault in reminders.faults(self.now(), self._running_since):
