@@ -123,7 +123,7 @@ async def test_doctor_warns_until_failures_are_heard():
                 retry_policy=RetryPolicy(max_attempts=40),
             )
         )
-        assert await found() == [("no_worker", "admin/all")]
+        assert await found() == [("no_sender", "admin/all")]
         await serve("n")
         assert await found() == []
         await client.trigger("data/ingest")

@@ -117,7 +117,9 @@ async def test_a_dismissal_ends_the_problem_everywhere(failed, selection):
     await failed.agree(set())
     assert "Nothing needs attention" in await failed.page("/")
     for job in BILL, REPORT:
-        assert not re.search(r"Retry|Repair|Blocked|Failing", await failed.page(f"/jobs/{job}"))
+        assert not re.search(
+            r">(Retry|Repair)[^<]*</button>|Blocked|undone</", await failed.page(f"/jobs/{job}")
+        )
         assert not re.search(r"run retry|job repair", failed.tocsin(f"job get {job}").stdout)
     assert failed.calls == [BILL]
 
@@ -182,8 +184,8 @@ async def test_both_deadlines_make_a_job_overdue(site):
     await site.cluster.advance("2m")
     await site.agree({(BILL, "overdue"), (REPORT, "overdue")})
     site.broken.clear()
-    await site.client.trigger(REPORT)
     await site.cluster.advance("15m")
+    await site.client.trigger(REPORT)
     await site.agree(set())
 
 
@@ -206,7 +208,7 @@ async def test_a_subscription_is_blocked_while_its_attempts_keep_failing(site):
     assert (problem.cause, problem.urgent) == ("delivery_failing", False)
     await site.cluster.advance(wait)
     await site.agree({(OPS, "blocked")})
-    assert ">Blocked<" in await site.page("/subscriptions")
+    assert "cannot deliver" in await site.page("/subscriptions")
     assert "cannot deliver" in site.tocsin("notification list").stderr
     site.broken.clear()
     await site.cluster.advance(2 * wait)

@@ -27,7 +27,10 @@ async def test_the_alert_shows_everywhere_and_clears(tmp_path, monkeypatch):
             listed = await stubs.jobs.ListJobs(job_pb2.ListJobsRequest(filter="problem=blocked"))
             status = await cluster.stubs[leader].cluster.GetStatus(cluster_pb2.GetStatusRequest())
             metrics.refresh()
-            counts = len(listed.jobs), status.alert_count, value(metrics, "tocsin_alerts")
+            unplanned = [
+                each for job in listed.jobs for each in job.problems if each.cause == "planning"
+            ]
+            counts = len(unplanned), status.alert_count, value(metrics, "tocsin_alerts")
             alarms = [alarm for alarm in status.alarms if "cannot plan" in alarm]
             assert value(metrics, "tocsin_alarms", kind="planning") == len(alarms)
             return job, counts, alarms

@@ -251,9 +251,9 @@ async def test_a_viewer_of_all_namespaces_gets_no_figures_of_the_closed_one(tmp_
             "limits": sorted([each.name async for each in client.list_queues("NAMESPACE")]),
             "usage": sorted([each.name async for each in client.list_usage()]),
             "pauses": sorted(
-                {each.problem.subject for each in groups if each.problem.cause != "no_worker"}
+                {each.problem.subject for each in groups if each.problem.cause != "no_sender"}
             ),
-            "senders": [each.problem.cause for each in groups if each.problem.cause == "no_worker"],
+            "senders": [each.problem.cause for each in groups if each.problem.cause == "no_sender"],
         }
 
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
@@ -270,7 +270,7 @@ async def test_a_viewer_of_all_namespaces_gets_no_figures_of_the_closed_one(tmp_
 
         async with await client_with("both", "viewer:*", "monitor") as monitor:
             both = ["a", "admin"]
-            senders = ["no_worker"]
+            senders = ["no_sender"]
             everything = {"limits": both, "usage": both, "pauses": both, "senders": senders}
             assert await shown(admin) == await shown(monitor) == everything
             assert (await monitor.get_queue("admin", "NAMESPACE")).paused

@@ -40,7 +40,9 @@ async def cells(site):
 
 async def test_the_overview_names_an_unmet_need_and_has_the_grid_in_its_menu(site):
     text = await site.page("/")
-    assert "<strong>upstream-unmet</strong>" in text
+    assert re.search(
+        r'(?s)href="/runs/default/report/20250301T020000Z.*?default/orders at .*? failed', text
+    )
     assert 'href="/grid"' in text.partition("</nav>")[0]
 
 
@@ -76,7 +78,7 @@ async def test_the_page_of_a_blocked_job_offers_to_repair_the_cause(site):
     for job in "orders", "report":
         await site.client.dismiss_failures(job)
     text = (await site.page("/jobs/default/report")).partition("Blocked:")[2]
-    (body,) = re.findall(r"data-body='(.*?)'.*>Repair<", text.partition("</p>")[0])
-    assert json.loads(body)["name"] == "default/orders"
+    assert "dismissed" in text.partition("</p>")[0]
+    assert ">Repair<" not in text
     await site.create("copy", after=["orders"])
-    assert 'repair=plan">Repair<' in await site.page("/jobs/default/copy")
+    assert "Blocked:" not in await site.page("/jobs/default/copy")

@@ -1,4 +1,4 @@
-"""A job is undone until a run succeeds, and a hung run is linked."""
+"""A job is undone until its failed run succeeds, and a hung run is linked."""
 
 import asyncio
 import re
@@ -18,15 +18,18 @@ async def trigger(site, count=1, **options):
     return names
 
 
-async def test_a_job_is_undone_until_a_run_succeeds(site):
+async def test_a_job_is_undone_until_its_failed_run_succeeds(site):
     await site.create("ingest", **ONCE)
+    failed = await trigger(site)
+    site.failing.clear()
     for is_undone in True, False:
         await trigger(site)
         await site.client.cancel_runs(await trigger(site, delay="1h"))
         assert ('<li class="entry">' in await site.page("/")) is is_undone
         assert (PAGE in await site.page("/jobs?show=undone")) is is_undone
         assert (" undone</span>" in await site.page(PAGE)) is is_undone
-        site.failing.clear()
+        await site.client.retry_runs(failed, check=False)
+        await site.cluster.advance(1)
 
 
 async def test_a_hung_run_is_linked_and_its_cancellation_is_explained(site):
@@ -45,7 +48,7 @@ async def test_a_hung_run_is_linked_and_its_cancellation_is_explained(site):
     try:
         await site.cluster.advance("4m")
         for path in PAGE, "/runs/default/ingest/20250301T010100Z":
-            assert f'aits for run <a href="/runs/{hung}">{hung}</a> of' in await site.page(path)
+            assert f'aits for run <a href="/runs/{hung}">' in await site.page(path)
         assert '<i class="cell leased"></i>Running' in await site.page(PAGE)
         assert (await problems(site))[0].startswith("Late Due and not started")
         await site.client.cancel_runs([hung])

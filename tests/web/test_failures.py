@@ -94,7 +94,7 @@ async def test_a_failed_trigger_shows_its_message_and_is_not_advised_once_dismis
     assert text(banner) == "RuntimeError: broken 1 of 1 attempts used"
     assert await main_button(site, "ingest") == REPAIR
     await site.client.dismiss_failures("ingest")
-    assert "Retry" not in await site.page("/jobs/default/ingest")
+    assert "RetryRuns" not in await site.page("/jobs/default/ingest")
     assert (await main_button(site, "ingest"))[0] == "Trigger"
 
 

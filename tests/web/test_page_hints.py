@@ -99,7 +99,7 @@ async def test_central_paging_watches_a_job_while_it_is_scraped(tmp_path, monkey
         async def warned():
             return [
                 "No subscription watches" in await page(web, "/jobs/red/bill"),
-                "watches this job" in await page(web, "/"),
+                "Nobody is notified" in await page(web, "/"),
                 "no active subscription watches" in (report := await tocsin(web, "doctor")),
                 "nobody would hear" in report,
             ]

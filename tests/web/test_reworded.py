@@ -8,9 +8,10 @@ from datetime import datetime
 import httpcore
 import pytest
 
-from tests.web.test_failures import ONE, REPAIR, TWO, main_button, pipeline, repair, site
+from tests.web.test_failures import ONE, REPAIR, TWO, main_button, pipeline, site
 from tests.web.test_forms import Fields
 from tocsin import Cron
+from tocsin.diagnostics import Advice
 from tocsin_node.admission import RequestError
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.planning.causes import Causes
@@ -28,7 +29,7 @@ def reworded(monkeypatch):
         init(self, reason, "refused", violations, detail)
 
     monkeypatch.setattr(RequestError, "__init__", reword)
-    monkeypatch.setattr(Causes, "fix", lambda *_: "repair it")
+    monkeypatch.setattr(Causes, "fix", lambda *_: Advice(command="repair it"))
     monkeypatch.setattr(Judge, "describe", lambda *_: "its input is missing")
     monkeypatch.setattr(Dispatcher, "explain", lambda *_: "not yet")
 
@@ -58,7 +59,7 @@ async def test_a_blocking_job_offers_the_widest_repair(site, reworded):
     assert (group.job_count, group.problem.repair_to_time) == (3, datetime.fromisoformat(TWO))
     assert await main_button(site, "ingest") == REPAIR
     await site.client.dismiss_failures("ingest")
-    assert await main_button(site, "ingest") == repair("Repair the failed times", ONE, TWO)
+    assert (await main_button(site, "ingest"))[0] == "Trigger"
 
 
 async def test_only_a_run_for_later_can_be_started_now(site, reworded):

@@ -59,7 +59,7 @@ async def test_a_failed_night_stays_listed_through_a_later_success(billing):
     assert "1 undone" in await site.page("/jobs?show=undone")
 
     billing.declined.clear()
-    await site.press(loud, "Repair")
+    await site.press(await site.page("/jobs/pay/bill"), "Repair")
     assert billing.charges == {(day, name): 1 for day in (1, 2) for name in CUSTOMERS}
     assert billing.reports == {1: 1, 2: 1}
     assert ALL_CLEAR in await site.page("/")
@@ -89,7 +89,7 @@ async def test_failed_times_are_repaired_even_if_their_runs_are_evicted(site, ke
     await site.press(oldest, "Repair")
     left = [each.nominal_time.minute for each in await site.client.list_undone()]
     assert (len(site.started), left) == (10, list(range(1, 9)))
-    await site.press(loud, "Repair all")
+    await site.press((await site.page(PAGE)).partition('id="content"')[0], "Repair")
     await site.cluster.advance(30)
     assert (len(site.started), await sections(site, PAGE)) == (18, ("", ""))
 
@@ -231,9 +231,10 @@ async def test_work_from_before_the_upgrade_keeps_its_advice_and_buttons(monkeyp
         await site.client.finalize_upgrade()
         await cluster.advance(5)
         loud, quiet = await sections(site)
-        assert (words(loud), words(quiet)) == ([], words(held[1]))
-        assert "Repair all" not in quiet
-        triggered, first, second = entries(quiet)
+        assert (words(loud), words(quiet)) == (words(held[0]), words(held[1]))
+        assert "Repair all" not in loud + quiet
+        # A triggered run and the newest result page, as they did before the upgrade.
+        (triggered, second), (first,) = entries(loud), entries(quiet)
         assert "tocsin run retry default/ingest/" in triggered
         assert "tocsin job repair default/ingest --from 2025-03-01T01:00:00Z" in first
 

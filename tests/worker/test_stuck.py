@@ -102,11 +102,7 @@ async def test_stuck_slots_are_shown_until_their_handlers_end(site):
     (finding,) = _checks.stuck_slots(await site.client.list_workers())
     assert "2 of 2 slots are stuck" in str(finding)
     groups = await site.client.list_problems()
-    (group,) = [
-        each
-        for each in groups
-        if each.problem.cause == "no_worker" and each.problem.subject != "ops"
-    ]
+    (group,) = [each for each in groups if each.problem.cause == "no_worker"]
     assert list(group.jobs) == ["default/healthy"]
     assert str(group.problem.advice).startswith("restart the workers")
     (blocked,) = await site.cluster.runs("ops")

@@ -1330,8 +1330,8 @@ class Problem(_message.Message):
     For `blocked`: `queue_paused`, `namespace_paused`, `not_granted`, `no_worker`, `stranded` (by an
     edit), `upstream_failed`, `upstream_deleted`, `needs_unmet`, `held`, `auto_paused`, `withheld`
     (after an offboarding), `held_up` (by one of its runs), `key_held` (by a failed run; see
-    `Job.hold_key`), `planning`, `delivery_failing` and `delivery_limited` (of a subscription), or
-    `blocked` (any other cause, known or not).
+    `Job.hold_key`), `planning`, `no_sender`, `delivery_failing` and `delivery_limited` (of a
+    subscription), or `blocked` (any other cause, known or not).
     For `overdue`: `finish_within` or `must_succeed_within`. Later releases may add causes.
     """
     subject: _builtins.str

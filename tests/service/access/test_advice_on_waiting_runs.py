@@ -70,7 +70,7 @@ async def test_the_suggested_sender_allows_commands_if_any_subscription_has_one(
         admin = f"--credentials {site.cluster.admin_file}"
         await command(site, f"{admin} notification create red/{name} --queue red {target}")
         groups = await site.admin.list_problems()
-        (fix,) = (str(each.problem.advice) for each in groups if each.problem.cause == "no_worker")
+        (fix,) = (str(each.problem.advice) for each in groups if each.problem.cause == "no_sender")
         assert fix.endswith("--queue red" + " --allow-commands" * count)
 
 

@@ -293,8 +293,8 @@ def queues(
     advice: Callable[[str], str] = lambda _: "",
 ) -> list[Finding]:
     """`advice` names a queue's workers. It costs a call, so only the first queues get it."""
-    missing = [group.problem for group in groups if group.problem.cause == "no_worker"]
-    senders = {each.subject: each.advice for each in missing if each.advice.command}
+    missing = [group.problem for group in groups if group.problem.cause == "no_sender"]
+    senders = {each.subject: each.advice for each in missing}
     served = {queue for worker in workers if not worker.draining for queue in worker.queues}
     unserved = [queue for queue in found if queue.name not in served and not queue.paused]
     if unserved and returning:

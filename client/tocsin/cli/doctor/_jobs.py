@@ -7,6 +7,8 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from tocsin.cli.doctor._checks import Finding, Level
 from tocsin.diagnostics import ProblemGroup, SetupWarning
 
+MISSING_WORKER = "no_worker", "no_sender"  # causes
+
 # The check that reports each kind of warning. The other kinds are about scripts.
 _CHECKS = {
     "unwatched": "notifications",
@@ -29,7 +31,7 @@ def problems(
         yield Finding("jobs", "cluster", "no job is undone, blocked or overdue")
     for group in groups:
         problem = group.problem
-        if problem.cause == "no_worker" and problem.subject in unserved:
+        if problem.cause in MISSING_WORKER and problem.subject in unserved:
             continue
         calm = Level.NOTE if problem.kind == "undone" else Level.WARNING
         own_level = level if problem.urgent else calm

@@ -35,7 +35,7 @@ def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Findi
     with settings.client() as client:
         groups = _answer("jobs", client.list_problems, errors)
         fleet = list(_fleet(client, groups or []))
-        if for_team and any(each.problem.cause == "no_worker" for each in groups or []):
+        if for_team and any(each.problem.cause in _jobs.MISSING_WORKER for each in groups or []):
             # A queue is not served just because it has a worker for another handler.
             fleet = [each for each in fleet if (each.check, each.level) != ("queues", Level.OK)]
         yield from fleet

@@ -123,7 +123,12 @@ NEEDS_UNMET = Kind(
     Advice(command="tocsin job get {job}"),
     about_job=True,
 )
-# These three send no `blocked` event. service/problems/ finds them.
+# These four send no `blocked` event. service/problems/ finds them.
+NO_SENDER = Kind(
+    "no_sender",
+    "no worker on queue {subject} sends the notifications of some subscriptions",
+    NO_WORKER.fix,
+)
 PLANNING = Kind(
     "planning",
     "a job cannot be planned",

@@ -114,7 +114,8 @@ def _with_sender(job: Job, stall: Stall) -> Stall:
     """Says which worker to start, if the stall is a missing one."""
     if stall.kind is not kinds.NO_WORKER:
         return stall
-    stall = replace(stall, message=f"notifications cannot be sent: {stall.message}")
+    message = f"notifications cannot be sent: {stall.message}"
+    stall = replace(stall, kind=kinds.NO_SENDER, message=message)
     if stall.fix or job.template.handler != "notify":
         return stall
     command = f"tocsin worker notify --queue {stall.subject}"

@@ -224,7 +224,7 @@ class Grouping:
         if stall.fixes_subject:
             # One sender can serve several subscriptions, if it has the options that any needs.
             has_more_options = stall.fix.command.startswith(f"{problem.advice.command} ")
-            is_sender = kind is kinds.NO_WORKER and has_more_options
+            is_sender = kind is kinds.NO_SENDER and has_more_options
             if is_sender or stall.repair_to_ms > problem.repair_to_time.ToMilliseconds():
                 put_fix(problem, stall, job)
         elif group.job_count > 1 and kind.advises_each_job:

@@ -33,7 +33,13 @@ RECENT_RUNS_MAX = 10  # a job with more unfinished runs is always diagnosed
 RECENT_PER_STEP = 20  # skipping such a job costs less than a step
 
 # These are urgent only once a run waits. Until then, a worker may just have scaled to zero.
-_EARLY_KINDS = kinds.NO_WORKER, kinds.QUEUE_PAUSED, kinds.NAMESPACE_PAUSED, kinds.NOT_GRANTED
+_EARLY_KINDS = (
+    kinds.NO_WORKER,
+    kinds.NO_SENDER,
+    kinds.QUEUE_PAUSED,
+    kinds.NAMESPACE_PAUSED,
+    kinds.NOT_GRANTED,
+)
 
 _Check = Callable[[Job], Iterable[Problem]]
 

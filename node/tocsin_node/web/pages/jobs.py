@@ -51,7 +51,9 @@ async def search(view: View) -> Response:
         found = await (view.get if needs_leader else view.scan)(request)
         if not needs_leader and found.matches:
             groups = (await problems.read(view, request.parent)).groups
-            if any(group.problem.cause in ("no_worker", "stranded") for group in groups):
+            if any(
+                group.problem.cause in ("no_worker", "no_sender", "stranded") for group in groups
+            ):
                 found = await view.get(request)  # Only the leader knows the workers.
         return await view.render(
             "jobs",

@@ -57,9 +57,9 @@ async def overview(view: View) -> Response:
 
 
 def _is_idle_queue(problem: job_pb2.Problem, served: Collection[str]) -> bool:
-    """Queues without a worker or a waiting run share one entry, unless a command is advised."""
+    """Queues that have neither a worker nor a waiting run share one entry."""
     is_unserved = problem.cause == "no_worker" and problem.subject not in served
-    return is_unserved and not (problem.run_count or problem.advice.command)
+    return is_unserved and not problem.run_count
 
 
 def _is_explained(

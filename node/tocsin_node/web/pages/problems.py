@@ -18,7 +18,8 @@ from tocsin_node.web.pages.view import View
 
 Group = job_pb2.ProblemGroup
 
-QUEUE_CAUSES = "queue_paused", "not_granted", "no_worker", "stranded"  # their subject is a queue
+# The causes whose subject is a queue.
+QUEUE_CAUSES = "queue_paused", "not_granted", "no_worker", "no_sender", "stranded"
 JOBS_SHOWN = 5
 
 _WITHOUT_ROWS = "hidden", "earlier_team"  # causes of undone work that the list does not show
