@@ -84,6 +84,7 @@ class GridCell:
         blocked, blocked_by: Whether `run` waits for a time that needs repair, and the failed run.
             An `after` job is blocked if such a time has kept it from getting a run.
         upstream_unmet: Every failed time has a stored run that failed as `upstream-unmet`.
+        dismissed: Each of its unsuccessful times is known to be dismissed.
         unscheduled: `time` is the due time of a run that has no nominal time.
     """
 
@@ -99,6 +100,7 @@ class GridCell:
     blocked_by: str = ""
     unscheduled: bool = False
     upstream_unmet: bool = False
+    dismissed: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -115,8 +115,8 @@ async def test_search_retry_and_cancel_runs(site, page, inspect, click, confirm)
     async with page.expect_download() as download:
         await click("Download", "link")
     assert b"\r\x1b[K 50%" in (await (await download.value).path()).read_bytes()
-    await click("Retry")
-    await expect(toast).to_have_text("The run will be retried")
+    await confirm("Repair")
+    await expect(toast).to_have_text("Repairing data/dbt-build")
     assert (await client.get_run(failed[1].name)).hand_retry_count == 2
 
 

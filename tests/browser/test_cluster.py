@@ -88,7 +88,8 @@ cat invoices.csv"""
     await click("Save")
     await page.wait_for_url("**/jobs/billing/export")
     await page.goto(failed_run)
-    await click("Retry with the current definition")
+    await click("Repair")
+    await click("Confirm")
     await expect(heading).to_contain_text("Succeeded")
     await expect(log).to_contain_text("42 invoices")
 

@@ -128,9 +128,7 @@ async def test_the_run_that_holds_up_a_job_is_named_with_its_fix(site, page, ins
     await page.goto("about:blank")
 
 
-async def test_a_period_has_no_button_once_its_repair_would_run_dismissed_work(
-    monkeypatch, page, inspect
-):
+async def test_the_button_for_a_period_leaves_out_dismissed_work(monkeypatch, page):
     monkeypatch.setattr(_scans, "QUICK_MS", 10**9)  # never answer from an earlier scan
     async with dashboard(monkeypatch, "2027-01-01T00:30:00Z") as (cluster, url):
         nights = Nights(cluster)
@@ -148,9 +146,11 @@ async def test_a_period_has_no_button_once_its_repair_would_run_dismissed_work(
             await expect(button).to_have_count(1)
 
         await nights.client.dismiss("pay/report")
-        for job in "a", "report":
-            await page.goto(f"{url}/jobs/pay/{job}")
-            await expect(page.locator(".notice", has_text="--dry-run")).to_be_visible()
-            await expect(button).to_have_count(0)
-            await inspect(f"plan-first-{job}")
+        nights.broken.clear()
+        await page.reload()
+        await button.click()
+        await page.get_by_role("button", name="Confirm").click()
+        await expect(page.locator("#toast")).to_contain_text("Repairing")
+        await nights.to("01T02:40")
+        assert [each for each in nights.done if "report" in each] == ["report 01T01"]
         await page.goto("about:blank")

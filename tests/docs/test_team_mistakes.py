@@ -158,9 +158,9 @@ async def test_a_dismissal_of_a_whole_job_names_what_it_wrote_off(team):
     team.shop.expired.add("globex")
     await team.cluster.advance("3d")
     output = tocsin(team, "job dismiss bill --from 2027-01-03")
-    assert [line for line in output.splitlines() if line.startswith("dismissed ")] == [
-        "dismissed 2027-01-03 00:00:00Z (globex)",
-        "dismissed 2027-01-04 00:00:00Z (globex)",
+    assert [line for line in output.splitlines() if line.endswith(": dismissed")] == [
+        "2027-01-03 00:00:00Z (globex): dismissed",
+        "2027-01-04 00:00:00Z (globex): dismissed",
     ]
 
 
@@ -169,9 +169,9 @@ async def test_a_dismissal_of_some_times_of_a_gap_does_not_name_them_all(team):
     await team.cluster.advance("3d")
     sync(team, GOOD)
     output = tocsin(team, "job dismiss bill --from 2027-01-04")
-    assert "dismissed some of 2027-01-02 00:00:00Z to 2027-01-04 00:00:00Z\n" in output
+    assert output.endswith("\n2027-01-04 00:00:00Z: dismissed\n")
     output = tocsin(team, "job dismiss bill")
-    assert "dismissed 2027-01-02 00:00:00Z to 2027-01-03 00:00:00Z\n" in output
+    assert "2027-01-02 00:00:00Z to 2027-01-03 00:00:00Z: dismissed\n" in output
 
 
 async def test_a_refused_sync_says_how_to_keep_a_renamed_job(team):

@@ -131,7 +131,6 @@ async def test_a_dismissal_reports_an_attempt_that_has_started(billing):
 
 @pytest.mark.parametrize("selection", SELECTIONS.values(), ids=SELECTIONS)
 async def test_only_a_confirmed_retry_of_that_run_starts_it_again(billing, selection):
-    billing.failing.add((2, "globex"))
     await fail_once(billing)
     billing.tocsin(f"job dismiss {BILL} {selection} --note 'paid by hand'")
     billing.failing.add((2, "globex"))
@@ -153,6 +152,16 @@ async def test_only_a_confirmed_retry_of_that_run_starts_it_again(billing, selec
     billing.assert_charged_once([1, 2])
     run = await billing.client.get_run(run_of(1))
     assert (run.dismissed, run.dismissals) == (False, ())
+
+
+async def test_dismissed_work_that_is_retried_and_fails_is_listed_again(billing):
+    await fail_once(billing)
+    billing.tocsin(f"job dismiss {BILL}")
+    billing.failing.add((1, "globex"))
+    billing.tocsin(f"run retry {run_of(1)} --yes")
+    await billing.cluster.advance("1m")
+    assert await billing.listed() == [("failed", run_of(1), ("globex",))]
+    assert not (await billing.client.get_run(run_of(1))).dismissed
 
 
 async def test_a_periods_repair_leaves_out_an_evicted_run(billing):

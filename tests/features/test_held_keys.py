@@ -65,6 +65,7 @@ async def test_a_failed_run_holds_only_its_own_key_until_it_is_repaired(bank):
     await bank.c.advance(MINUTE)
     assert (bank.numbers("acme"), bank.numbers("globex")) == ([0], [0])
     assert f"{first.name}, which holds" in (await bank.client.get_run(behind.name)).state_reason
+    assert (behind.blocked_by, "which holds" in behind.state_reason) == (first.name, True)
     assert not (await bank.client.repair_undone(JOB)).notes
     await bank.c.advance(MINUTE)
     assert bank.numbers("acme") == [0, 0, 1, 2, 3]

@@ -99,3 +99,26 @@ async def test_only_other_input_than_that_of_the_undone_times_passes(billing):
         await client.trigger(job, params=other)
     await client.trigger(job, args={"rate": 2})
     assert len(await billing.cluster.runs(job)) == 4
+
+
+@pytest.mark.parametrize("options", [{}, {"tolerate": 1}], ids=["failed", "tolerated"])
+async def test_a_trigger_of_an_undone_part_is_refused_because_a_repair_would_repeat_it(
+    billing, options
+):
+    await fail_one_customer(billing, **options)
+    await assert_refused(billing, only=["acme", "globex"])
+    await billing.follow(billing.tocsin(f"job trigger {BILL} --only globex", 4))
+    billing.assert_charged_once([1])
+
+
+async def test_a_job_without_parts_refuses_the_date_of_an_undone_time(billing):
+    client, job = billing.client, "pay/dated"
+    params = [Param("day", type="date", default="today"), Param("region", default="eu")]
+    await client.apply_job(job, handler="h", cron="0 1 * * *", params=params, latest_only=False)
+    await billing.until(1)
+    await client.cancel_runs([f"{job}/20270101T010000Z"])
+    for same in {}, {"day": "2027-01-01"}:
+        await assert_refused(billing, job, params=same)
+    for other in {"params": {"region": "us"}}, {"params": {"day": "2026-12-31"}}, {"delay": "1d"}:
+        assert (await client.trigger(job, **other)).cause == "TRIGGER"
+    assert (await client.trigger(job, again=True)).cause == "TRIGGER"

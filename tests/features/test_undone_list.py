@@ -371,10 +371,10 @@ async def test_the_advice_for_a_period_does_not_run_the_dismissed_work_of_anothe
     await nights.client.dismiss("pay/report")
     await nights.to("01T04:30")
     (fix,) = (line for line in nights.tocsin("job get pay/report").split("\n") if "fix  " in line)
-    plan = nights.tocsin(f"{fix.partition('tocsin ')[2]} --yes --no-wait")
+    nights.tocsin(f"{fix.partition('tocsin ')[2]} --yes --no-wait")
     await nights.to("01T04:40")
     assert nights.done.count("report 01T02 acme") == 1
-    assert "pay/report has 1 dismissed time that this repair runs again" in plan
+    assert "report 01T03 acme" in nights.done
 
 
 async def test_the_advice_for_a_period_is_a_dry_run_if_too_much_would_be_read(nights, monkeypatch):

@@ -24,9 +24,11 @@ async def test_a_row_does_not_blame_a_dismissed_part(nights):
     assert (blamed in work.reason, work.error) == (False, "card expired")
 
 
-async def test_a_dismissal_before_the_run_has_ended_says_to_try_again(nights):
+async def test_a_dismissal_before_the_run_has_ended_asks_for_that_run(nights):
     await nights.job("bill", listed=True)
     nights.broken.add("bill 01T01 acme")
     nights.hanging.add("bill 01T01 globex")
     await nights.to("01T01:05")
-    assert "has ended or is stuck" in nights.tocsin("job dismiss pay/bill --part acme")
+    assert "add --run" in nights.tocsin("job dismiss pay/bill --part acme")
+    line = "job dismiss pay/bill --part acme --run pay/bill/20270101T010000Z"
+    assert "dismissed acme" in nights.tocsin(line)

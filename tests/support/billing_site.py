@@ -1,5 +1,6 @@
 """A nightly billing job with a report, for tests of the dashboard that judge by handler calls."""
 
+import asyncio
 from collections import Counter, defaultdict
 
 import pytest
@@ -17,6 +18,8 @@ class Billing:
     def __init__(self, cluster, url):
         self.cluster, self.client, self.url = cluster, cluster.client, url
         self.declined, self.hung = set(), set()
+        self.snooze = "33m"  # before a handler hangs
+        self.stop_s = 0  # how long a hung handler takes to stop
         self.charges, self.reports, self.keys = Counter(), Counter(), defaultdict(set)
 
     async def customers(self, ctx):
@@ -30,9 +33,17 @@ class Billing:
         if charge in self.hung:
             if not ctx.checkpoint:  # Virtual time passes slowly while a handler runs.
                 await ctx.save_checkpoint_async(b"half")
-                raise Snooze("33m")
-            await self.cluster.sleep(FOREVER_S)
+                raise Snooze(self.snooze)
+            await self._hang()
         self.charges[charge] += 1
+
+    async def _hang(self):
+        try:
+            await self.cluster.sleep(FOREVER_S)
+        except asyncio.CancelledError:
+            if self.stop_s:
+                await self.cluster.sleep(self.stop_s)
+            raise
 
     async def report(self, ctx):
         self.reports[ctx.nominal_time.day] += 1

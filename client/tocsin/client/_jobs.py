@@ -473,8 +473,8 @@ class JobCalls(RunCalls):
             keep_existing: Return such a run unchanged instead, with `kept` set.
             keep_unfinished: If the key has a run that is waiting, running or retrying, return it
                 unchanged, with `kept` set. This call's time and input are then dropped.
-            again: Run every part of a job that has parts and undone times. Parts that have
-                succeeded repeat their work; `repair_undone` runs only the others.
+            again: Run even though the job has undone times with the same parts or date. That can
+                repeat work, and they stay listed; `repair_undone` finishes them.
 
         Raises:
             NotFound: The job does not exist. If `reason` is `RUN_NOT_FOUND`, the request ID has

@@ -3444,8 +3444,8 @@ class TriggerJobRequest(_message.Message):
     trigger's time and input. Needs `key`. Not with `keep_existing`. Default: false.
     """
     again: _builtins.bool
-    """Run every part even though the job has undone times. Otherwise such a trigger is rejected as
-    JOB_HAS_UNDONE_TIMES, unless it has `only`, or other input than those times. Default: false.
+    """Run even though the job has undone times with the same parts or date. Otherwise such a trigger is
+    rejected as JOB_HAS_UNDONE_TIMES, unless it has other input than those times. Default: false.
     """
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:

@@ -1072,6 +1072,7 @@ class GridCell(_message.Message):
     BLOCKED_FIELD_NUMBER: _builtins.int
     BLOCKED_BY_FIELD_NUMBER: _builtins.int
     UPSTREAM_UNMET_FIELD_NUMBER: _builtins.int
+    DISMISSED_FIELD_NUMBER: _builtins.int
     state: _builtins.str
     """The state that most needs attention, as in `GraphNode`, or empty if the period has no time. It
     is `covered` instead of `succeeded` if one run stood for several times, and `deleted` if a time
@@ -1099,6 +1100,8 @@ class GridCell(_message.Message):
     """The run that failed, if it is stored and the caller may view it."""
     upstream_unmet: _builtins.bool
     """Every failed time has a stored run that failed as `upstream-unmet`."""
+    dismissed: _builtins.bool
+    """Each of its unsuccessful times was dismissed. It is not set for a series of times whose runs are gone."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """A time in that state: the first that has a stored run, or else the first."""
@@ -1118,10 +1121,11 @@ class GridCell(_message.Message):
         blocked: _builtins.bool = ...,
         blocked_by: _builtins.str = ...,
         upstream_unmet: _builtins.bool = ...,
+        dismissed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "blocked_by", b"blocked_by", "count", b"count", "covered_count", b"covered_count", "covering_run_count", b"covering_run_count", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "time", b"time", "truncated", b"truncated", "unscheduled", b"unscheduled", "upstream_unmet", b"upstream_unmet"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "blocked_by", b"blocked_by", "count", b"count", "covered_count", b"covered_count", "covering_run_count", b"covering_run_count", "dismissed", b"dismissed", "run", b"run", "state", b"state", "succeeded_count", b"succeeded_count", "time", b"time", "truncated", b"truncated", "unscheduled", b"unscheduled", "upstream_unmet", b"upstream_unmet"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1195,7 +1199,8 @@ class GetChildGridResponse(_message.Message):
         STORED_FIELD_NUMBER: _builtins.int
         state: _builtins.str
         """Its state in lower case; `unsuccessful` if it failed or was cancelled and is no longer stored;
-        or `no_run` if its parent ended first. Empty if the parent has no such part or host.
+        `dismissed`; or `no_run` if its parent ended first.
+        Empty if the parent has no such part or host.
         """
         stored: _builtins.bool
         """The child's run is stored, as `{Column.run}@{Row.name}`."""

@@ -640,7 +640,8 @@ class Run(_message.Message):
     """
     blocked_by: _builtins.str
     """If it waits for its needs, or failed for them, the failed or cancelled run that is the root
-    cause. Only GetRun sets it, and only if the caller may view that run.
+    cause. GetRun sets it, if the caller may view that run. A trigger sets it to the failed run that
+    holds the new run's key.
     """
     outdated: _builtins.bool
     """It has not succeeded, and its job has since been edited in a way that changes what a run does.

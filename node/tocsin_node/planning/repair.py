@@ -375,7 +375,7 @@ class Survey:
             up = self.jobs.get(each.upstream)
             if not is_stale and up and each.time_ms in up.unfinished:
                 kind, run = "unfinished", None  # That job's run will start it again.
-        if kind in _UNSUCCESSFUL and self._is_dismissed(job, each):
+        if kind in _UNSUCCESSFUL and is_dismissed(self.state, job, each):
             found.counts["dismissed"] += 1
             found.dismissed.add(each.time_ms)
             return
@@ -403,13 +403,6 @@ class Survey:
                 found.stale.append(each.time_ms)
             elif not is_scheduled:
                 self._run_after_again(found, each, run)
-
-    def _is_dismissed(self, job: Job, each: TimeState) -> bool:
-        if each.state in ("skipped", "missed"):
-            return self.state.job(job.name) is not None and written_off.has_time(
-                self.state, job, each.time_ms
-            )
-        return written_off.has_result(self.state, job.name, each.time_ms, each.upstream)
 
     def _warn_if_outdated(self, job: Job, each: TimeState, run: Run | None) -> None:
         if len(self.notes) >= NOTES_MAX:
@@ -513,6 +506,13 @@ class Survey:
     def _note(self, text: str) -> None:
         if len(self.notes) < NOTES_MAX:
             self.notes[text] = None
+
+
+def is_dismissed(state: State, job: Job, each: TimeState) -> bool:
+    """Whether a person has written off a time that did not succeed."""
+    if each.state in ("skipped", "missed"):
+        return state.job(job.name) is not None and written_off.has_time(state, job, each.time_ms)
+    return written_off.has_result(state, job.name, each.time_ms, each.upstream)
 
 
 def _follows(job: Job) -> list[str]:

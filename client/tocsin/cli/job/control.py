@@ -77,7 +77,7 @@ def needed_by(client: Client, name: str) -> list[str]:
 @click.option(
     "--again",
     is_flag=True,
-    help="Run every part even though the job has undone times. Parts that succeeded repeat.",
+    help="Run even though undone times have the same parts or date. That can repeat work.",
 )
 @click.option(
     "--payload",
@@ -145,9 +145,9 @@ def trigger(
 ) -> None:
     """Run a job now or later, regardless of its schedule, and print the run.
 
-    The run has new idempotency keys, and runs every part of a job that has parts. Such a job is
-    therefore refused while it has undone times, unless the trigger has other input, --only or
-    --again. To finish work that failed, use `tocsin job repair`.
+    The run has new idempotency keys, and runs every part of a job that has parts. A trigger is
+    therefore refused while the job has undone times with the same parts or date, unless it has
+    other input or --again. To finish work that failed, use `tocsin job repair`.
 
     \b
     Examples:
@@ -210,6 +210,11 @@ def trigger(
                     "note: any input that it had is replaced by the job's own; to change only "
                     "the time, use tocsin run reschedule JOB --key KEY"
                 )
+        if run.blocked_by:
+            _output.note(
+                f"warning: this run {run.state_reason}; a repair runs that one first, so if both "
+                "do the same work, dismiss one of them"
+            )
         _due_time.warn_if_past(at, run)
         is_timer = at is not None or delay is not None
         shows_due_time = run.state is RunState.PENDING if run.kept else is_timer

@@ -1,4 +1,6 @@
-"""Refuses a trigger that would repeat the finished parts of an undone time, under new keys.
+"""Refuses a trigger that would do the work of an undone time under new keys.
+
+Such a run has no scheduled time, so it settles no row, and a repair would do that work again.
 
 The leader decides this before it proposes the trigger, because dates and stuck runs depend on its
 time zones and its clock.
@@ -25,6 +27,11 @@ from tocsin_node.leader.blocked.kinds import RUNS_MAX
 from tocsin_node.leader.blocked.stuck import StuckRuns
 from tocsin_node.leader.dispatch.sessions import Serving
 
+_STAYS = (
+    "which a trigger would run with new idempotency keys and leave listed, so a repair would "
+    "repeat it; to finish it"
+)
+
 
 class _Span(NamedTuple):
     """The scheduled times of one row."""
@@ -45,28 +52,57 @@ class RepeatedParts:
 
     def refusal(self, command: TriggerJob) -> RequestError | None:
         job = self._state.job(command.name)
-        if job is None or not self._applies_to(job) or not self._creates_whole_run(command):
+        if job is None or not self._applies_to(job) or not self._creates_run(command):
             return None
-        if job.name not in self._spans:
-            self._spans[job.name] = self._undone_spans(job)
-        if _has_input_of(job, command, self._spans[job.name]):
-            problem = (
+        if command.only:
+            problem = self._of_some_parts(job, command)
+        elif has_parts(job):
+            problem = self._of_all_parts(job, command)
+        else:
+            problem = self._of_date(job, command)
+        if not problem:
+            return None
+        message = (
+            f"job {job.name} {problem}; to run it anyway, trigger it with --again "
+            "(in a program: again)"
+        )
+        return RequestError("JOB_HAS_UNDONE_TIMES", message)
+
+    def _of_all_parts(self, job: Job, command: TriggerJob) -> str:
+        if _has_input_of(job, command, self._undone_spans(job)):
+            return (
                 "has undone times, and a trigger would run all its parts with new idempotency "
                 "keys, even those that have succeeded; to finish only what is undone: "
                 f"{_advice.repair(job.name)}"
             )
-        elif job.paused and _has_input_of(job, command, self._paused_spans(job)):
-            problem = (
+        if job.paused and _has_input_of(job, command, self._paused_spans(job)):
+            return (
                 "has times that wait for the end of its pause, and they would repeat the parts of "
                 f"a trigger; to run them: tocsin job resume {job.name}"
             )
-        else:
-            return None
-        message = (
-            f"job {job.name} {problem}; to run every part anyway, trigger it with --again "
-            "(in a program: again)"
-        )
-        return RequestError("JOB_HAS_UNDONE_TIMES", message)
+        return ""
+
+    def _of_some_parts(self, job: Job, command: TriggerJob) -> str:
+        chosen = set(command.only)
+        spans = [
+            _span_of(self._state, entry)
+            for entry in undone.entries(self._state, job.name)
+            if not (entry.is_triggered or chosen.isdisjoint(entry.part_names))
+        ]
+        if not _has_input_of(job, command, spans):
+            return ""
+        return f"has such a part undone for a scheduled time, {_STAYS}: {_advice.repair(job.name)}"
+
+    def _of_date(self, job: Job, command: TriggerJob) -> str:
+        """For a job without parts, only its dates show that a trigger is for an undone time."""
+        if job.name not in self._state.undone:
+            return ""
+        due_ms = max(self._now_ms + command.delay_ms, command.at_time_ms)
+        values = _values_at(job, due_ms, ())
+        days = {param.name: values[param.name] for param in dates.day_params(job.template)}
+        if not _has_input_of(job, command, self._undone_spans(job), days):
+            return ""
+        return f"has undone work for that date, {_STAYS}: {_advice.repair(job.name)}"
 
     def _paused_spans(self, job: Job) -> list[_Span]:
         """The times that a resume starts: those that have come due, and those of waiting runs."""
@@ -83,14 +119,14 @@ class RepeatedParts:
         return spans
 
     def _applies_to(self, job: Job) -> bool:
-        if not has_parts(job) or self._state.schema < schemas.REFUSES_REPEATED_PARTS:
+        if not may_repeat_work(job) or self._state.schema < schemas.REFUSES_REPEATED_PARTS:
             return False
         return not undone.is_latest_only(self._state, job)
 
-    def _creates_whole_run(self, command: TriggerJob) -> bool:
+    def _creates_run(self, command: TriggerJob) -> bool:
         """A restored timer was accepted before, and so was a repeated request."""
         state = self._state
-        if command.only or command.is_restored:
+        if command.is_restored:
             return False
         if state.requests.find(command.request) is not None:
             return False
@@ -101,6 +137,11 @@ class RepeatedParts:
         return not command.keep_existing or keyed.replaceable(state, command) is None
 
     def _undone_spans(self, job: Job) -> list[_Span]:
+        if job.name not in self._spans:
+            self._spans[job.name] = self._read_spans(job)
+        return self._spans[job.name]
+
+    def _read_spans(self, job: Job) -> list[_Span]:
         """The scheduled work on a job's list that needs attention."""
         state = self._state
         entries = undone.entries(state, job.name)
@@ -121,8 +162,15 @@ class RepeatedParts:
         return spans
 
 
-def has_parts(job: Job | None) -> bool:
-    return job is not None and job.template.fan_out is not None and not job.template.is_each_host
+def may_repeat_work(job: Job | None) -> bool:
+    if job is None:
+        return False
+    spec = job.template
+    return has_parts(job) or bool(spec.params and spec.fan_out is None and dates.day_params(spec))
+
+
+def has_parts(job: Job) -> bool:
+    return job.template.fan_out is not None and not job.template.is_each_host
 
 
 def _span_of(state: State, entry: Entry) -> _Span:
@@ -132,13 +180,20 @@ def _span_of(state: State, entry: Entry) -> _Span:
     return _Span(*entry.bounds_ms, inherited)
 
 
-def _has_input_of(job: Job, command: TriggerJob, spans: list[_Span]) -> bool:
-    """Whether a trigger gives nothing that the times lack. It may name one of their dates."""
+def _has_input_of(
+    job: Job, command: TriggerJob, spans: list[_Span], default_days: dict[str, str] | None = None
+) -> bool:
+    """Whether a trigger gives nothing that the times lack. It may name one of their dates.
+
+    Args:
+        default_days: the dates to compare if the trigger names none. Default: any date matches.
+    """
     if not spans:
         return False
     values = json.loads(command.params or b"{}")
     dated = (param.name for param in job.template.params if param.today_zone is not None)
-    days = {name: str(values.pop(name)) for name in dated if name in values}
+    given = {name: str(values.pop(name)) for name in dated if name in values}
+    days = (default_days or {}) | given
     if params.is_other_input(job.spec, values, command.payload):
         return False
     return not days or any(_has_days(job, span, days) for span in spans)

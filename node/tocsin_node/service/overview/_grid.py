@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from tocsin.v1 import overview_pb2 as pb
-from tocsin_node.core.model import CHILD_MARK, FINAL_STATES, LISTING, Job, Run, RunState
+from tocsin_node.core.model import CHILD_MARK, FINAL_STATES, LISTING, Family, Job, Run, RunState
 from tocsin_node.core.rules.fan_out.children import is_dismissed, is_done, names_of
+from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.service._convert import put_time
 from tocsin_node.service.access.caller import Caller
@@ -87,14 +88,22 @@ def _rank(state: State, parent: Run, name: str, index: int) -> int:
     return _FAILED if (child or parent).state in FINAL_STATES else _UNFINISHED
 
 
+def _is_written_off(state: State, parent: Run, family: Family, index: int) -> bool:
+    if is_done(family, index):
+        return is_dismissed(family, index)
+    return written_off.has_run(state, parent)
+
+
 def _fill_cell(
     cell: pb.GetChildGridResponse.Cell, state: State, parent: Run, name: str, index: int
 ) -> None:
     family = parent.stage.family
-    if (child := state.runs.get(parent.name + CHILD_MARK + name)) is not None:
-        cell.state, cell.stored = child.state.name.lower(), True
-    elif family is not None and is_dismissed(family, index):
-        cell.state = "unsuccessful"
+    child = state.runs.get(parent.name + CHILD_MARK + name)
+    cell.stored = child is not None
+    if family is not None and _is_written_off(state, parent, family, index):
+        cell.state = "dismissed"
+    elif child is not None:
+        cell.state = child.state.name.lower()
     elif family is not None and is_done(family, index):
         cell.state = RunState.SUCCEEDED.name.lower()
     elif family is not None and index < family.created:

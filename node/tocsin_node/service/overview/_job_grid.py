@@ -18,6 +18,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.planning import gaps, periods
 from tocsin_node.planning.causes import Causes, Sees
 from tocsin_node.planning.graph import Member
+from tocsin_node.planning.repair import is_dismissed
 from tocsin_node.planning.states import JobStates
 from tocsin_node.planning.timeline import ORDER, Stretch, TimeState
 from tocsin_node.schedule import BadSchedule, load_zone
@@ -32,6 +33,7 @@ DIAGNOSED_MAX = 1_000  # most waiting runs for which the grid looks up what bloc
 STRETCHES_PER_STEP = 16
 _EARLIEST_MS, _LATEST_MS = 365 * DAY_MS, 2_932_000 * DAY_MS  # the years 1971 and 9997
 
+_UNSUCCESSFUL = "failed", "cancelled", "missed", "skipped"
 _NOT_DUE = ORDER.index("not_due")
 # "covered" is a success, so it must not hide a time that has no result.
 _ORDER = tuple(dict.fromkeys((*ORDER[:_NOT_DUE], "handled", "covered", *ORDER[_NOT_DUE:])))
@@ -101,13 +103,28 @@ def fill(
         yield from states.mark_out_of_date(*span)
         for start_ms, end_ms in pairwise(bounds):
             stretches = states.stretches(start_ms, min(end_ms - 1, now_ms), most)
-            yield from _summarise(row.cells.add(), states, stretches, waiting, evicted)
+            cell = row.cells.add()
+            stretches = _noting_dismissals(cell, state, job, stretches)
+            yield from _summarise(cell, states, stretches, waiting, evicted)
+            cell.dismissed &= cell.state in _UNSUCCESSFUL
         yield from _mark_gap(row, gaps.of_job(state, job), bounds)
         if job.template.after and not row.scheduled:
             followers.append((job, states))
     yield from _mark_blocked(state, waiting[:DIAGNOSED_MAX], sees)
     yield from _mark_unstarted(state, proto, followers)
     evicted[:] = [(cell, run) for cell, run in evicted if cell.state != "deleted"]
+
+
+def _noting_dismissals(
+    cell: pb.GridCell, state: State, job: Job, stretches: Iterable[Stretch]
+) -> Iterator[Stretch]:
+    """Passes the stretches on. The cell is dismissed if each unsuccessful time is known to be."""
+    cell.dismissed = True
+    for stretch in stretches:
+        first, size, _ = stretch
+        if cell.dismissed and first.state in _UNSUCCESSFUL:
+            cell.dismissed = size == 1 and is_dismissed(state, job, first)
+        yield stretch
 
 
 def _mark_gap(row: pb.GridRow, gap: gaps.Gap | None, bounds: list[int]) -> Iterator[None]:
@@ -158,7 +175,7 @@ def _mark_unstarted(
                 cause = above.blocked_by if above.blocked else above.run
                 if (
                     cell.state in ("", "succeeded", "covered")
-                    and not above.unscheduled
+                    and not (above.unscheduled or above.dismissed)
                     and _is_owed(job, time_ms, state.runs.get(cause))
                     and all(each.upstream != after.job for each in states.times(time_ms, time_ms))
                 ):

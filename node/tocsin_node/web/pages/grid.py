@@ -119,6 +119,8 @@ def _cell(row: overview_pb2.GridRow, column: Column, cell: overview_pb2.GridCell
     if not cell.state:
         return None
     state = "blocked" if cell.blocked else "upstream_unmet" if cell.upstream_unmet else cell.state
+    if cell.dismissed:
+        state = "dismissed"
     parts = [_WORDS.get(state, state).replace("_", " ").capitalize()]
     if cell.count > 1 or cell.truncated:
         parts.append(f"{cell.succeeded_count:,} of {cell.count:,}{'+' * cell.truncated} done")

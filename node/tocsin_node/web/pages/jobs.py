@@ -107,6 +107,7 @@ async def job(view: View) -> Response:
         subscribers=_subscribers(found),
         has_central_paging=found.subscribers.central_paging,
         single_host=found.single_host,
+        dismissals=found.dismissals,
         dependants=found.dependants,
         definition=definition_of(found.job, view.settings.config),
         timeline=timeline,

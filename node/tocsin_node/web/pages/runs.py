@@ -15,7 +15,8 @@ from tocsin._specs.job_words import input_words
 from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.due import AHEAD_MS_MAX
-from tocsin_node.core.model import CHILD_MARK
+from tocsin_node.core.model import CHILD_MARK, LISTING
+from tocsin_node.web.pages import undone_buttons
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 50
@@ -108,6 +109,8 @@ async def run(view: View) -> Response:
         latest_time=latest_time,
         problem=problem,
         run=found,
+        offered=undone_buttons.of_run(found),
+        open_parts=_open_parts(found),
         key_term=key_term(found.key),
         job=job,
         has_dependants=has_dependants,
@@ -115,6 +118,12 @@ async def run(view: View) -> Response:
         selected=selected,
         work=work,
     )
+
+
+def _open_parts(run: run_pb2.Run) -> list[str]:
+    """Some of the parts that can be dismissed by themselves."""
+    names = (*run.children.failed, *run.children.unfinished, *run.children.cancelled)
+    return [name for name in dict.fromkeys(names) if name != LISTING]
 
 
 async def _children(view: View, parent: run_pb2.Run) -> list[run_pb2.Run]:

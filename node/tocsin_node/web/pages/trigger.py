@@ -41,6 +41,7 @@ async def form(view: View) -> Response:
         "trigger",
         job=job,
         stored=stored_of(view, job, runs),
+        has_dates=any(param.HasField("today_zone") for param in job.params),
         arguments_warning=_arguments_warning(job, runs),
         warning=" ".join(filter(None, (_parts_warning(job), _undone_warning(job, has_undone)))),
         partial_warning=_undone_warning(job, has_undone),

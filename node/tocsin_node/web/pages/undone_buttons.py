@@ -1,4 +1,4 @@
-"""Chooses the requests behind Repair and Dismiss, for one row of the list or for a whole job."""
+"""Chooses the requests behind Repair and Dismiss, for a row of the list, a job or a run."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin import _advice
 from tocsin.v1.job_pb2 import Advice, UndoneWork
+from tocsin.v1.run_pb2 import RUN_STATE_LEASED, RUN_STATE_PENDING, RUN_STATE_SUCCEEDED, Run
+from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.core.undone import Kind
 
 REPAIR = "JobService/RepairUndone"
@@ -62,6 +64,32 @@ def retry(label: str, run: str) -> Button:
     return Button(label, "RunService/RetryRuns", body, question)
 
 
+def of_run(run: Run) -> Buttons:
+    """For the page of a run or part. It may hang although it does not count as stuck yet."""
+    if run.HasField("event") or run.dismissed or run.state == RUN_STATE_SUCCEEDED:
+        return Buttons()
+    repair = Button("Repair", REPAIR, {"parent": run.name.rpartition("/")[0], "run": run.name})
+    if run.HasField("end_time"):
+        dismiss = dismiss_run(run.name, run.key, is_unfinished=False)
+        return Buttons(repair, dismiss) if run.undone else Buttons()
+    is_started = run.state != RUN_STATE_PENDING
+    if run.cancel_requested or not (is_started or run.undone or run.awaits_needs):
+        return Buttons()
+    dismiss = dismiss_run(run.name, run.key, is_unfinished=True)
+    return Buttons(repair if run.state == RUN_STATE_LEASED else None, dismiss)
+
+
+def dismiss_run(name: str, key: str, *, is_unfinished: bool) -> Button:
+    """`name` is that of a run or a part, and `key` that of a timer."""
+    job = name.rpartition("/")[0]
+    question = f"Write off {f'{key} of {job}' if key else name}? It will not run again."
+    if CHILD_MARK in name:
+        question += " Its run can then succeed, and start the jobs after it."
+    if is_unfinished:
+        question += " This stops it, but an attempt may already have had its effect."
+    return Button("Dismiss", DISMISS, {"name": job, "run": name}, question)
+
+
 def repair_period(label: str, job: str, first: str, last: str) -> Button:
     """For times that `REPAIR` leaves alone: those from before the upgrade, or not on the list."""
     period = f"for {first}" if first == last else f"for what it lacks from {first} to {last}"
@@ -79,7 +107,7 @@ def is_repair(advice: Advice, job: str) -> bool:
 
 
 def _repair(row: UndoneWork) -> Button | None:
-    if row.running and row.kind != Kind.STUCK:
+    if row.running:
         return None
     if row.before_upgrade and row.HasField("from_time"):
         return None if row.advice.check else repair_period("Repair", row.job, *_period(row))
@@ -104,10 +132,7 @@ def repair_all(rows: Sequence[UndoneWork]) -> Button | None:
 def _dismiss(row: UndoneWork) -> Button | None:
     is_earlier_time = row.before_upgrade and row.HasField("from_time")
     if row.run and not is_earlier_time:
-        question = f"Write off the undone work of {row.run}? It will not run again."
-        if row.kind in _UNFINISHED:
-            question += " This stops it, but an attempt may already have had its effect."
-        return Button("Dismiss", DISMISS, {"name": row.job, "run": row.run}, question)
+        return dismiss_run(row.run, row.key, is_unfinished=row.running or row.kind in _UNFINISHED)
     if not row.HasField("from_time"):
         return None
     first, last = _period(row)
@@ -130,8 +155,10 @@ def _dismiss_all(rows: Sequence[UndoneWork], *, is_whole: bool) -> Button | None
         body["toTime"] = last.ToJsonString()  # so that a later failure stays listed
         scope = f"quiet or not, up to {body['toTime']}"
     question = f"Write off all undone work of {job}, {scope}? It will not run, and nothing starts."
-    if len(ended) < len(rows):
-        question += " Runs that have not ended continue."
+    if any(row.running for row in rows):
+        question += " This stops its repair, but an attempt may already have had its effect."
+    if any(not row.running for row in rows if row.kind in _UNFINISHED):
+        question += " A stuck run continues, unless it is a repair."
     return Button("Dismiss all", DISMISS, body, question)
 
 

@@ -1,6 +1,7 @@
 // Buttons that call the HTTP API, for one item or for the selected rows.
-import { $, $$, on, post, setCookie, showFailure, toast } from "./common.js";
+import { $, $$, counted, on, post, setCookie, showFailure, toast } from "./common.js";
 import { refresh } from "./live.js";
+import { outcome, sentence } from "./outcomes.js";
 
 // A failed call keeps its request id, so clicking again cannot apply it twice.
 const requestIds = new Map();
@@ -27,7 +28,8 @@ function chosen() {
     if (value) fields[input.name] = input.name === "resumeTime" ? new Date(Date.now() + value * 3600e3).toISOString() : value;
   }
   if (!fields.resumeTime) delete fields.silent; // its checkbox is hidden
-  const { scheduleOnly, erase, ...others } = fields;
+  const { scheduleOnly, erase, everyRun, ...others } = fields;
+  if (everyRun && others.part) others.run = ""; // its checkbox is hidden without a part
   if (erase) others.keepArchivedRuns = false;
   return scheduleOnly ? { ...others, hold: false } : others;
 }
@@ -72,11 +74,18 @@ async function callConfirmed(rpc, body, fields) {
   return null;
 }
 
-const counted = (count, noun) => `${Number(count).toLocaleString("en")} ${noun}${Number(count) === 1 ? "" : "s"}`;
+// What would become of the work of cancelled runs.
+async function cancelling(names) {
+  const { results = [] } = await (await post("/v1/RunService/CancelRuns", { names, validateOnly: true })).json();
+  const effects = results.map((result) => result.effect).filter(Boolean);
+  const described = (effect) => (names.length > 1 ? `${counted(effects.filter((each) => each === effect).length, "run")}: ${effect}` : effect);
+  return [...new Set(effects)].map((effect) => ` ${sentence(described(effect))}`).join("");
+}
 
 // The end of a question, with the effects that the request would have now.
 async function planned(rpc, body) {
   if (rpc === "JobService/DeleteJob") return ` ${(await (await post(`/jobs/${body.name}/deletion`, {})).json()).effects}`.trimEnd();
+  if (rpc === "RunService/CancelRuns") return cancelling(body.names);
   // A repair also runs skipped times and other jobs, so only its plan has the total.
   if (rpc !== "JobService/RepairJob") return "";
   const { repair } = await (await post(`/v1/${rpc}`, { ...body, validateOnly: true })).json();
@@ -93,13 +102,10 @@ on("click", "[data-rpc]:not([aria-busy])", async (button) => {
     const fields = confirm ? await confirmed(confirm + (await planned(rpc, body)), [], optionsOf(button, rpc)) : {};
     const answer = await (confirm ? callConfirmed(rpc, body, fields) : call(rpc, body));
     if (!answer) return button.removeAttribute("aria-busy");
-    const { run, repair, backfill, plan, dismissals = [] } = answer;
     document.dispatchEvent(new Event("saved"));
-    if (run || then) return location.assign(then || pageOf(run));
+    if (answer.run || then) return location.assign(then || pageOf(answer.run));
     button.closest("dialog")?.close();
-    const followers = new Set(dismissals.flatMap((each) => each.followers));
-    if ((repair ?? backfill ?? plan)?.repeated) toast("An earlier try had already started this");
-    else toast(followers.size ? `${done}. This starts ${[...followers].join(", ")}.` : done);
+    toast(...outcome(rpc, answer, done));
     await refresh();
   } catch (error) {
     const dialog = button.closest("dialog");
@@ -127,7 +133,7 @@ on("click", "[data-plan]:not([aria-busy])", async (button) => {
 on("keydown", "#options input[type=text]", (input, event) => {
   if (event.key !== "Enter") return;
   event.preventDefault();
-  $("#confirm").close("yes");
+  if (!("needsClick" in input.dataset)) $("#confirm").close("yes");
 });
 
 const selected = (kind) => $$("[name=selected]:checked").filter((box) => !kind || box.dataset.kind === kind);
@@ -154,8 +160,10 @@ on("click", "[data-bulk]:not([aria-busy])", async (button) => {
   const chosenRows = counted(boxes.length, noun) + (timers ? `, including ${timers} future timer${timers === 1 ? "" : "s"}` : "");
   const warnings = rpc === "JobService/TriggerJob" ? boxes.map((box) => box.dataset.triggerWarning).filter(Boolean) : [];
   const others = warnings.length > 1 ? [`${counted(warnings.length - 1, "other job")} may also repeat work.`] : [];
-  const question = [...warnings.slice(0, 1), ...others, confirm.replace("%s", chosenRows)].join(" ");
-  const fields = await confirmed(question, boxes.map((box) => box.value), optionsOf(button, rpc));
+  const names = boxes.map((box) => box.value);
+  const effects = rpc === "RunService/CancelRuns" ? await cancelling(names).catch(() => " What becomes of their work could not be read.") : "";
+  const question = [...warnings.slice(0, 1), ...others, confirm.replace("%s", chosenRows)].join(" ") + effects;
+  const fields = await confirmed(question, names, optionsOf(button, rpc));
   if (!fields) return;
   button.setAttribute("aria-busy", "true");
   const errors = [];

@@ -42,12 +42,14 @@ export async function post(path, body = {}) {
 /** A message as nodes, with the login link if it needs one. */
 export const linked = (text) => (text.includes(LOGGED_OUT) ? [text, " ", element("a", { href: "/login", target: "_blank", textContent: "Log in" })] : [text]);
 
+export const counted = (count, noun) => `${Number(count).toLocaleString("en")} ${noun}${Number(count) === 1 ? "" : "s"}`;
+
 export function toast(text, tone = "succeeded") {
   const notice = element("p", { className: `notice ${tone}` });
   notice.append(...linked(text));
   $("#toast").replaceChildren(notice);
   notice.onclick = () => notice.remove();
-  setTimeout(notice.onclick, tone === "failed" ? 30000 : 4000);
+  setTimeout(notice.onclick, tone === "succeeded" ? 4000 : 30000);
 }
 
 /** Shows an error inside a dialog, since an open dialog covers the toast. */
