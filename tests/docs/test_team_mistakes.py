@@ -7,7 +7,7 @@ from types import ModuleType
 import pytest
 from click.testing import CliRunner
 
-from tests.docs.test_team_path import GOOD, edited, team  # noqa: F401
+from tests.docs.test_team_path import GOOD, RELIST, edited, team  # noqa: F401
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.errors import NotAllowed, SyncError
@@ -83,15 +83,13 @@ async def test_a_gap_names_no_job_that_was_deployed_with_the_deleted_one(team):
     assert gap.created_jobs == ("pay/charge",)
 
 
-async def test_a_night_that_failed_before_a_rename_is_finished_without_a_new_list(team):
+async def test_a_night_that_failed_before_a_rename_is_finished_as_the_guide_says(team):
     team.shop.expired.add("globex")
     await team.cluster.advance("1d")
     team.shop.expired.clear()
     await deploy(team, RENAMED)
     await deploy(team, GOOD)
-    refusal = tocsin(team, "job repair bill --relist --yes", code=10)
-    assert "repair it without --relist" in refusal
-    await team.follow(("tocsin job repair bill", None))
+    await team.follow(RELIST)
     await team.cluster.advance("1m")
     team.assert_billed_once([2])
 

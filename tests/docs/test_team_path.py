@@ -61,7 +61,7 @@ GOOD = f"{code('guide/jobs.md')}\n\n{code('guide/schedules.md')}"
 BAD = edited(GOOD, 'overlap="allow"', 'overlap="allow", max_attempts=1')
 BAD = edited(BAD, "if not shop.has_valid_card(ctx.part)", "if ctx.part != 'acme'")
 (PREVIEW,) = steps("guide/schedules.md")
-SYNC, WORKER, LIST, PAUSE, GO_BACK, RECONCILE, RESUME, RELIST = steps("guide/deploying.md")
+SYNC, WORKER, LIST, PAUSE, GO_BACK, RESUME, RELIST = steps("guide/deploying.md")
 UNDONE, DISMISS, REPAIR = steps("guide/on-call.md")
 
 
@@ -117,13 +117,14 @@ class Team:
         self.billing = sys.modules["billing"] = ModuleType("billing")
         exec(compile(source, "billing.py", "exec"), vars(self.billing))  # noqa: S102 - our page
         self.billing.worker.before_attempt(self._note_key)
-        await self.follow(sync)
+        output = await self.follow(sync)
         if earlier:
             earlier.worker.drain()
         self.tokens.current = self.tokens.worker
         await self.cluster.serve(self.billing.worker)
         self.billing.worker._use_client(self.client())
         await self.cluster.advance(1, while_running=True)
+        return output
 
     def _note_key(self, ctx):
         self.keys[ctx.job, ctx.nominal_time, ctx.part].add(ctx.idempotency_key)
@@ -145,6 +146,7 @@ class Team:
         if shown:
             shown = shown.replace("Apply this plan? [y/N]: y\n", "")
             assert is_excerpt(shown, result.output), result.output
+        return result.output
 
     def assert_billed_once(self, days, *, but=()):
         keys = {f"2027-01-{day:02}/{customer}" for day in days for customer in CUSTOMERS}
@@ -192,8 +194,8 @@ async def test_a_team_deploys_and_undoes_a_bad_deploy(team):
     assert (team.shop.charges, team.shop.reports) == ({"2027-01-02/acme": 1}, [])
 
     await team.follow(PAUSE)
-    await team.deploy(GOOD, GO_BACK)
-    for step in RECONCILE, RESUME, RELIST:
+    assert "reconcile" not in await team.deploy(GOOD, GO_BACK)
+    for step in RESUME, RELIST:
         await team.follow(step)
     assert team.client().get_by_key("pay/remind", "acme").max_attempts == 3
     await team.cluster.advance("5h")

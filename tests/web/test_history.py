@@ -208,7 +208,6 @@ async def test_a_bad_deploy_is_found_and_undone(web, monkeypatch):
     warning, old = (await tocsin(web, f"job export blue/ --as-of {time}", user=user)).split("\n", 1)
     assert warning.endswith("blue/added")
     await tocsin(web, f"{deploy} --all-owners", user=user, stdin=old)
-    await tocsin(web, "job reconcile blue/", user=user)
     assert await tocsin(web, "job export blue/") == good
     assert b"good" in (await web.client.get_run(waiting)).payload
     await user.call("PauseJob", name="blue/pruned")
