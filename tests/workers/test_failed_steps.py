@@ -105,6 +105,22 @@ async def test_a_chosen_shell_outlasts_an_edit_and_an_export(site, attempt, keys
     assert (await attempt()).result_json["output"] == "reached\n"
 
 
+@pytest.mark.parametrize(
+    ("keys", "is_removed"), [({}, False), ({"shell": "/bin/sh"}, True)], ids=["default", "plain"]
+)
+async def test_a_triggers_own_command_stops_if_the_jobs_does(site, tmp_path, keys, is_removed):
+    (tmp_path / "orders").touch()
+    await site.cluster.serve(create_shell_worker())
+    await site.client.apply_job("a", command="true", max_attempts=1, **keys)
+    payload = json.dumps({"command": "cp orders missing/; rm orders", "cwd": str(tmp_path)})
+    done = site.tocsin(f"job trigger a --payload {shlex.quote(payload)}")
+    await site.cluster.advance("5m")
+    (run,) = [each async for each in site.client.list_runs("default/a")]
+    assert (tmp_path / "orders").exists() is not is_removed
+    assert run.state == ("SUCCEEDED" if is_removed else "FAILED")
+    assert "warning" not in done.stderr
+
+
 async def test_an_edit_changes_the_shell_only_with_a_line_or_by_name(site):
     strict, plain = _scripts.STRICT_SHELL, "/bin/sh"
     await site.client.apply_job("a", command="./a")

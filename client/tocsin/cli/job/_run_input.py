@@ -6,12 +6,14 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from tocsin import _scripts
 from tocsin._specs.errors import SpecError
 from tocsin._specs.payload import check_json, json_object
 from tocsin.types import Job
 
 _KINDS = {bool: "true or false", int: "a number", float: "a number"}
 _KINDS |= {list: "a JSON list", dict: "a JSON object"}
+_DEFAULT_SHELLS = ("shell", _scripts.PLAIN_SHELL), ("shell", _scripts.STRICT_SHELL)
 
 
 def arguments(payload: bytes, texts: Mapping[str, str]) -> dict[str, Any]:
@@ -39,6 +41,14 @@ def _json_or_text(text: str) -> Any:
     return value
 
 
+def with_default_shell(job: Job, payload: bytes) -> bytes:
+    """A replacement's command stops at a failed step, if the job's own command does by default."""
+    stored = _scripts.read(job.payload) if job.handler == _scripts.HANDLER else None
+    if stored is None or stored.get("shell") != _scripts.STRICT_SHELL:
+        return payload
+    return _scripts.settled(payload, is_edit=False)
+
+
 def dropped(job: Job, payload: bytes) -> list[str]:
     """The keys of a job's payload that a replacement lacks."""
     return list(_missing(json_object(job.payload) or {}, json_object(payload) or {}, ""))
@@ -47,7 +57,7 @@ def dropped(job: Job, payload: bytes) -> list[str]:
 def _missing(old: Mapping[str, Any], new: Mapping[str, Any], parent: str) -> Iterator[str]:
     for key, value in old.items():
         if key not in new:
-            if value not in (None, {}) and (key, value) != ("shell", "/bin/sh"):
+            if value not in (None, {}) and (key, value) not in _DEFAULT_SHELLS:
                 yield parent + key
         elif isinstance(value, dict) and isinstance(new[key], dict) and not parent:
             yield from _missing(value, new[key], f"{key}.")

@@ -175,6 +175,7 @@ def trigger(
             arguments = _run_input.arguments(job.payload if payload is None else payload, args)
             if payload is not None:
                 check_override(job, payload)
+                payload = _run_input.with_default_shell(job, payload)
                 if keys := _run_input.dropped(job, payload):
                     _output.note(
                         f"warning: --payload drops the job's {escape(', '.join(keys))}; "
