@@ -406,6 +406,19 @@ async def test_a_stuck_handler_is_reported_and_does_not_keep_the_worker(tmp_path
         assert await site.process.wait() == (0 if end == "SIGTERM" else 1)
 
 
+async def test_a_worker_can_outlast_its_stuck_slots(tmp_path, monkeypatch):
+    monkeypatch.setattr("tocsin_node.leader.leases.RENEWAL_GRACE_MS", 1_000)
+    async with serving(tmp_path, "--slots=1", "--max-stuck=never") as site:
+        await site.start("hang", attempt_timeout=timedelta(seconds=1))
+
+        async def is_listed():
+            return [(w.stuck, w.draining) for w in await site.client.list_workers()] == [(1, False)]
+
+        await until(is_listed, every_s=0.2)
+        site.process.terminate()
+        assert await site.process.wait() == 0
+
+
 @pytest.mark.parametrize("options", [["--drain-timeout=500ms"], []])
 async def test_a_drain_timeout_or_second_signal_ends_every_handler(tmp_path, options):
     async with serving(tmp_path, *options) as site:

@@ -17,7 +17,7 @@ const USAGE = `Usage: tocsin-worker [OPTIONS]
   --credentials FILE         For a secured cluster. Default: $TOCSIN_CREDENTIALS.
   --queue NAME               A queue to serve; repeatable. Default: default.
   --slots N                  Attempts to run at once, 1 to 10000. Default: 4.
-  --max-stuck N              Drain and exit with 1 when this many slots are stuck. Default: all.
+  --max-stuck N              Drain and exit with 1 when this many slots are stuck, or never. Default: all.
   --drain-timeout DURATION   Stop handlers this long after SIGTERM, 0s to 30d. Default: $TOCSIN_DRAIN_TIMEOUT, or no limit.
                              It also applies after an uncaught error, where the default is 5m.
   --no-capture-output        Leave what handlers print out of the run logs.
@@ -73,13 +73,18 @@ async function parse(args) {
     credentials: values.credentials,
     queues: values.queue,
     slots: slotCount('--slots', Number(values.slots)),
-    maxStuck: slotCount('--max-stuck', Number(values['max-stuck'])),
+    maxStuck: parseMaxStuck(values['max-stuck']),
     drainTimeoutMs: parseDrainTimeout(values['drain-timeout']),
     captureOutput: !values['no-capture-output'],
     onEvent: print,
     handlers: await loadHandlers(values.handlers),
   };
   return configure(options);
+}
+
+/** @type {(text: string) => number | 'never'} */
+function parseMaxStuck(text) {
+  return text === 'never' ? text : slotCount('--max-stuck', Number(text));
 }
 
 /** @param {string} file */

@@ -40,7 +40,7 @@ function configure(options) {
     credentials: file,
     queues: names('queues', queues),
     slots: slotCount('slots', slots),
-    maxStuck: Math.min(slotCount('maxStuck', maxStuck), slots),
+    maxStuck: maxStuck === 'never' ? Infinity : Math.min(slotCount('maxStuck', maxStuck), slots),
     drainTimeoutMs: drainTimeout(drainTimeoutMs),
     captureOutput,
     emit,

@@ -18,7 +18,7 @@ export interface WorkerOptions {
   /** Attempts to run at once, 1 to 10,000. Default: 4. */
   slots?: number;
   /** The worker drains and fails when this many slots are stuck. Default: all. */
-  maxStuck?: number;
+  maxStuck?: number | 'never';
   /** How long `stop` lets handlers run, up to 30 days. Default: `$TOCSIN_DRAIN_TIMEOUT`, or no limit. */
   drainTimeoutMs?: number;
   /** Wraps `process.stdout` and `process.stderr`, to copy what a handler prints to its run's log. Default: false. */
