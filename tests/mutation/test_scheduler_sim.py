@@ -10,6 +10,7 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.scheduler_sim import checks
 from tests.scheduler_sim.simulation import Violation, play
+from tocsin.context import Control
 from tocsin.worker._link._session import Session
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.leader.leases import Leases
@@ -58,6 +59,13 @@ MUTATIONS = (
         Dispatcher._assign,
         "spec, stage = run.template, run.stage",
         "spec, stage = ticket.spec, run.stage",
+        noticed_by=_by(checks.ExecutedAsRecorded),
+    ),
+    Mutation(
+        "a handler that returns early succeeds",
+        Control.check_return,
+        "self.is_noticed and not self.is_finished",
+        "False",
         noticed_by=_by(checks.ExecutedAsRecorded),
     ),
     Mutation(

@@ -66,6 +66,7 @@ class ExecutedAsRecorded(Check):
     def run_changed(self, run):
         if run.state is RunState.SUCCEEDED and not run.is_parent:
             key = run.name, run.last_token
+            assert key not in self.sim.returned_early, f"{run.name} succeeded with work left"
             returned = self.history.results.get(key)
             assert run.result == returned, f"{run.name} has result {run.result}, not {returned}"
             executed = self.history.grants[key].run.version

@@ -63,6 +63,7 @@ class Simulation:
         self.history = self.history_type(self)
         self.faulty = True
         self.behaviours = [workers.succeed]
+        self.returned_early = set()  # the run and token of each handler that left work undone
         self._checks = [check(self) for check in checks]
         self._actions = []
         self._calm_time = 0.0  # when the last fault ends

@@ -105,11 +105,15 @@ async def save_checkpoint(sim, worker, context):
 
 
 async def ignore_cancellation(sim, worker, context):
+    """Returns despite a stop, in every second case with work left."""
     try:
         await take_time(sim, worker, context)
     except asyncio.CancelledError:
         await take_time(sim, worker, context)
-        context.finished()
+        if context.fencing_token % 2:
+            sim.returned_early.add((context.run, context.fencing_token))
+        else:
+            context.finished()
 
 
 async def block_other_handlers(sim, worker, context):

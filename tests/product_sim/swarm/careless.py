@@ -28,7 +28,7 @@ SCHEDULED = ["bill", "export", "meter"]
 JOBS = [*SCHEDULED, "report", "remind"]
 EVERY_TIME = {"misfire": "all", "overlap": "queue_all"}
 CAREFUL = {
-    "bill": EVERY_TIME,
+    "bill": EVERY_TIME | {"min_parts": 1},
     "export": EVERY_TIME,
     "meter": EVERY_TIME,
     "report": {"latest_only": False},
@@ -66,7 +66,7 @@ class Team:
         nightly = {"cron": f"0 {play.hour} * * *"}
 
         async def customers():
-            return CUSTOMERS
+            return [] if play.is_source_broken else CUSTOMERS
 
         @worker.job(**nightly, parts=customers, params={"day": "today"}, **options["bill"])
         async def bill(ctx: Context, day: date):
@@ -126,6 +126,11 @@ class Play:
         self.teams = [Team(self, "careless"), Team(self, "careful")]
         self.trace = []
         self._number = 0
+
+    @property
+    def is_source_broken(self):
+        """In odd seeds, trouble with all of the billing also empties the list of customers."""
+        return self.seed % 2 == 1 and self.fates.get("bill") in ("fails", "hangs")
 
     def note(self, text):
         self.trace.append(f"{self.cluster.now:%m-%d %H:%M} {text}")
