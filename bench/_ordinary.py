@@ -24,6 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
 
 COMMAND = "echo hi"
+SHELL = "/bin/bash", "-eo", "pipefail"  # what the shell worker starts by default
 SLOW_S = (0.05, 0.5)
 # The HTTPS key exchange is P-256. A machine's OpenSSL settings may prefer a much slower one.
 CURVE = "prime256v1"
@@ -66,7 +67,7 @@ def _bare(kind: str, count: str, slots: str, url: str, pem: str) -> None:
     """Prints the CPU seconds that the work took."""
     work: Callable[[], object] = logs if kind == "logs" else function
     if kind == "command":
-        work = functools.partial(subprocess.run, ["/bin/sh", "-c", COMMAND], capture_output=True)
+        work = functools.partial(subprocess.run, [*SHELL, "-c", COMMAND], capture_output=True)
     elif kind in ("http", "https", "reuse"):
         work = functools.partial(
             _get, url, ssl.create_default_context(cafile=pem), keeps=kind == "reuse"

@@ -24,7 +24,8 @@ async def test_a_listed_run_shows_each_stage(page, inspect, monkeypatch):
         worker, facts = Worker(), page.locator(".facts")
         worker.add_handler("bill", bill, parts=customers)
         await cluster.serve(worker)
-        job = Job(name="pay/bill", handler="bill", schedules=[Cron("0 * * * *")], parts=["_list"])
+        hourly = [Cron("0 * * * *")]
+        job = Job(name="pay/bill", handler="bill", schedules=hourly, parts=["_list"], min_parts=0)
         await cluster.client.apply_job(job)
         await cluster.advance("2m")
         await page.goto(f"{url}/runs/pay/bill/20250301T010000Z")

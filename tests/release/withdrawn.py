@@ -14,6 +14,8 @@ WITHDRAWN |= {"dropped_run_count", "last_dropped_run_time", "failing_count", "al
 # The new defaults of Python parameters, by method and parameter.
 NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
 NEW_DEFAULTS |= {(job, "min_parts"): "None" for job in ("tocsin:Job", "types:Job")}
+# The values that an option no longer accepts.
+WITHDRAWN_CHOICES = {"--on": {"default"}, "--notify-on": {"default"}}
 
 
 def without_withdrawn(interface):
@@ -31,6 +33,8 @@ def without_withdrawn(interface):
                 [parameter, kind, NEW_DEFAULTS.get((method, parameter), default)]
                 for parameter, kind, default in facts["parameters"]
             ]
+        if gone := WITHDRAWN_CHOICES.get(_last_word(name)):
+            facts["choices"] = [each for each in facts["choices"] if each not in gone]
     return kept
 
 
