@@ -71,3 +71,39 @@ async def test_the_runs_beyond_the_good_limit_are_cancelled(shop):
     await shop.cluster.advance("4h")
     shop.follow(shop.deploy("good", report=GOOD | {"max_runs": 2}), "job reconcile")
     assert await repair_and_finish(shop) == ["01:00", "02:00"]
+
+
+@pytest.mark.parametrize(
+    ("bad_hour", "pause", "expected"),
+    [
+        (3, "3h", ["1 03", "2 02"]),
+        (3, "27h", ["1 03", "2 03", "3 02"]),
+        (1, "2h", ["1 01", "2 02"]),
+        (1, "1h", ["1 02", "2 02"]),  # The good time is still to come, so the bad one goes.
+        (1, "25h", ["1 01", "2 02", "3 02"]),
+    ],
+)
+async def test_each_night_runs_once_although_the_job_has_no_date(shop, bad_hour, pause, expected):
+    nightly = {"overlap": "queue_all", "cron": "0 2 * * *"}
+    shop.deploy("good", bill=nightly)
+    shop.deploy("bad", bill=nightly | {"cron": f"0 {bad_hour} * * *"})
+    shop.stop()
+    await shop.cluster.advance(pause)
+    assert "never ran" not in shop.deploy("good", bill=nightly)
+    shop.tocsin("job reconcile shop/")
+    await shop.resume()
+    await shop.cluster.advance("25h")
+    assert [f"{call.context.nominal_time:%-d %H}" for call in shop.calls] == expected
+
+
+async def test_a_rollback_names_the_times_that_the_bad_schedule_lacked(shop):
+    shop.deploy("good", report=GOOD)
+    shop.deploy("bad", report=EVERY_TIME | {"cron": "45 * * * *"})
+    shop.stop()
+    await shop.cluster.advance("2h")
+    output = shop.deploy("good", report=GOOD)
+    first, last = "2027-01-01T01:00:00Z", "2027-01-01T02:00:00Z"
+    assert f"2 times of this schedule from {first} to {last} never ran" in output
+    shop.follow(output, "job reconcile")
+    shop.tocsin(f"job backfill shop/report --from {first} --to {last} --again --yes")
+    assert await repair_and_finish(shop) == ["01:00", "02:00"]

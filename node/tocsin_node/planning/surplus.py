@@ -6,9 +6,10 @@ was replaced during the pause that is still in force, and only the times that it
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import islice, takewhile
+from functools import cached_property
+from itertools import chain, islice, repeat, takewhile
 from typing import NamedTuple
 
 from tocsin_node.core.model import (
@@ -31,7 +32,9 @@ from tocsin_node.planning.outdated import OFF_SCHEDULE
 from tocsin_node.schedule import BadSchedule
 
 TOO_MANY = "the job has had more runs than max_runs now allows"
-_SAME_DAY_MS = 23 * 3_600 * SECOND_MS  # a daily job's times that are closer stand for one day
+# A job's times that are this close stand for one day. A change of the clocks leaves 23 hours.
+_SAME_DAY_MS = (23 * 3_600 - 1) * SECOND_MS
+COMPARED_MAX = 1_000  # the times of one schedule that are looked up in another
 _ON_SCHEDULE = Cause.SCHEDULE, Cause.MISFIRE
 
 
@@ -53,16 +56,16 @@ def pause_index(state: State, job: Job) -> int | None:
 
 
 class Surplus:
-    """Judges one job's work by `spec`: its definition, or one that is about to replace that."""
+    """Judges one job's work by `spec`: its definition, or one that replaces that at `now_ms`."""
 
-    def __init__(self, state: State, job: Job, spec: JobSpec) -> None:
+    def __init__(self, state: State, job: Job, spec: JobSpec, *, now_ms: int = 0) -> None:
         self._state, self._job, self._spec = state, job, spec
         self._bad: list[_Version] = []
         self._excess_count = 0  # of the job's times, beyond `max_runs`
         if (since_index := pause_index(state, job)) is None:
             return
         if spec is not job.template or job.version > since_index:
-            self._bad = _bad_versions(state, job, spec, since_index)
+            self._bad = _bad_versions(list(_versions(state, job, now_ms)), spec, since_index)
             if spec.max_runs and not self._bad:  # Bad times would have counted too.
                 self._excess_count = max(0, job.run_count - spec.max_runs)
 
@@ -94,6 +97,42 @@ class Surplus:
                 room -= len(pieces) - 1
                 yield Remainder(period, pieces)
 
+    def lost_times(self) -> list[int]:
+        """The first times that the bad schedules lacked, unless runs that stay stand in."""
+        return [] if self._stand_ins else self._lacked
+
+    @cached_property
+    def _lacked(self) -> list[int]:
+        """The first times that a job which needs every time did not get from its bad schedules."""
+        if not self._spec.needs_every_time:
+            return []
+        pairs = ((bad, self._spec, bad.spec) for bad in reversed(self._bad))
+        return self._unshared(pairs)
+
+    @cached_property
+    def _stand_ins(self) -> set[int]:
+        """One time of a bad daily schedule for each time that it lacked, the earliest first."""
+        daily = [bad for bad in reversed(self._bad) if self._is_daily(bad)]
+        extra = self._unshared((bad, bad.spec, self._spec) for bad in daily)
+        return set(extra[: len(self._lacked)])
+
+    def _unshared(self, pairs: Iterable[tuple[_Version, JobSpec, JobSpec]]) -> list[int]:
+        """The first times that one definition has and another lacks, while each version lasted."""
+        times = chain.from_iterable(
+            zip(self._times(one, bad.after_ms + 1, bad.until_ms), repeat(other))
+            for bad, one, other in pairs
+        )
+        with suppress(BadSchedule):
+            first = islice(times, COMPARED_MAX)
+            return [each for each, other in first if not any(self._times(other, each, each))]
+        return []
+
+    def _is_daily(self, bad: _Version) -> bool:
+        with suppress(BadSchedule):
+            first_ms = next(self._times(bad.spec, bad.after_ms + 1, bad.until_ms), None)
+            return first_ms is not None and self._is_alone(bad.spec, first_ms)
+        return False
+
     def _is_beyond_limit(self, period: Period) -> bool:
         """Whether all the times of a period are among the last ones, which exceed `max_runs`."""
         most = min(self._excess_count, TIMES_MAX)
@@ -118,12 +157,16 @@ class Surplus:
         return False
 
     def _has_only_moved(self, bad: JobSpec, time_ms: int) -> bool:
-        """Whether a time is a dated job's only one for a day that the job still needs."""
+        """Whether a time is a job's only one for a day that the job still needs."""
         if not any(param.today_zone is not None for param in self._spec.params):
-            return False
-        day = time_ms - _SAME_DAY_MS, time_ms + _SAME_DAY_MS
-        is_alone = len(list(islice(self._times(bad, *day), 2))) == 1
-        return is_alone and any(self._times(self._spec, *day))
+            return time_ms in self._stand_ins
+        return self._is_alone(bad, time_ms) and any(self._within_a_day(self._spec, time_ms))
+
+    def _is_alone(self, spec: JobSpec, time_ms: int) -> bool:
+        return len(list(islice(self._within_a_day(spec, time_ms), 2))) == 1
+
+    def _within_a_day(self, spec: JobSpec, time_ms: int) -> Iterator[int]:
+        return self._times(spec, time_ms - _SAME_DAY_MS, time_ms + _SAME_DAY_MS)
 
     def _wanted_pieces(self, entry: Entry, period: Period, room: int) -> tuple[Period, ...]:
         """The times of an entry that both schedules have. Empty if the entry stays as it is."""
@@ -148,9 +191,8 @@ class Surplus:
             yield from windows.timetable(self._job, spec).between(from_ms - 1, to_ms)
 
 
-def _bad_versions(state: State, job: Job, spec: JobSpec, since_index: int) -> list[_Version]:
+def _bad_versions(versions: list[_Version], spec: JobSpec, since_index: int) -> list[_Version]:
     """The newest versions with another schedule than `spec`, newest first."""
-    versions = list(_versions(state, job))
     written = spec.written_schedules
     while versions and versions[0].spec.written_schedules == written:
         del versions[0]
@@ -163,9 +205,9 @@ def _bad_versions(state: State, job: Job, spec: JobSpec, since_index: int) -> li
     return list(takewhile(lambda each: each.spec.written_schedules == last, others))
 
 
-def _versions(state: State, job: Job) -> Iterator[_Version]:
+def _versions(state: State, job: Job, now_ms: int) -> Iterator[_Version]:
     """A job's versions, newest first. The current one is taken to end now."""
-    until_ms = max(job.mark_time_ms, state.time_ms)
+    until_ms = max(job.mark_time_ms, state.time_ms, now_ms)
     yield _Version(job.template, job.version_mark_time_ms, until_ms, state.index + 1)
     end_index = job.version
     for each in reversed(state.ledger[job.name].spans):

@@ -110,7 +110,7 @@ class Review:
                 self.state, name, spec, now_ms, created=created, entries=gap
             )
         if stored is not None:
-            found += rollback_review.of_waiting_runs(self.state, stored, spec)
+            found += rollback_review.of_waiting_runs(self.state, stored, spec, self.now_ms)
         found += key_review.warnings(self.state, name, spec, before)
         found += key_review.of_shared_prefix(self.state, name, spec, self.related)
         if spec.overlap is Overlap.PER_KEY:
