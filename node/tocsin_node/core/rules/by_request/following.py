@@ -138,6 +138,8 @@ def _is_bound_by_checkpoint(state: State, run: Run, spec: JobSpec) -> bool:
     if not run.checkpoint:
         return False
     old = state.spec_of(run)
+    if old.handler == spec.handler == "notify":
+        return False  # Its checkpoint only names the recipients that it has reached.
     return (old.handler, old.payload, old.params) != (spec.handler, spec.payload, spec.params)
 
 
