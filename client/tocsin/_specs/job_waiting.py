@@ -113,7 +113,8 @@ def _takes_other_input(old: Job, new: Job) -> bool:
 
 def _was_refused(runs: Sequence[Run]) -> bool:
     """Whether the old code could not take these runs either."""
-    return all(run.attempts and run.attempts[-1].error_kind == "arguments-invalid" for run in runs)
+    errors = (run.attempts[-1].error if run.attempts else None for run in runs)
+    return all(error is not None and error.kind == "arguments-invalid" for error in errors)
 
 
 def _misfit_after_edit(function: Parameters, run: Run, old: Job, new: Job) -> str:
