@@ -74,6 +74,7 @@ async def test_no_run_is_lost_or_doubled(three, tmp_path):
         await three.until("the job is deployed", is_deployed)
         await order_until_served_by("first")
         await order(10, delay="1h")
+        timed = orders[-10:]
         timers = [
             run async for run in client.list_runs("shop/receipt") if run.due_time > run.create_time
         ]
@@ -86,7 +87,13 @@ async def test_no_run_is_lost_or_doubled(three, tmp_path):
         await three.until("all runs have ended", all_have_ended)
         assert scratch.dead() == {}, "the old workers have served throughout"
         assert list(await client.list_undone()) == []
+        runs = [run async for run in client.list_runs("shop/receipt")]
     for release in RELEASES:
         scratch.signal(release, signal.SIGTERM)
     assert Counter(int(number) for number, _ in done()) == Counter(orders)
     assert len(timers) == 10
+    assert {release for number, release in done() if int(number) in timed} == {"third"}
+    errors = [each.error for run in runs for each in run.attempts if each.error]
+    refusals = sum(error.kind == "arguments-invalid" for error in errors)
+    assert refusals, "an old worker was offered runs of the new definition"
+    print(f"calls: {Counter(release for _, release in done())}; refusals: {refusals}")

@@ -65,32 +65,35 @@ async def test_each_timer_runs_once_with_the_new_options(count, monkeypatch):
             for number in range(count)
         )
         uid = (await client.get_run(created[0].name)).idempotency_key.partition("#")[2]
+        await cluster.advance(first_due - cluster.now - timedelta(seconds=5))
         await client.apply_job("ops/tick", handler="tick", every="1s", overlap="allow")
+        # The first timers come due before they have followed the edit.
+        await cluster.advance(first_due - cluster.now - timedelta(seconds=STEP_S))
         await client.apply_job("mail/remind", **job, args={"wording": "new"}, max_attempts=7)
         while len(steps) < halfway:
             await cluster.advance(0.1)
         killed_at = cluster.now
         await cluster.kill_leader()
-        await cluster.advance(first_due - cluster.now - timedelta(seconds=1))
+        await cluster.advance(due(count - 1) - cluster.now - timedelta(seconds=1))
         last = await client.get_by_key("mail/remind", f"k{count - 1}")
         assert (last.name, last.max_attempts) == (created[-1].name, 7)
-        await cluster.advance(SPREAD_S + 5)
+        await cluster.advance(5)
+
+    def allowed_s(due_time):
+        is_in_failover = -1 <= (due_time - killed_at).total_seconds() <= FAILOVER_S
+        return FAILOVER_S + 2 if is_in_failover else 2
 
     assert Counter(number for number, *_ in calls) == Counter(range(count))
     for number, wording, max_attempts, key, late_s in calls:
         assert (wording, max_attempts, key) == ("new", 7, f"{created[number].name}#{uid}")
-        assert 0 <= late_s < 2
+        assert 0 <= late_s < allowed_s(due(number))
     assert max(steps) <= updates.STEP_RUNS
     times = sorted(nominal for nominal, _ in ticks)
     assert len(set(times)) == len(times) == (times[-1] - times[0]).total_seconds() + 1
-    apart = [
-        late_s
-        for nominal, late_s in ticks
-        if not -1 <= (nominal - killed_at).total_seconds() <= FAILOVER_S
-    ]
-    assert max(apart) < 2
+    assert all(late_s < allowed_s(nominal) for nominal, late_s in ticks)
+    assert max(step_cpu_s) < 2, "the cluster's clock does not count the time that an entry takes"
     print(
         f"{len(steps)} steps; longest entry {max(step_cpu_s) * 1_000:.0f} ms of CPU; "
-        f"latest timer {max(call[-1] for call in calls):.2f} s; latest tick {max(apart):.2f} s, "
-        f"or {max(late_s for _, late_s in ticks):.2f} s with the failover"
+        f"latest timer {max(call[-1] for call in calls):.2f} s; "
+        f"latest tick {max(late_s for _, late_s in ticks):.2f} s"
     )
