@@ -39,6 +39,7 @@ from tocsin_node.planning.returning import Returns
 from tocsin_node.planning.windows import decided_before, shifted_ms
 from tocsin_node.schedule import BadSchedule
 from tocsin_node.service.jobs import (
+    _past_times,
     date_review,
     key_review,
     mistakes,
@@ -111,6 +112,8 @@ class Review:
             )
         if stored is not None:
             found += rollback_review.of_waiting_runs(self.state, stored, spec, self.now_ms)
+        found += _past_times.warnings(self.state, name, spec, self.now_ms)
+        found += rollback_review.of_contradiction(self.state, name, spec, before)
         found += key_review.warnings(self.state, name, spec, before)
         found += key_review.of_shared_prefix(self.state, name, spec, self.related)
         if spec.overlap is Overlap.PER_KEY:

@@ -1,0 +1,64 @@
+"""A rollback in a paused namespace restores a definition that would otherwise be refused."""
+
+from datetime import datetime
+
+import pytest
+
+from tests.apps.test_removed_jobs import at, shop  # noqa: F401
+from tocsin.errors import SyncError
+
+# ruff: noqa: F811
+
+ONCE, LATER = {"at": at(1)[0]}, {"at": at(20)[0]}
+
+
+async def go_back(shop, good):
+    await shop.pause()
+    report = await shop.deploy(bonus=good)
+    await shop.resume()
+    await shop.cluster.advance("1d")
+    return report
+
+
+@pytest.mark.parametrize("bad", [LATER, {"cron": "0 20 * * *"}, {}], ids=["at", "cron", "manual"])
+async def test_a_time_that_ran_before_the_bad_deploy_is_not_repeated(shop, bad):
+    await shop.serve("bonus")
+    await shop.deploy(bonus=ONCE)
+    await shop.cluster.advance("1h")
+    await shop.deploy(bonus=bad)
+    await shop.cluster.advance("1h")
+    report = await go_back(shop, ONCE)
+    assert "has passed" not in str(report)
+    assert (shop.labels("bonus"), await shop.rows()) == ([1], [])
+
+
+@pytest.mark.parametrize("bad", [{"bonus": LATER}, {}], ids=["edited", "removed"])
+async def test_a_time_that_passed_during_the_bad_deploy_is_named_with_its_command(shop, bad):
+    good, time = ONCE | {"start_deadline": "10m"}, "2027-01-01T01:00:00Z"
+    await shop.serve("bonus")
+    await shop.deploy(bonus=good)
+    await shop.deploy(**bad)
+    await shop.cluster.advance("2h")
+    report = await go_back(shop, good)
+    assert f"tocsin job backfill shop/bonus --from {time} --to {time} --again" in str(report)
+    assert shop.done == []
+    await shop.client.backfill("shop/bonus", *[datetime.fromisoformat(time)] * 2, again=True)
+    await shop.cluster.advance("1m")
+    assert (shop.labels("bonus"), await shop.rows()) == ([1], [])
+
+
+async def test_a_contradiction_that_an_earlier_release_accepted_is_only_a_warning(shop):
+    good = {"cron": "0 * * * *", "latest_only": False, "overlap": "queue_one"}
+    await shop.deploy(bonus=LATER)
+    with pytest.raises(SyncError, match="each time its own run"):
+        await shop.deploy(bonus=good)
+    report = await go_back(shop, good)
+    assert report.updated == ("shop/bonus",)
+    assert any("each time its own run" in each for each in report.warnings)
+
+
+async def test_without_a_pause_an_edit_cannot_add_a_past_time(shop):
+    await shop.deploy(bonus=LATER)
+    await shop.cluster.advance("2h")
+    with pytest.raises(SyncError, match="a time in the future"):
+        await shop.deploy(bonus=ONCE)
