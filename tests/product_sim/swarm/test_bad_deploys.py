@@ -1,4 +1,4 @@
-"""The undo guide undoes a bad edit of every job field."""
+"""The undo guide undoes a bad edit of every job field, and each bad removal of a job."""
 
 import pytest
 

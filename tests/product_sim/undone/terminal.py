@@ -41,6 +41,7 @@ class Terminal:
 
     def __init__(self, sim, team, token):
         self.advice = {}
+        self.output = ""  # of the last command
         self._sim = sim
         self._team = team
         self.client = Client(sim.endpoint.pool(token), timeout=60)
@@ -70,6 +71,7 @@ class Terminal:
             result = CliRunner().invoke(cli, words, stdin, obj=settings, catch_exceptions=False)
         for printed in result.output.splitlines():
             sim.note(f"    {printed}")
+        self.output = result.output
         self.read(result.output, line)
         if result.exit_code not in codes:
             sim.fail(f"`{line}` exits with {result.exit_code}: {result.output}")

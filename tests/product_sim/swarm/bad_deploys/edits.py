@@ -1,4 +1,4 @@
-"""A bad edit of every job field, and how docs/guide/undo.md undoes it.
+"""A bad edit of every job field, the bad removals of a job, and how docs/guide/undo.md undoes each.
 
 To add a field, list an edit that a handler would notice, or else any edit.
 """
@@ -16,13 +16,14 @@ USUAL = (CRON, CRON, AFTER, TIMERS)
 
 
 class Undo(enum.Enum):
-    """What a team does beyond the guide's five steps. The others are rows of its last table."""
+    """What a team does beyond the guide's usual steps. Most are rows of its last table."""
 
     STEPS = enum.auto()  # nothing
     DISMISS = enum.auto()  # the job had too many times
     PERIOD = enum.auto()  # it lost times that are not listed as undone
     CANCELLED = enum.auto()  # a policy cancelled its triggered runs
     BY_HAND = enum.auto()  # it had too few times, or other ones; nothing can list the lost ones
+    GAP = enum.auto()  # it was removed, so its times since then are a gap
 
 
 @dataclass(frozen=True)
@@ -30,7 +31,7 @@ class Edit:
     """Keys of job files. None removes a key.
 
     Attributes:
-        field: of `JobSpec`, or of its `FanOut`.
+        field: of `JobSpec` or of its `FanOut`, or how the job is removed.
         good: what both definitions have, unless `bad` replaces it.
         starts: what may start the job.
     """
@@ -137,10 +138,19 @@ EDITS = (
     Edit("fan_out.jitter_ms", STEPS, {"jitter": "50m"}, HOSTS, **SCHEDULED),
     Edit("fan_out.min_parts", STEPS, {"min_parts": 9}, LISTS),
 )
+RENAME, REMOVAL, STAGING = "rename", "removal", "staging"
+TASK = {"handler": "task"}  # The workers of the bad deploy lack it.
+REMOVALS = (
+    Edit(RENAME, Undo.GAP, {}, WHOLE),
+    Edit(RENAME, Undo.GAP, {"handler": "other"}, TASK | WHOLE),
+    Edit(REMOVAL, Undo.GAP, {}),
+    Edit(REMOVAL, Undo.GAP, {}, TASK, starts=(TIMERS, TIMERS, CRON)),
+    Edit(STAGING, Undo.GAP, {}),
+)
 # These edits can drop scheduled times. Nothing lists those if the edit has made the job
 # latest-only. Only the seeds with an upgrade leave `latest_only` unset.
 DROP_TIMES = ("overlap", "start_deadline_ms")
-# The edits whose decisions a run keeps copies of. Half of all seeds draw from these.
+# The edits whose decisions a run keeps copies of. Most even seeds draw from these.
 DECIDING = tuple(
     edit
     for edit in EDITS

@@ -3,13 +3,15 @@
 from datetime import datetime
 from itertools import chain
 
+from tests.product_sim.definitions import LISTING
 from tests.product_sim.swarm.bad_deploys import edits
 from tests.product_sim.swarm.bad_deploys.edits import Undo
 from tests.product_sim.swarm.bad_deploys.handlers import AGAIN, REPEATING, labels_of, listed_names
-from tests.product_sim.swarm.bad_deploys.plan import JOB, LAST_HOUR, TEAM, at
+from tests.product_sim.swarm.bad_deploys.plan import JOB, LAST_HOUR, RENAMED, TEAM, at
 
 ROUNDS_MAX = 8  # of `reconcile`, which names only some of the held runs
 INCOMPLETE = (0, 10)  # the exit codes of a repair
+RECONCILE = f"tocsin job reconcile {TEAM}/"
 UNATTENDED = "--yes --no-wait"
 
 
@@ -19,7 +21,7 @@ class Undoing:
     Attributes:
         undone: the labels of the job's work that was listed as undone at the stop.
         unfinished: those, and the labels of its runs that had not ended then.
-        held: the labels of the runs for which `reconcile` held the job.
+        held: the labels of the runs that the team cancelled, as held or for their wrong lists.
         left: the jobs and labels of the work that the team knows to be undone in the end.
     """
 
@@ -39,22 +41,35 @@ class Undoing:
         self._run(f"namespace pause {TEAM} --team")
         sim.rest()
         sim.phase = "stopped"
-        runs = [run for run in self._client.list_runs(JOB) if run.end_time is None]
-        self.undone.update(*map(_row_labels, self._rows(JOB)))
+        names = [job.name for job in self._client.list_jobs(TEAM) if job.name in (JOB, RENAMED)]
+        runs = [run for job in names for run in self._client.list_runs(job) if not run.end_time]
+        self.undone.update(*(_row_labels(row) for job in names for row in self._rows(job)))
         self.unfinished.update(self.undone, *map(_labels, runs))
 
     def finish(self):
         sim = self._sim
         sim.disturb("go back")
-        sim.deploy_good()
-        self._reconcile()
+        is_advised = RECONCILE in sim.deploy_good()
+        sim.disturb("reconcile")
+        if is_advised:
+            self._client.reconcile_runs(TEAM)
+        sim.rest()
+        sim.restart_worker()
+        sim.send_outbox()
+        if is_advised:
+            self._reconcile()
         sim.disturb("resume")
         self._run(f"namespace resume {TEAM} --team")
         if self._client.get_job(JOB).paused:
             self._run(f"job resume {JOB}")
         sim.rest()
         sim.disturb("repair")
+        self._cancel_misfits()
         self._finish_held_runs()
+        if self._plan.removes:
+            self._take_back_renamed_work()
+            self._run(f"job repair {TEAM}/ --gap {UNATTENDED}", INCOMPLETE)
+            sim.rest()
         self._repair()
         self._follow_last_table()
         for hour in LAST_HOUR + 2.5, LAST_HOUR + 5.5:  # Later times can depend on repaired ones.
@@ -62,13 +77,14 @@ class Undoing:
             self._finish_parents()
             self._repair()
         for row in self._rows(TEAM):
-            self.left.update((row.job, label) for label in _row_labels(row))
+            if not self._plan.removes:  # All the work of a job that has returned can be done.
+                self.left.update((row.job, label) for label in _row_labels(row))
             if row.kind == "dropped":
-                self.left.update(self._dropped(row))
+                self.left.update(self._dropped(row.job))
 
-    def _dropped(self, row):
+    def _dropped(self, job):
         """The row only counts its runs. The team finds them in the logs."""
-        calls = [call for call in self._sim.calls if call.job == row.job]
+        calls = [call for call in self._sim.calls if call.job == job]
         last = {
             work: call for call in calls for work in call.work if not isinstance(work[1], datetime)
         }
@@ -76,25 +92,65 @@ class Undoing:
 
     def _reconcile(self):
         sim = self._sim
-        sim.disturb("reconcile")
-        self._client.reconcile_runs(TEAM)
-        sim.rest()
-        sim.worker.end_attempts()
         for _ in range(ROUNDS_MAX):
             sim.rest()
             found = self._client.reconcile_runs(TEAM)
             sim.note(str(found))
-            held = {run: why for job in found.jobs for run, why in job.held.items()}
-            if not held:
+            jobs = [job for job in found.jobs if not job.removed]
+            held = {run: why for job in jobs for run, why in job.held.items()}
+            wrong = list(filter(self._has_wrong_list, found.kept_lists))
+            if not (held or wrong):
                 return
-            self._listed.update(chain.from_iterable(job.listed for job in found.jobs))
-            for name, why in held.items():
-                run = self._client.get_run(name)
-                self.held.update(_labels(run))
-                self._cancelled.setdefault(name, (run, why))
-            self._run(f"run cancel {' '.join(held)}", codes=(0, 4))
+            self._listed.update(wrong, *(job.listed for job in jobs))
+            self._cancel(held | dict.fromkeys(wrong, "its list is wrong"))
         sim.fail("Undone: reconcile keeps holding the job")
         sim.run_for(0)
+
+    def _has_wrong_list(self, name):
+        calls = (call for call in self._sim.calls if call.run == name and call.part == LISTING)
+        is_changed = _names(self._plan.good) != _names(self._plan.bad)
+        return is_changed and any(call.phase == "bad" for call in calls)
+
+    def _cancel_misfits(self):
+        """The list names the runs that had started with other parts or hosts."""
+        rows = [row for row in self._rows(JOB) if row.kind == "held"]
+        if held := {row.run: row.reason for row in rows}:
+            if _names(self._plan.good):
+                self._listed.update(held)
+            self._cancel(held)
+            self._sim.rest()
+
+    def _cancel(self, reasons):
+        for name, why in reasons.items():
+            run = self._client.get_run(name)
+            self.held.update(_labels(run))
+            self._cancelled.setdefault(name, (run, why))
+        self._run(f"run cancel {' '.join(reasons)}", codes=(0, 4))
+
+    def _take_back_renamed_work(self):
+        """Dismisses the times that the other name has done, and triggers its listed runs again."""
+        calls = [call for call in self._sim.calls if call.run.startswith(RENAMED)]
+        done = {label for call in calls if call.has_succeeded for label in call.labels}
+        for time in sorted(label for label in done if isinstance(label, datetime)):
+            self._run(f"job dismiss {JOB} --from {time:%FT%TZ} --to {time:%FT%TZ}")
+        if not (rows := [row for row in self._rows(TEAM) if row.job == RENAMED]):
+            return
+        for row in rows:
+            if row.kind == "dropped":
+                self.left.update(self._dropped(JOB))
+            elif not row.from_time:
+                self._trigger_again(self._client.get_run(row.run))
+        self._run(f"job dismiss {RENAMED}")
+
+    def _trigger_again(self, run):
+        """The team knows only the input that the cluster has kept."""
+        (label,) = _labels(run)
+        if run.upstream:
+            return
+        request_id = label + AGAIN
+        self._client.trigger(
+            JOB, payload=run.payload, params=run.params, request_id=request_id, again=True
+        )
 
     def _finish_held_runs(self):
         """The list has the scheduled ones. The guide has a way for each triggered one."""

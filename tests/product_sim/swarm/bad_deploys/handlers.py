@@ -6,13 +6,14 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from tests.product_sim.definitions import LISTING
-from tests.product_sim.swarm.bad_deploys.plan import OTHER_TEAM
+from tests.product_sim.swarm.bad_deploys.plan import JOB, OTHER_TEAM, RENAMED
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin import Snooze
 from tocsin.errors import Permanent
 
 AGAIN = "-again"  # ends the request id of a timer that was set again
 REPEATING = "after a delay"  # the label of every run of a fixed delay
+HANDLERS = ("work", "other", "task")
 _HOUR = timedelta(hours=1)
 
 
@@ -21,6 +22,7 @@ class Call:
     """One call of a handler.
 
     Attributes:
+        job: its name before any rename.
         labels: the work that it is for, which is a trigger, an event or scheduled times.
         given: the rest of its input.
         phase: "good", "bad" or "stopped", which lasts from the stop to the end.
@@ -56,15 +58,18 @@ def labels_of(run, first, last):
 
 
 class TeamWorker(WorkerProcess):
-    def __init__(self, sim, team, queues):
+    def __init__(self, sim, team, queues, handlers=HANDLERS):
         super().__init__(sim, queues, slots=256, token=sim.tokens[team], host=team)
         self._lingering = asyncio.Event()
-        for name in "work", "other":
+        for name in handlers:
             self.worker.add_handler(name, self._handler_of(), raw=True)
             self.worker.add_handler(f"{name}-each", self._handler_of(), raw=True, parts=self._list)
 
     def end_attempts(self):
         self.handler_loop.call_soon(self._lingering.set)
+
+    def _replace(self):
+        """The play starts the next worker itself."""
 
     def _handler_of(self):
         async def handle(ctx, payload):
@@ -102,6 +107,14 @@ class TeamWorker(WorkerProcess):
         return "succeed" if ctx.part == LISTING and fate != "fail" else fate
 
 
+def _max_attempts(ctx, sim):
+    """A run that has used more attempts than the rollback allows gets exactly one more."""
+    is_last = sim.phase == "stopped" and ctx.job == JOB and ctx.attempt == ctx.max_attempts
+    if is_last and sim.is_bad and sim.plan.edit.field == "retry":
+        return min(ctx.max_attempts, sim.plan.good.get("max_attempts", ctx.max_attempts))
+    return ctx.max_attempts
+
+
 def _call_of(ctx, payload, sim):
     first, last = ctx.covers_from or ctx.nominal_time, ctx.covers_to or ctx.nominal_time
     labels = labels_of(ctx.upstream_run or ctx.run, first, last)
@@ -110,7 +123,8 @@ def _call_of(ctx, payload, sim):
     if ctx.event is not None:
         labels = (f"{ctx.event.kind} of {ctx.event.run}",)
     arguments = sorted(json.loads(payload or b"{}").items())
-    given = ctx.handler, ctx.queue, ctx.max_attempts, arguments, sorted(ctx.params.items())
+    given = ctx.handler, ctx.queue, _max_attempts(ctx, sim), arguments, sorted(ctx.params.items())
     run, part = ctx.run.partition("@")[0], ctx.part or ctx.host
     key = ctx.idempotency_key
-    return Call(ctx.job, run, labels, part, repr(given), key, sim.phase, ctx.upstream_run)
+    job = JOB if ctx.job == RENAMED else ctx.job
+    return Call(job, run, labels, part, repr(given), key, sim.phase, ctx.upstream_run)

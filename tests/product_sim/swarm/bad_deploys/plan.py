@@ -1,5 +1,6 @@
 """What one seed draws. Both of its plays get the same plan."""
 
+import json
 import random
 from datetime import UTC, datetime, timedelta
 
@@ -8,6 +9,7 @@ from tests.product_sim.swarm.bad_deploys.edits import AFTER, CRON, DELAY, EVENTS
 
 TEAM, OTHER_TEAM = "alpha", "bravo"
 JOB, FOLLOWER = f"{TEAM}/main", f"{TEAM}/report"
+RENAMED, STAGE = f"{TEAM}/renamed", "staging"
 MIDNIGHT = datetime(2027, 1, 1, tzinfo=UTC)
 LAST_HOUR = 6  # of every schedule
 FATES = ("succeed", "fail", "retry", "snooze", "linger")
@@ -20,12 +22,14 @@ def at(hours):
 
 
 class Plan:
-    """Odd seeds take the edits in turn.
+    """Odd seeds take the edits in turn, and one seed in eight takes the removals.
 
     Attributes:
         good, bad: the keys of the job that is edited.
         stop_hour, back_hour: when the team stops, and when it goes back.
         upgrades: the cluster reaches the newest schema only after the stop.
+        is_synced: the team deploys an application, and not job files.
+        insists: it repeats a refused bad deploy with the option that the error names.
     """
 
     def __init__(self, seed):
@@ -33,8 +37,11 @@ class Plan:
         rng = self._rng = random.Random(f"bad deploy {seed}")
         turn = edits.EDITS[seed // 2 % len(edits.EDITS)]
         self.edit = turn if seed % 2 else rng.choice(edits.DECIDING)
+        if seed % 8 == 6:
+            self.edit = edits.REMOVALS[seed // 8 % len(edits.REMOVALS)]
+        self.removes = self.edit.undo is edits.Undo.GAP
         self.start = rng.choice(self.edit.starts)
-        self.upgrades = rng.random() < 0.12
+        self.upgrades = rng.random() < 0.12 and not self.removes
         self.good = _without_none(self._options() | self.edit.good)
         self.bad = _without_none(self.good | self.edit.bad)
         self.follower = self._follower()
@@ -42,20 +49,44 @@ class Plan:
         self.back_hour = self.stop_hour + rng.choice((0.1, 1, 1, 2))
         self.excluded_hours = rng.choice(((2,), (3,), (2, 3), (2, 4), (23, 2, 3, 4)))
         self.backfills = self.start == CRON and "needs" not in self.good | self.bad
-        self.backfills &= "max_runs" not in self.good and rng.random() < 0.25
+        self.backfills &= "max_runs" not in self.good and rng.random() < 0.25 and not self.removes
         self.limits = {"runs_per_job": rng.choice((1, 2, 100, 100))}
         self.limits["finished_runs"] = rng.choice((12, 1_000, 1_000))
         self.disturbances = {step: rng.choice(("fail over", "move", *[""] * 8)) for step in STEPS}
         self._fate_weights = (6, 2, *rng.choices((0, 1, 3), k=2), 0.5)
         self.triggers = {period: self._triggers(period) for period in ("good", "bad", "stop")}
+        self._draw_deploys(random.Random(f"deploys {seed}"))
+
+    def _draw_deploys(self, rng):
+        self.is_synced = self.edit.field == edits.STAGING or rng.random() < 0.5
+        self.is_synced &= self.start != EVENTS and self.edit.field != "content_type"
+        self.insists = rng.random() < 0.8
+        if self.start == TIMERS and rng.random() < (0.25 if self.removes else 0.1):
+            period = rng.choice(("good", "bad"))
+            for number in range(rng.randint(110, 130)):
+                label, delay = f"crowd{number}", "5h" if number > 5 else "1h"
+                options = {"request_id": label, "delay": delay, "args": {"order": label}}
+                self.triggers[period].append(options)
 
     def fate(self, *work):
         """What the handler does with a piece of work before the stop."""
         return random.Random(repr((self.seed, work))).choices(FATES, self._fate_weights)[0]
 
+    def bad_files(self):
+        field = self.edit.field
+        if field == edits.STAGING:
+            return [document(f"{STAGE}/main", {})]
+        if field == edits.REMOVAL:
+            return [each for each in self.files(self.bad) if each["job"] not in (JOB, FOLLOWER)]
+        if field == edits.RENAME:
+            return json.loads(json.dumps(self.files(self.bad)).replace("main", "renamed"))
+        return self.files(self.bad)
+
     def files(self, keys):
         """The documents of the team's job files."""
         documents = [document(JOB, keys)]
+        if self.removes:
+            documents.append(document(f"{TEAM}/idle", {}))
         for name in "load", "spare":
             is_used = name in repr((self.good, self.bad))
             upstream = {"cron": HOURLY, "overlap": "queue_all", "max_attempts": 1}

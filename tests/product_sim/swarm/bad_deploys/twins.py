@@ -4,9 +4,9 @@ from collections import Counter
 from datetime import datetime
 
 from tests.product_sim.definitions import LISTING
-from tests.product_sim.swarm.bad_deploys.edits import Undo
+from tests.product_sim.swarm.bad_deploys.edits import RENAME, Undo
 from tests.product_sim.swarm.bad_deploys.handlers import REPEATING
-from tests.product_sim.swarm.bad_deploys.plan import FOLLOWER, JOB, OTHER_TEAM, Plan, at
+from tests.product_sim.swarm.bad_deploys.plan import FOLLOWER, JOB, OTHER_TEAM, RENAMED, Plan, at
 from tests.product_sim.swarm.bad_deploys.simulation import Play
 from tests.scheduler_sim.simulation import Violation
 
@@ -35,6 +35,8 @@ def extra_calls(plain, bad):
     if _follows_any_end(bad):
         ended |= bad.undoing.held | bad.undoing.undone
     for call in bad.calls:
+        if call.phase == "stopped" and call.run.startswith(RENAMED):
+            yield call.run
         for work in _own_work(call) if call.phase == "stopped" else ():
             job, label, _ = work
             if (work, call.given) not in expected and not (job == FOLLOWER and label in ended):
@@ -59,9 +61,20 @@ def lost_work(plain, bad):
             continue
         if part == LISTING or not undoing.left.isdisjoint({(job, label), (JOB, label)}):
             continue
+        if job == FOLLOWER and _had_no_follower(bad, label):
+            continue
         is_in_bad_period = isinstance(label, datetime) and label <= at(plan.back_hour)
         if not (plan.edit.undo is Undo.BY_HAND and is_in_bad_period):
             yield job, label, part
+
+
+def _had_no_follower(bad, label):
+    """A gap has only times, so nothing lists a removed follower's run after a triggered one."""
+    if isinstance(label, datetime) or not bad.has_removed or bad.plan.edit.field == RENAME:
+        return False
+    calls = (call for call in bad.calls if call.job == JOB and label in call.labels)
+    phases = {call.phase for call in calls}
+    return "bad" in phases and "stopped" not in phases
 
 
 def repeated_work(plain, bad):
@@ -87,14 +100,17 @@ def changed_keys(plain, bad):
 
 
 def other_team(plain, bad):
-    """Its calls are the same, and its timer keeps the default that it was set with."""
+    """Its calls are the same, and only its own edit changes the default of a waiting run."""
     one, other = (
         {(*call.work, call.given) for call in each.calls if call.job.startswith(OTHER_TEAM)}
         for each in (plain, bad)
     )
     yield from one ^ other
-    if not any("timer" in work and "'all'" in given for work, *_, given in other):
-        yield "its timer did not run with its own default"
+    # An edit updates no run while an upgrade is held.
+    tiers = {"timer": "all" if bad.plan.upgrades else "paid", "retried": "all"}
+    for label, tier in tiers.items():
+        if not any(label in work and repr(tier) in given for work, *_, given in other):
+            yield f"its run {label} did not get the tier {tier}"
 
 
 def _successes(sim):
