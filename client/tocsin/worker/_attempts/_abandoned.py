@@ -73,7 +73,9 @@ def _raising_if_ended(wait: Callable[..., int | None]) -> Callable[..., int | No
         if code is None or not _ended:
             return code
         owner = _owners.get(process)
-        if owner in _ended and owner not in _held and current_control() is owner:
+        if owner is None or owner is not current_control():
+            return code
+        if owner in _ended and owner not in _held:
             raise _refusal(owner)
         return code
 
