@@ -60,6 +60,16 @@ async def test_a_running_attempt_continues_and_its_retry_has_at_least_one_attemp
     assert got == [("bad", 1, 3), ("good", 2, 2)]
 
 
+async def test_a_run_between_attempts_keeps_its_turn_if_runs_still_take_turns(shop):
+    shop.deploy("bad", remind={"overlap": "queue_all", "retry_initial": "1m"})
+    for who in "fails", "next":
+        await shop.client.trigger("shop/remind", args={"who": who})
+    await shop.cluster.advance(1)
+    shop.deploy("good", remind={"overlap": "queue_one", "retry_initial": "1m"})
+    await shop.cluster.advance("5m")
+    assert [call.who for call in shop.calls] == ["fails", "fails", "next"]
+
+
 async def test_unstarted_parts_follow_while_one_is_running(shop):
     parts = {"parts": 3, "max_parallel": 1}
     shop.deploy("bad", report=parts)

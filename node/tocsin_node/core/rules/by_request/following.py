@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from tocsin_node.core import shares
 from tocsin_node.core.command import FollowEdit
 from tocsin_node.core.model import (
+    CONCURRENT,
     SCHEDULED_CAUSES,
     Cause,
     Job,
@@ -219,7 +220,8 @@ def _take(state: State, job: Job, update: Update, run: Run) -> None:
 
 
 def _turns(spec: JobSpec) -> object:
-    return spec.overlap, spec.fan_out is None
+    """The policies that allow one run at a time all give it the same turn."""
+    return spec.overlap if spec.overlap in CONCURRENT else None, spec.fan_out is None
 
 
 def _with_new_needs(state: State, run: Run) -> Run:
