@@ -42,6 +42,8 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
+from tocsin._base_errors import ResultUnavailable, TocsinError
+
 if TYPE_CHECKING:
     from tocsin.types import ItemResult, Run
 
@@ -83,10 +85,6 @@ __all__ = [
 _REFUSALS_SHOWN = 10  # in the message of a BatchError
 SNOOZE_MIN_S = 1
 SNOOZE_MAX_S = 31 * 86_400
-
-
-class TocsinError(Exception):
-    """The base class of Tocsin's exceptions, except for `ControlFlow`."""
 
 
 class ConfigError(TocsinError):
@@ -164,13 +162,6 @@ class BatchError(SyncError):
         if len(self.refusals) > _REFUSALS_SHOWN:
             lines.append(f"and {len(self.refusals) - _REFUSALS_SHOWN} more")
         return "\n".join([*lines, self.outcome])
-
-
-class ResultUnavailable(TocsinError, ValueError):
-    """A run succeeded, but its result could not be stored, or is no longer kept.
-
-    The work is done, so do not run it again. The message gives the reason.
-    """
 
 
 class RunFailed(TocsinError):

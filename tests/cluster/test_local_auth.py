@@ -16,7 +16,6 @@ from tocsin import Client, ConfigError, NotAllowed
 from tocsin._transport import credentials
 from tocsin._transport.channel import resolve
 from tocsin_node import config
-from tocsin_node.raft.errors import StartRefused
 from tocsin_node.security import local_auth
 
 pytestmark = pytest.mark.slow
@@ -133,7 +132,7 @@ def test_a_start_replaces_what_was_deleted(file):
 def test_a_damaged_credential_stops_the_start(file):
     prepared(file)
     (file.parent / CREDENTIAL).write_text("{")
-    with pytest.raises(StartRefused, match=r"delete .*tocsin-local"):
+    with pytest.raises(local_auth.FolderUnusable, match=r"delete .*tocsin-local"):
         prepared(file)
 
 

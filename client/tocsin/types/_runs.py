@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from tocsin.errors import ResultUnavailable
+from tocsin._base_errors import ResultUnavailable
 from tocsin.types._enums import (
     AttemptOutcome,
     RunCause,

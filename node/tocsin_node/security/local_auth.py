@@ -14,8 +14,11 @@ from tocsin._transport import credentials
 from tocsin._transport.dev_folder import is_own, local_credentials
 from tocsin.errors import ConfigError
 from tocsin_node.config import Config
-from tocsin_node.raft.errors import StartRefused
 from tocsin_node.security import certs
+
+
+class FolderUnusable(Exception):
+    """The node must not start."""
 
 
 def credential_file(config: Config) -> Path:
@@ -28,12 +31,12 @@ def admin_hashes(config: Config) -> frozenset[bytes]:
 
 
 def prepare(config: Config, node_id: str) -> None:
-    """Creates what the folder lacks, and renews the node's certificate. Raises StartRefused."""
+    """Creates what the folder lacks, and renews the node's certificate. Raises FolderUnusable."""
     folder = config.certs_dir
     try:
         make_folder(folder, 0o700)
         if not is_own(folder):
-            raise StartRefused(f"{folder} belongs to another user")
+            raise FolderUnusable(f"{folder} belongs to another user")
         folder.chmod(0o700)
         with (folder / certs.LOCK).open("w") as file:
             lock(file.fileno())  # Nodes that start together wait for the first.
@@ -41,9 +44,9 @@ def prepare(config: Config, node_id: str) -> None:
             _prepare_certificates(config, node_id)
             _prepare_credential(config)
     except OSError as error:
-        raise StartRefused(f"cannot write {folder}: {error.strerror}") from error
+        raise FolderUnusable(f"cannot write {folder}: {error.strerror}") from error
     except (certs.CertificateError, ConfigError) as error:
-        raise StartRefused(f"{error}; stop the nodes, and delete {folder}") from error
+        raise FolderUnusable(f"{error}; stop the nodes, and delete {folder}") from error
 
 
 def _prepare_certificates(config: Config, node_id: str) -> None:

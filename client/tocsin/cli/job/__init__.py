@@ -16,7 +16,7 @@ _COMMANDS = {
     "validate": ("tocsin.cli.job.validate", "Check job files without a cluster."),
     "diff": ("tocsin.cli.job.files", "Show how files differ from the stored jobs."),
     "apply": ("tocsin.cli.job.files", "Create or update jobs from files."),
-    "export": ("tocsin.cli.job.files", "Print jobs as YAML for `tocsin job apply`."),
+    "export": ("tocsin.cli.job.export", "Print jobs as YAML for `tocsin job apply`."),
     "sync": ("tocsin.cli.job.sync", "Store the jobs that a Python application declares."),
     "list": ("tocsin.cli.job.listing:list_", "List jobs."),
     "get": ("tocsin.cli.job.show", "Show a job."),

@@ -31,7 +31,8 @@ from tocsin.cli.job import _outlook
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job._flag_errors import flag_errors
 from tocsin.cli.job._option_sections import option_sections
-from tocsin.cli.job.files import exported, placed, read_jobs, require_payload
+from tocsin.cli.job.export import exported, require_payload
+from tocsin.cli.job.files import placed, read_jobs
 from tocsin.errors import InvalidArgument
 from tocsin.types import Job
 

@@ -1,0 +1,15 @@
+"""The exceptions that `tocsin.types` needs. `tocsin.errors` exports them, and is a layer above."""
+
+
+class TocsinError(Exception):
+    """The base class of Tocsin's exceptions, except for `ControlFlow`."""
+
+
+class ResultUnavailable(TocsinError, ValueError):
+    """A run succeeded, but its result could not be stored, or is no longer kept.
+
+    The work is done, so do not run it again. The message gives the reason.
+    """
+
+
+TocsinError.__module__ = ResultUnavailable.__module__ = "tocsin.errors"
