@@ -50,7 +50,7 @@ OUTSIDE_SYSTEMS = (
     "interop/test_javascript.py::test_a_javascript_client_follows_the_leader_and_misses_no_run",
     "interop/test_javascript.py::test_a_javascript_worker_runs_jobs_through_a_failover_and_drains",
     "interop/test_javascript.py::test_the_manual_shows_the_code_that_is_tested",
-    "interop/test_worker_failures.py::test_in_a_drain_only_a_handler_that_saw_the_signal_and_gave_up_fails",
+    "interop/test_worker_failures.py::test_only_a_handler_that_saw_the_stop_and_gave_up_fails",
     "kubernetes/test_chart.py::test_each_pod_gets_only_its_own_keys",
     "kubernetes/test_chart.py::test_the_chart_agrees_with_the_plain_manifests",
     "kubernetes/test_chart.py::test_the_chart_installs_upgrades_and_rolls_back",

@@ -18,7 +18,17 @@ from zoneinfo import ZoneInfo
 import pydantic
 import pytest
 
-from tocsin import AttemptFailed, Context, Cron, Every, Job, OverlapPolicy, RunState, Worker
+from tocsin import (
+    AttemptFailed,
+    Context,
+    Cron,
+    Every,
+    Job,
+    OverlapPolicy,
+    ResultUnavailable,
+    RunState,
+    Worker,
+)
 from tocsin._specs.job_documents import read_documents
 from tocsin.testing import Cluster, run_handler
 
@@ -87,7 +97,7 @@ def test_values_without_a_json_form_are_refused():
         Job.json(item=Order(float("nan"), CUSTOMER))
     circular = Order(Decimal(1), None)
     circular.customer = circular
-    with pytest.raises(AttemptFailed, match="contains itself"):
+    with pytest.raises(ResultUnavailable, match="contains itself"):
         run_handler(lambda ctx: circular)
 
 

@@ -51,7 +51,7 @@ async def test_an_edit_names_the_runs_that_it_cannot_correct(team):
     await team.cluster.advance(1)
     await team.client.trigger("a", key="k", delay="1d")
     assert "1h after exit code 75" in team.tocsin("job get a").stdout
-    assert f"run retry {old.name} --current" in team.tocsin("job update a --command true").stderr
+    assert "warning" not in team.tocsin("job update a --command true").stderr
     assert f"run cancel {old.name}" in team.tocsin("job update a --overlap per_key").stderr
     await team.client.trigger("a", key="k", delay="1d")
     with pytest.raises(RunFailed, match="superseded"):

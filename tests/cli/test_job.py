@@ -228,7 +228,7 @@ def test_pause_resume_delete(tocsin: Tocsin, client: FakeClient) -> None:
     assert client.jobs == {}
     assert client.asked("delete_job")[0][1] == {
         "cancel_active_runs": True,
-        "keep_archived_runs": False,
+        "keep_archived_runs": True,
     }
 
 

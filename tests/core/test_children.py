@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from tests.support import following
 from tests.support.machine import NAME, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
@@ -57,6 +58,8 @@ class Twinned(Machine):
         plan = c.Plan(job.mark_time_ms, job.next_time_ms, job.due_time_ms)
         seen = job.uid, job.version, job.mark_time_ms
         self.done(c.UpdateJob(self.request(), NAME, *seen, spec, (), plan))
+        if NAME in self.state.updates:
+            self.done(following.next_step(self.state, NAME))
 
     def join(self, name, principal="", **labels):
         return self.one(c.JoinHost(name, ("default",), principal, tuple(labels.items())))

@@ -11,11 +11,14 @@ from tocsin import Cron, Job
 
 async def test_a_paused_namespace_names_the_step_before_its_resume(web):
     await tocsin(web, "namespace pause red --team")
-    await web.client.trigger("red/extract")
+    await web.client.apply_job("red/tick", handler="new", queue="red", cron="* * * * * *")
+    async for _ in web.client.watch_runs("red/tick"):
+        if [run async for run in web.client.list_runs("red/tick")]:
+            break
     assert "job reconcile" not in await page(web, "/usage?namespace=red")
-    await web.client.update_job("red/extract", priority=9)
+    await web.client.update_job("red/tick", cron="@yearly")
     text = await page(web, "/usage?namespace=red")
-    assert "Waiting runs of red/extract" in text
+    assert "Waiting runs of red/tick" in text
     await tocsin(web, re.search("tocsin (job reconcile [^<]*)", text)[1])
     assert "job reconcile" not in await page(web, "/usage?namespace=red")
 

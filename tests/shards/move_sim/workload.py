@@ -5,6 +5,7 @@ import itertools
 from msgspec.structs import replace
 
 from tests.shards.move_sim.cluster import SHARDS
+from tests.support import following
 from tocsin_node.core import command as c
 from tocsin_node.core.model import (
     After,
@@ -67,6 +68,8 @@ class Workload:
                 self._propose(
                     group, c.Fire(job.name, job.uid, job.version, job.mark_time_ms, *answer)
                 )
+        for name in state.updates:
+            self._propose(group, following.next_step(state, name))
         for name in state.waiting:
             self._propose(group, c.Grant(name, "w", "w"))
         if self.sim.is_faulty and self.rng.random() < 0.15:
