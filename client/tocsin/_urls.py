@@ -1,4 +1,4 @@
-"""Removes the parts of URLs that can hold a key from text that is logged or sent elsewhere."""
+"""Removes the keys and passwords of URLs and connection strings from text that others will read."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ _PUNCTUATION = ".,:;')"
 _REQUEST = re.compile(r"\b(?:DELETE|GET|HEAD|OPTIONS|PATCH|POST|PUT) (https?://\S+?):?(?!\S)")
 _CUT_REQUEST = re.compile(r"(?<=\[\.\.\.\]\s)\S+(?= returned \d{3})")
 
-# Each pattern's group is a password. No scan passes the next `://`, so the time is linear.
+# Each pattern's group is a password. The time is linear, because a scan that fails passes neither
+# the next `://` nor the end of its word. The JavaScript worker has the same ones, in masking.js.
 _PASSWORDS = (
     r"""
     :\\?/\\?/ [^\s"<>/:@\[]*+ :              # the user
@@ -32,17 +33,30 @@ _PASSWORDS = (
     @ (?!sha256:)                             # not the tag of an image
     """,
     r"""[?&;] [Pp]assword= ( [^\s"'<>&;\\]++ )""",
+    # libpq's `host=db password=x`, with and without quotes. `f(password=name)` is source code.
+    r"""\b [Pp]assword= \\?' (?!\s) ( (?: [^'\\\n] | \\[^\n] ){1,4096} )""",
+    r"""
+    (?<! [\w?&;(] ) (?<! ,[ ] ) [Pp]assword= (?!\\')
+    ( (?: [^\s"'\\] | \\['\\] ){1,4096} )
+    """,
+    # Go's `user:x@tcp(db:3306)/shop` and `user:x@/shop`, for MySQL.
+    r"""
+    (?<! [^\s"<>] ) [^\s"<>:]*+ : (?!\\?/)
+    ( [^\s"<>]{1,4096} )
+    (?: @ (?:tcp[46]?|unix) \( | (?<! [',=`(\[{] ) @/\w )  # not a path such as '@/lib'
+    """,
 )
 _TEXT_PASSWORDS = [re.compile(each, re.ASCII | re.VERBOSE) for each in _PASSWORDS]
 _BYTE_PASSWORDS = [re.compile(each.encode(), re.VERBOSE) for each in _PASSWORDS]
-_PASSWORD_MARKS = ("://", ":\\/", "assword=")  # one of these precedes every password
+# Text with a password contains one of these.
+_PASSWORD_MARKS = ("://", ":\\/", "assword=", "@tcp", "@unix(", "@/")
 _BYTE_MARKS = [mark.encode() for mark in _PASSWORD_MARKS]
 _UNBROKEN = re.compile(rb'[^\s"<>]*')
 _UNFINISHED_BYTES_MAX = 4096
 
 
 def without_passwords(text: str, replace: Callable[[re.Match[str]], str] | None = None) -> str:
-    """Masks the password of each URL, whether it follows the user or is in the query.
+    """Masks the password of each URL and connection string.
 
     Args:
         replace: returns what to show for the password, which is the match's first group.
@@ -65,12 +79,13 @@ def password_spans(data: bytes) -> Iterator[tuple[int, int]]:
             yield from (found.span(1) for found in pattern.finditer(data))
 
 
-def unfinished_url_start(data: bytes) -> int:
+def unfinished_password_start(data: bytes) -> int:
     """The offset from which a stream's last bytes may turn out to be a password, or `len(data)`."""
     backwards = data[: -_UNFINISHED_BYTES_MAX - 1 : -1]
     found = _UNBROKEN.match(backwards)
     last_word = len(data) - (found.end() if found else 0)
-    starts = (data.find(mark, last_word) for mark in _BYTE_MARKS)
+    last_line = len(data) - len(backwards.partition(b"\n")[0])  # Quotes can enclose spaces.
+    starts = data.find(b":", last_word), data.find(b"assword=", last_line)
     return min((start for start in starts if start >= 0), default=len(data))
 
 

@@ -1,13 +1,17 @@
 """Diffs show that a secret has changed, and never its value. Events show no URL's password."""
 
+import asyncio
 import json
 
 import pytest
+from click.testing import CliRunner
 
 from tests.web.test_failures import site  # noqa: F401
 from tocsin import Job, Param
 from tocsin._specs.job_diff import difference_lines, history_lines
 from tocsin._specs.job_masking import masked, masked_command
+from tocsin.cli import cli
+from tocsin.cli._options import Settings
 from tocsin.types import JobChange
 from tocsin.v1 import run_pb2
 from tocsin_node.core.model import Event, EventKind
@@ -19,6 +23,8 @@ SHAPES = {
     "env": lambda x: ("shell", {"command": "true", "env": {"PGPASSWORD": x}}),
     "URL": lambda x: ("shell", {"command": f"true\npsql postgres://u:{x}@db"}),
     "assignment": lambda x: ("shell", {"command": f"PGPASSWORD='a {x}' psql"}),
+    "libpq": lambda x: ("own", {"db": f"host=db password={x} dbname=shop"}),
+    "Go": lambda x: ("own", {"db": f"shop:{x}@tcp(db:3306)/shop"}),
     "option": lambda x: ("shell", {"command": f"mysql --password={x} shop"}),
     "header": lambda x: ("http", {"url": "http://h", "headers": {"Authorization": f"Bearer {x}"}}),
     "argument": lambda x: ("own", {"accounts": [{"apiKey": "hunter0"}, {"apiKey": x}]}),
@@ -75,3 +81,27 @@ async def test_no_command_that_deploys_prints_a_secret(site, tmp_path):
     ):
         printed = site.tocsin(command, exit_code=9 if "diff" in command.split() else 0).output
         assert ("***changed***" in printed, "hunter" in printed) == (True, False), printed
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        "env: ['DATABASE_URL=postgres://shop:hunter2@db/shop']",
+        "env: PGPASSWORD=hunter2",
+        f"max_attempts: 'postgres://shop:hunter2{'x' * 60}@db'",
+        f"cron: [['postgres://shop:hunter2{'x' * 60}@db']]",
+        f"queue: 'postgres://shop:hunter2{'x' * 60}@db'",
+    ],
+)
+async def test_an_error_about_a_value_does_not_quote_its_password(site, keys):
+    settings = Settings(open_client=lambda _: site.cluster.sync_client())
+    words, file = ["job", "apply", "-f", "-"], f"{{job: a, command: x, {keys}}}"
+    done = await asyncio.to_thread(CliRunner().invoke, cli, words, file, obj=settings)
+    assert done.exit_code != 0
+    assert keys.partition(":")[0] in done.stderr
+    assert "hunter2" not in done.output
+
+
+async def test_the_table_of_jobs_masks_a_description(site):
+    await site.client.apply_job("a", command="true", description="postgres://u:hunter2@db")
+    assert "postgres://u:***@db" in site.tocsin("job list -o wide").stdout

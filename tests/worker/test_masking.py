@@ -55,6 +55,7 @@ def test_variables_are_chosen_by_name(tmp_path):
     assert not list(secret_values({"PASSWORD": "1234567", "APP_CREDENTIALS": str(tmp_path)}))
     found = secret_values({"DATABASE_URL": "postgres://shop:open%20sesame@db/shop"})
     assert list(found) == ["open%20sesame", "open sesame"]
+    assert list(secret_values({"DB": "host=db password=opensesame"})) == ["opensesame"]
 
 
 async def test_variables_are_masked_in_a_commands_output_and_in_errors(monkeypatch):

@@ -9,6 +9,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
+from tocsin._urls import without_passwords
+
 Tree = str | None | list["Tree"] | dict[str, "Tree"]
 
 FAULTS_MAX = 100  # Reading stops after this many errors.
@@ -36,7 +38,7 @@ class Fault:
     mistake: str = field(default="", compare=False)  # of a warning that can refuse a deploy
 
     def __str__(self) -> str:
-        text = f"{self.path}: {self.message}" if self.path else self.message
+        text = without_passwords(f"{self.path}: {self.message}" if self.path else self.message)
         return f"{text} (line {self.line})" if self.line else text
 
 
@@ -136,7 +138,7 @@ def join(path: str, key: str | int) -> str:
 
 
 def shown(value: object) -> str:
-    """Formats a value for an error message: shortened, and quoted if it is text."""
+    """Formats a value for an error message: masked, shortened, and quoted if it is text."""
     if value is None:
         return "nothing"
     if isinstance(value, dict):
@@ -145,5 +147,5 @@ def shown(value: object) -> str:
         return (
             "[" + ", ".join(shown(item) for item in value[:4]) + "]" if value else "an empty list"
         )
-    text = str(value)
+    text = without_passwords(str(value))
     return repr(text if len(text) <= 60 else text[:57] + "...")

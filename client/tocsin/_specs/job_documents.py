@@ -520,7 +520,9 @@ def _parsed(field: Field, value: Any) -> Any:
         return field.kind.parse(value)
     if isinstance(field.kind, Pairs):
         if not isinstance(value, dict):
-            raise SpecError(f"got {shown(value)}, expected names and values")
+            # The value is not quoted, because it is often `NAME=secret`.
+            found = "a list" if isinstance(value, list) else "one value"
+            raise SpecError(f"got {found}, expected names and values, such as {{NAME: value}}")
         return {key: one(item or "") for key, item in value.items()}
     if field.repeated:
         return tuple(one(item) for item in (value if isinstance(value, list) else [value]))

@@ -1,7 +1,7 @@
 """Hides the secrets in two versions of a job, so that a diff shows only whether they changed.
 
-A secret is the password of a URL, or a value whose name marks it as secret: that of a variable, an
-argument, a parameter or a header. Masked jobs are only for display.
+A secret is the password of a URL or connection string, or a value whose name marks it as secret:
+that of a variable, an argument, a parameter or a header. Masked jobs are only for display.
 """
 
 from __future__ import annotations

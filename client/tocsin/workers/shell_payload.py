@@ -16,6 +16,7 @@ from typing import Any
 
 from tocsin import _scripts
 from tocsin._secret_names import NAME_RULE, is_secret_name
+from tocsin._urls import without_passwords
 from tocsin.errors import SNOOZE_MAX_S, SNOOZE_MIN_S, TocsinError
 
 HANDLER = _scripts.HANDLER
@@ -244,7 +245,9 @@ def _check_path(name: str, value: object) -> None:
 
 
 def _kind(value: object) -> str:
-    return "nothing" if value is None else f"{type(value).__name__} {value!r}"[:60]
+    if value is None:
+        return "nothing"
+    return without_passwords(f"{type(value).__name__} {value!r}")[:60]
 
 
 def _refuse_constant(name: str) -> Any:

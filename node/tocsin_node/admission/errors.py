@@ -6,8 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from tocsin._display import escape
+from tocsin._urls import without_passwords
 
 FAULTS_SHOWN_MAX = 16
+MASKED_CHARS_MAX = 1_024  # of a quoted value; a request can have thousands of long ones
 
 printable = escape
 
@@ -91,9 +93,10 @@ def refuse_field(field: str, got: object, allowed: str) -> RequestError:
 
 
 def shown(value: object) -> str:
-    """Formats a value for an error message: shortened, and without control characters."""
+    """Formats a value for an error message: masked, shortened, and without control characters."""
     if value is None or value == "":
         return "nothing"
     if isinstance(value, str):
-        return ascii(value if len(value) <= 64 else value[:61] + "...")
+        text = without_passwords(value[:MASKED_CHARS_MAX])
+        return ascii(text if len(text) <= 64 else text[:61] + "...")
     return str(value)[:64]

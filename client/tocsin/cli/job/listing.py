@@ -7,7 +7,8 @@ from collections.abc import Sequence
 import click
 
 from tocsin._specs.times import shown_instant
-from tocsin.cli import _complete, _output, _problems
+from tocsin._urls import without_passwords
+from tocsin.cli import _complete, _output, _stalls
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
@@ -108,7 +109,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
             Column("OVERLAP", lambda job: job.overlap_policy.lower(), wide=True),
             Column("LABELS", shown_labels, wide=True),
             Column("UPDATED", lambda job: shown_instant(job.update_time), wide=True),
-            Column("DESCRIPTION", lambda job: job.description.strip() or "-", wide=True),
+            Column("DESCRIPTION", _description, wide=True),
         ],
         to_json=as_json,
         name=lambda job: job.name,
@@ -116,4 +117,9 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN", "LAST SUCCESS"),
     )
     if settings.output in ("table", "wide"):
-        _problems.note(jobs)
+        _stalls.note_blocked(jobs)
+        undone.note_hidden(jobs)
+
+
+def _description(job: Job) -> str:
+    return without_passwords(job.description).strip() or "-"

@@ -11,20 +11,23 @@ import urllib.parse
 from collections.abc import Iterator, Mapping
 
 from tocsin._secret_names import is_secret_variable
-from tocsin._urls import without_passwords
+from tocsin._urls import password_spans, without_passwords
 from tocsin.worker._capture._secrets import PART_LENGTH_MIN, LogMasker
 
+# In a variable, a password can also contain the quotes and brackets that end a URL in text.
 _URL_PASSWORD = re.compile(r"://[^/:@\s]*:([^/\s]+)@")
 
 
 def secret_values(variables: Mapping[str, str]) -> Iterator[str]:
-    """Yields the values whose names mark them as secret, and the password of any URL."""
+    """Yields the values whose names mark them as secret, and the passwords inside any value."""
     for name, value in variables.items():
-        found = _URL_PASSWORD.findall(value)
+        data = os.fsencode(value)
+        found = [os.fsdecode(data[start:end]) for start, end in password_spans(data)]
+        found += _URL_PASSWORD.findall(value)
         found += [urllib.parse.unquote(each) for each in found]
         if is_secret_variable(name) and not (value.startswith("/") and os.access(value, os.F_OK)):
             found.append(value)
-        yield from (each for each in found if len(each.strip()) >= PART_LENGTH_MIN)
+        yield from (each for each in dict.fromkeys(found) if len(each.strip()) >= PART_LENGTH_MIN)
 
 
 class _Environment:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from tocsin._secret_names import NAME_RULE, is_secret_name
-from tocsin._urls import password_spans, unfinished_url_start
+from tocsin._urls import password_spans, unfinished_password_start
 from tocsin.errors import AttemptFailed
 from tocsin.worker._capture._pieces import Pieces, Span
 
@@ -190,7 +190,8 @@ class LogMasker(Masker):
     early in a wrapped secret, the part before that end can therefore be too short to recognize.
 
     Args:
-        urls: also mask the password of any URL. A URL at the end of a chunk is then held back.
+        urls: also mask the password of any URL or connection string. The end of a chunk is then
+            held back if it may be part of one.
     """
 
     def __init__(self, values: Iterable[str] = (), *, urls: bool = False) -> None:
@@ -209,8 +210,8 @@ class LogMasker(Masker):
         start = super()._held_from(data)
         if not self._masks_urls or data.endswith(b"\n"):
             return start
-        url_start = unfinished_url_start(self._before + data) - len(self._before)
-        return min(start, max(0, url_start))
+        password_start = unfinished_password_start(self._before + data) - len(self._before)
+        return min(start, max(0, password_start))
 
     def _matches(self, data: bytes, cut: int, before: bytes) -> Iterator[Span]:
         yield from super()._matches(data, cut, before)

@@ -12,7 +12,8 @@ const MASK = '***';
 const LENGTH_MIN = 8; // of a masked value, or a piece of one
 const WORDS_LENGTH_MAX = 20; // a longer piece is masked even if it reads like words
 const INDEXED_BYTES_MAX = 64 * 1024;
-const UNFINISHED_BYTES_MAX = 4096; // of a URL at the end of a write
+const UNFINISHED_BYTES_MAX = 4096; // of a password at the end of a write
+const CONTEXT_BYTES = 256; // of earlier writes, which can show that a password follows
 const REFRESH_MS = 100; // Reading process.env costs more than printing a line.
 
 // The Python worker has the same patterns, in _secret_names.py and _urls.py.
@@ -22,11 +23,16 @@ const OTHER_NAME =
   /_(FILE|PATH|DIR|URL|URI|ENDPOINT|NAME|ID|PREFIX|TYPE|BACKEND)$|(PUBLIC|PRIMARY|SORT|PARTITION|ROUTING|CACHE|OBJECT|IDEMPOTENCY)_KEY$|FENCING_TOKEN$/;
 const SLASHES = String.raw`:\\?/\\?/`;
 const BREAKS = String.raw` \t\r\n\f\v"<>`;
-// Each pattern's groups are what precedes a password, and the password. No scan passes the next `://`.
-const URL_PASSWORDS = [
+const PASSWORD_MARKS = ['://', ':\\/', 'assword=', '@tcp', '@unix(', '@/'];
+// Each pattern's groups are what precedes a password, and the password.
+const PASSWORDS = [
   String.raw`(${SLASHES}[^${BREAKS}/:@[]*:)(?!\d+[/\\?,]|\\?/)` +
     `((?:(?!${SLASHES})[^${BREAKS}@]){1,4096}(?:@[^${BREAKS}/?@]*(?=@)){0,64})@(?!sha256:)`,
   String.raw`([?&;][Pp]assword=)([^${BREAKS}'&;\\]+)`,
+  String.raw`(\b[Pp]assword=\\?')(?![ \t\r\n\f\v])((?:[^'\\\n]|\\[^\n]){1,4096})`,
+  String.raw`(?<![\w?&;(]|, )([Pp]assword=)(?!\\')((?:[^ \t\r\n\f\v"'\\]|\\['\\]){1,4096})`,
+  String.raw`(?<![^${BREAKS}])([^${BREAKS}:]*:)(?!\\?/)([^${BREAKS}]{1,4096})` +
+    String.raw`(?:@(?:tcp[46]?|unix)\(|(?<![',=\x60([{])@/\w)`,
 ].map((source) => new RegExp(source, 'g'));
 const UNLIKE_WORDS = /[a-z][A-Z]|[A-Za-z][0-9]|[0-9][A-Za-z]|[0-9]{8}/;
 
@@ -51,9 +57,10 @@ class Secrets {
    * Returns the ranges to mask, by their start. They can overlap.
    * @param {Buffer} data
    * @param {string} text The same bytes.
+   * @param {string} before What precedes them in their stream.
    */
-  find(data, text) {
-    const spans = [...passwordSpans(text), ...this.#findPieces(data, text)];
+  find(data, text, before) {
+    const spans = [...passwordSpansAfter(before, text), ...this.#findPieces(data, text)];
     for (const form of this.forms) {
       for (let at = text.indexOf(form); at >= 0; at = text.indexOf(form, at + form.length)) {
         spans.push([at, at + form.length]);
@@ -97,6 +104,7 @@ class Secrets {
 /** Masks one stream, however it is split into writes. */
 class StreamMasker {
   #pending = Buffer.alloc(0);
+  #before = ''; // the end of the input that precedes #pending
   #isFirst = true;
 
   /**
@@ -108,7 +116,9 @@ class StreamMasker {
     this.#isFirst = false;
     const data = this.#pending.length ? Buffer.concat([this.#pending, chunk]) : chunk;
     const text = data.toString('latin1');
-    const { masked, end } = replace(text, secrets.find(data, text), unfinishedStart(text, secrets.forms));
+    const cut = unfinishedStart(this.#before, text, secrets.forms);
+    const { masked, end } = replace(text, secrets.find(data, text, this.#before), cut);
+    this.#before = (this.#before + text.slice(0, end)).slice(-CONTEXT_BYTES);
     this.#pending = Buffer.from(data.subarray(end));
     return Buffer.from(masked, 'latin1');
   }
@@ -117,7 +127,7 @@ class StreamMasker {
   flush() {
     const data = this.#pending;
     this.#pending = Buffer.alloc(0);
-    return data.length ? maskWhole(data) : data;
+    return data.length ? maskWhole(data, this.#before) : data;
   }
 }
 
@@ -137,9 +147,9 @@ function mask(text) {
 }
 
 /** @param {Buffer} data */
-function maskWhole(data) {
+function maskWhole(data, before = '') {
   const text = data.toString('latin1');
-  const spans = currentSecrets({ mayBeStale: false }).find(data, text);
+  const spans = currentSecrets({ mayBeStale: false }).find(data, text, before);
   return Buffer.from(replace(text, spans, text.length).masked, 'latin1');
 }
 
@@ -165,13 +175,20 @@ function secretsOf(name, value) {
 
 /** @type {(text: string) => Span[]} */
 function passwordSpans(text) {
-  if (!['://', ':\\/', 'assword='].some((mark) => text.includes(mark))) return [];
-  return URL_PASSWORDS.flatMap((pattern) =>
+  if (!PASSWORD_MARKS.some((mark) => text.includes(mark))) return [];
+  return PASSWORDS.flatMap((pattern) =>
     Array.from(text.matchAll(pattern), ({ index, 1: before, 2: password }) => {
       const start = index + before.length;
       return /** @type {Span} */ ([start, start + password.length]);
     }),
   );
+}
+
+/** @type {(before: string, text: string) => Span[]} */
+function passwordSpansAfter(before, text) {
+  return passwordSpans(before + text)
+    .filter(([, end]) => end > before.length)
+    .map(([start, end]) => [Math.max(0, start - before.length), end - before.length]);
 }
 
 /**
@@ -190,15 +207,17 @@ function replace(text, spans, cut) {
 }
 
 /**
- * The offset from which a write's end may be the start of a secret or of a URL's password.
- * @type {(text: string, forms: string[]) => number}
+ * The offset from which a write's end may be the start of a secret or of a password.
+ * @type {(before: string, text: string, forms: string[]) => number}
  */
-function unfinishedStart(text, forms) {
+function unfinishedStart(before, text, forms) {
   if (text.endsWith('\n')) return text.length;
-  const tail = text.slice(-UNFINISHED_BYTES_MAX);
-  const lastWord = tail.slice(Math.max(...[...' \t\r\n"<>'].map((each) => tail.lastIndexOf(each))) + 1);
-  const mark = lastWord.search(/[:?&;]/);
-  let start = mark < 0 ? text.length : text.length - lastWord.length + mark;
+  const tail = (before + text).slice(-UNFINISHED_BYTES_MAX);
+  const lastWord = Math.max(...[...' \t\r\n"<>'].map((each) => tail.lastIndexOf(each))) + 1;
+  const lastLine = tail.lastIndexOf('\n') + 1; // Quotes can enclose spaces.
+  const marks = [tail.indexOf(':', lastWord), tail.indexOf('assword=', lastLine), tail.length];
+  const held = tail.length - Math.min(...marks.filter((at) => at >= 0));
+  let start = Math.max(0, text.length - held);
   for (const form of forms) {
     let at = text.indexOf(form[0], text.length - form.length + 1);
     while (at >= 0 && at < start && !form.startsWith(text.slice(at))) at = text.indexOf(form[0], at + 1);
