@@ -1,5 +1,7 @@
 """The names of the previous release that this one removes. The changelog has a step for each."""
 
+import re
+
 # Options, Python parameters and proto fields.
 WITHDRAWN = {"--keep-paused-times", "keep_paused_times"}
 WITHDRAWN |= {"listing_warning", "listing_warning_run", "compresses_failures"}
@@ -14,15 +16,14 @@ WITHDRAWN |= {"dropped_run_count", "last_dropped_run_time", "failing_count", "al
 # The new defaults of Python parameters, by method and parameter.
 NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
 NEW_DEFAULTS |= {(job, "min_parts"): "None" for job in ("tocsin:Job", "types:Job")}
+NEW_DEFAULTS |= {("delete_job", "keep_archived_runs"): "True"}
 # The values that an option no longer accepts.
 WITHDRAWN_CHOICES = {"--on": {"default"}, "--notify-on": {"default"}}
 
 
 def without_withdrawn(interface):
     """A recorded interface without the options and parameters that were withdrawn."""
-    kept = {
-        name: dict(facts) for name, facts in interface.items() if _last_word(name) not in WITHDRAWN
-    }
+    kept = {name: dict(facts) for name, facts in interface.items() if not _is_withdrawn(name)}
     for facts in kept.values():
         if "parameters" in facts:
             facts["parameters"] = [each for each in facts["parameters"] if each[0] not in WITHDRAWN]
@@ -36,6 +37,11 @@ def without_withdrawn(interface):
         if gone := WITHDRAWN_CHOICES.get(_last_word(name)):
             facts["choices"] = [each for each in facts["choices"] if each not in gone]
     return kept
+
+
+def _is_withdrawn(name):
+    """A command takes its options with it, and a class its members."""
+    return not WITHDRAWN.isdisjoint(re.split(r"[ :./]", name))
 
 
 def _last_word(name):
