@@ -1,6 +1,7 @@
 """No deploy, rename or rollback destroys accepted work. Each test judges by the handlers' calls."""
 
 import asyncio
+from collections import Counter
 from datetime import UTC, datetime
 
 import pytest
@@ -216,7 +217,8 @@ async def test_the_times_of_a_rolled_back_job_never_run(shop, reconciles):
     assert await shop.exists("purge") is not reconciles
 
 
-async def test_the_times_of_a_retirement_are_a_gap_that_another_name_may_have_done(shop):
+@pytest.mark.parametrize("later", [EACH_HOUR, EACH_HOUR | {"cron": "5 * * * *"}])
+async def test_the_times_of_a_retirement_are_a_gap_that_another_name_may_have_done(shop, later):
     await shop.serve("bill", "invoice")
     await shop.deploy(bill=EACH_HOUR)
     shop.is_broken = True
@@ -224,7 +226,7 @@ async def test_the_times_of_a_retirement_are_a_gap_that_another_name_may_have_do
     shop.is_broken = False
     await shop.deploy(invoice=EACH_HOUR)
     await shop.cluster.advance("2h")
-    assert "created shop/invoice, which may have done" in str(await shop.deploy(bill=EACH_HOUR))
+    assert "created shop/invoice, which may have done" in str(await shop.deploy(bill=later))
     await shop.client.repair_undone("shop/")
     await shop.cluster.advance("1h")
     assert (shop.labels("bill"), shop.labels("invoice")) == ([1, 4], [2, 3])
@@ -394,3 +396,51 @@ async def test_a_cluster_held_at_the_earlier_schema_keeps_the_work_of_a_removed_
             await shop.client.repair_undone("shop/")
             await cluster.advance("1m")
             assert shop.labels("refund") == [1, 2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_rollback", [False, True])
+async def test_a_retired_job_keeps_its_backlog_beyond_the_waiting_runs(shop, is_rollback):
+    minutely = {"cron": "* * * * *", "latest_only": False}
+    await shop.deploy(bill=minutely)
+    await shop.cluster.advance("130m")
+    if is_rollback:
+        await shop.pause()
+    await shop.deploy()
+    await shop.resume()
+    await shop.await_deletions()
+    assert ("skipped", False) in await shop.rows()
+    if is_rollback:
+        await shop.deploy(bill=minutely | {"cron": "0 0 1 6 *"})
+    await shop.serve("bill")
+    await shop.cluster.advance("1m")
+    await shop.client.repair_undone("shop/")
+    await shop.cluster.advance("1m")
+    assert Counter(shop.labels("bill")) == {0: 29, 1: 60, 2: 41}
+
+
+async def test_a_retired_job_keeps_the_times_of_a_pause_after_failures(shop):
+    await shop.serve("bill")
+    await shop.deploy(bill=EACH_HOUR | {"pause_after_failures": 1})
+    shop.is_broken = True
+    await shop.cluster.advance("3h")
+    shop.is_broken = False
+    await shop.deploy()
+    await shop.cluster.advance("1h")
+    await shop.deploy(bill=EACH_HOUR)
+    await shop.client.repair_undone("shop/")
+    await shop.cluster.advance("1m")
+    assert (shop.labels("bill"), await shop.rows()) == ([1, 2, 3], [("gap", False)])
+
+
+async def test_a_new_leader_completes_the_deletion_of_a_retired_job():
+    async with Cluster.embedded(nodes=3, patience=60) as cluster:
+        shop = Shop(cluster)
+        await shop.serve("refund")
+        await shop.deploy(refund={})
+        await shop.refunds([1], delay="1m")
+        await shop.deploy()
+        await cluster.kill_leader()
+        await cluster.advance("2m")
+        await shop.await_deletions()
+        assert (shop.labels("refund"), await shop.exists("refund")) == ([1], False)

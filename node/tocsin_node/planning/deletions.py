@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind
 from tocsin_node.core.rules.definitions import erasing, retiring
-from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State
 
@@ -28,15 +27,12 @@ def with_gap(state: State, name: str) -> Removed | None:
 
 
 def of_retired(state: State, job: Job) -> Removed | None:
-    """Like `with_gap`, for a job that is retired. Its times have stopped as if it was deleted.
-
-    A job with an `at` time has no gap. That time runs late, as when such a job is created.
-    """
-    has_one_off = any(each.kind is ScheduleKind.AT for each in job.template.schedules)
-    if has_one_off or not holds.is_retired(state, job.name):
+    """Like `with_gap`, for a job that is retired. Its times have stopped as if it was deleted."""
+    if not retiring.leaves_gap(state, job, job.template):
         return None
     retired_ms = state.pauses[job.name].retired_ms
-    record = Removed(job.name, job.uid, retired_ms, job.next_time_ms or 0)
+    is_replanned = job.mark_time_ms > retired_ms  # Its next time is then after the gap.
+    record = Removed(job.name, job.uid, retired_ms, 0 if is_replanned else job.next_time_ms or 0)
     record = erasing.with_status(state, job, record)
     return None if record.was_finished else record
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from tocsin import _advice
 from tocsin_node.core.model import Job, JobSpec
+from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work.undone import is_latest_only
 from tocsin_node.core.store.state import State
@@ -25,7 +26,7 @@ def skipped_times(state: State, job: Job, spec: JobSpec, now_ms: int) -> tuple[i
     """The first and last time that an edit would skip now; None if there are none."""
     if not _has_due_times(job, now_ms) or keeps_mark(job, spec, now_ms):
         return None
-    if job.name in state.alerts.unplannable:
+    if job.name in state.alerts.unplannable or retiring.leaves_gap(state, job, spec):
         return None
     decisions, _ = planner.settle(job, now_ms, state.calendars_of(job.template))
     return (decisions[0].behind_from_ms, decisions[-1].behind_to_ms) if decisions else None

@@ -11,11 +11,12 @@ import hashlib
 import msgspec
 from msgspec.structs import replace
 
-from tocsin_node.core.model import Cause, Job, JobSpec, Run
+from tocsin_node.core.command import Decision
+from tocsin_node.core.model import Cause, Job, JobSpec, Run, ScheduleKind
 from tocsin_node.core.rules.definitions import chains
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.undone_work import undone, undone_jobs
+from tocsin_node.core.rules.undone_work import undone, undone_jobs, undone_skips
 from tocsin_node.core.store.baselines import is_shut
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry
@@ -75,6 +76,23 @@ def retire(state: State, job: Job) -> None:
     state.put_pause(pause)
     kept = [entry for entry in undone.all_entries(state, job.name) if not _is_needless(job, entry)]
     undone.put_if_changed(state, job.name, kept)
+
+
+def list_unfired(state: State, job: Job, decisions: tuple[Decision, ...]) -> None:
+    """Precedes a retirement. Lists the times of a backlog or a pause, which get no runs now."""
+    undone_skips.job_retired(state, job, decisions)
+
+
+def leaves_gap(state: State, job: Job, spec: JobSpec) -> bool:
+    """Whether a job is retired, and its return with `spec` lists the times since then as a gap.
+
+    An edit must then not list them as skipped. A job with an `at` time has no gap. That time runs
+    late, as when such a job is created.
+    """
+    if not holds.is_retired(state, job.name):
+        return False
+    schedules = (*job.template.schedules, *spec.schedules)
+    return all(each.kind is not ScheduleKind.AT for each in schedules)
 
 
 def list_gap(state: State, job: Job, gap: tuple[Entry, ...]) -> None:

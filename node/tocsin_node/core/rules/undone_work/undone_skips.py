@@ -23,6 +23,7 @@ from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, outside
 
 _EDIT = "edit"  # The ledger has "pause" for these times, as for those of `resume --skip`.
 _REPLANNED = "replanned"  # The ledger has `BACKLOG` for these.
+_RETIRED = "retired"  # The ledger has either of those.
 # The reasons of skipped times, by the ledger's reason. The ledger's other reasons add no entry.
 _SKIPS = {
     "misfire": "missed, and dropped by the misfire policy",
@@ -30,6 +31,7 @@ _SKIPS = {
     "deadline": "the start deadline passed",
     _EDIT: "the job was edited while it was paused",
     _REPLANNED: "the schedule changed while these times waited for earlier runs",
+    _RETIRED: "the job was removed before these times had runs",
 }
 
 
@@ -48,9 +50,18 @@ def times_dropped(state: State, job: Job, decision: Decision, reason: str) -> No
 
 def job_edited(state: State, job: Job, decisions: Iterable[Decision]) -> None:
     """Lists the times of a pause or a backlog that an edit has skipped. Nobody chose that."""
+    _list_passed_over(state, job, decisions, _EDIT if job.paused else _REPLANNED)
+
+
+def job_retired(state: State, job: Job, decisions: Iterable[Decision]) -> None:
+    """Likewise, for a job that a deploy removes."""
+    _list_passed_over(state, job, decisions, _RETIRED)
+
+
+def _list_passed_over(state: State, job: Job, decisions: Iterable[Decision], reason: str) -> None:
     if not (job.paused or job.has_backlog):
         return
-    reason, in_ledger = (_EDIT, "") if job.paused else (_REPLANNED, BACKLOG)
+    in_ledger = "" if job.paused else BACKLOG
     if job.next_time_ms is None or not _lists_skips(state, job, reason):
         return
     for decision in decisions:
