@@ -234,3 +234,28 @@ async def test_a_run_that_an_old_worker_refuses_goes_to_a_new_one(shop):
     await shop.cluster.serve(worker)
     await shop.cluster.advance(1)
     assert attempts == [1]
+
+
+async def test_a_job_that_is_deleted_during_its_update_can_be_created_again(shop, monkeypatch):
+    execute_many, steps = Replica.execute_many, []
+
+    async def stall_after_one_step(self, batch, **options):
+        if isinstance(batch[0], FollowEdit):
+            steps.append(batch)
+            if len(steps) == 2:
+                await shop.cluster._embedded.rest(10)
+        return await execute_many(self, batch, **options)
+
+    monkeypatch.setattr(Replica, "execute_many", stall_after_one_step)
+    shop.deploy("old", remind=ALLOW)
+    await shop.client.trigger_many([Trigger("shop/remind", delay="1m")] * 250)
+    shop.deploy("new", remind=ALLOW)
+    await shop.cluster.advance(1)
+    assert len(steps) == 2
+    shop.tocsin("job delete shop/remind --cancel-running --yes")
+    await shop.cluster.advance(1)
+    shop.deploy("again", remind=ALLOW)
+    await shop.client.trigger("shop/remind", delay=1)
+    shop.deploy("last", remind=ALLOW)
+    await shop.cluster.advance("2m")
+    assert shop.seen() == [("remind", "last", "")]
