@@ -41,6 +41,8 @@ module.exports = {
   surrogate() { throw { name: 7, message: '\ud83d' }; },
   circular: () => cycle,
   callable: () => connect,
+  async *generates() {},
+  maps: () => ['ada'].map(async () => { await module.exports.bystander(); throw connect(); }),
   huge: () => 'x'.repeat(5e6),
   unawaited() { Promise.reject(connect()); return new Promise((done) => setTimeout(done, 50)); },
   late() { setImmediate(() => setImmediate(() => Promise.reject(connect()))); return 'sent'; },
@@ -376,6 +378,13 @@ async def test_work_whose_result_cannot_be_stored_succeeds_without_it(tmp_path):
         page = f"{site.cluster.config.node('n1').web_url}/runs/{run.name}"
         _, shown, _ = await site.cluster.shell(f"curl -fsS {page}")
         assert re.search(f"result was not stored: .*{reason}", shown.decode())
+
+
+async def test_returning_unfinished_work_fails_the_run(tmp_path):
+    async with serving(tmp_path) as site:
+        for handler in "generates", "maps":
+            attempt = await site.attempt(await site.start(handler, attempts=2))
+            assert (attempt.outcome, attempt.error.kind) == ("FAILED", "result-invalid")
 
 
 async def test_secrets_are_masked_in_the_log_and_the_error(tmp_path):

@@ -49,9 +49,10 @@ async def test_the_work_is_not_repeated_and_every_reader_learns_why(value, reaso
             assert (shown.exit_code, reason in shown.output) == (code, True)
 
 
-async def test_a_handler_that_returns_coroutines_has_not_done_its_work():
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_a_handler_that_returns_coroutines_has_not_done_its_work(is_nested):
     worker, coroutines = Worker(), [asyncio.sleep(0)]
-    worker.add_handler("send", lambda ctx: coroutines)
+    worker.add_handler("send", lambda ctx: {"sent": coroutines} if is_nested else coroutines)
     async with Cluster.embedded() as cluster:
         await cluster.serve(worker)
         await cluster.client.apply_job("send", handler="send")

@@ -150,10 +150,13 @@ def encoded_result(value: object, *, raw: bool) -> bytes:
 
 
 def _refuse_deferred(value: object) -> None:
-    """Raises AttemptFailed for a generator or an awaitable, or a collection of them."""
-    if isinstance(value, dict):
-        value = list(value.values())
-    for each in value if isinstance(value, list | tuple | set) else [value]:
+    """Raises AttemptFailed for a generator or an awaitable, also inside nested collections."""
+    waiting, seen = [value], set()
+    while waiting:
+        each = waiting.pop()
+        if isinstance(each, dict | list | tuple | set) and id(each) not in seen:
+            seen.add(id(each))
+            waiting.extend(each.values() if isinstance(each, dict) else each)
         if isinstance(each, _DEFERRED):
             raise AttemptFailed(
                 f"the handler returned a {type(each).__name__} object, so its work may not be "

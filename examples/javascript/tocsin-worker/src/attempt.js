@@ -5,7 +5,7 @@ const { AsyncLocalStorage } = require('node:async_hooks');
 const { setImmediate: nextTurn } = require('node:timers/promises');
 const { now, toMillis } = require('./clock.js');
 const { formatLine, parse } = require('./json.js');
-const { describe, failure, success } = require('./outcomes.js');
+const { describe, failure, returned } = require('./outcomes.js');
 const { StopSignal } = require('./stop-signal.js');
 
 /** @import { Context, Handler } from './types.js' */
@@ -127,12 +127,13 @@ class Attempt {
 
   /** @type {(result: unknown) => Outcome} */
   #returned(result) {
-    if (!this.stopped || this.fault) return success(result);
+    if (!this.stopped || this.fault) return returned(result);
     const { error } = this.stopped;
     if (this.#stop.isSeen && !this.#isFinished) {
       return error?.kind ? failure(error.kind, `${error.message}: ${UNFINISHED}`) : this.stopped;
     }
-    const outcome = success(result);
+    const outcome = returned(result);
+    if (outcome.error) return this.stopped;
     const cause = STOP_NAMES[error?.kind ?? ''] ?? 'cancellation';
     return { ...outcome, details: { ...outcome.details, signalled_by: cause } };
   }

@@ -42,10 +42,14 @@ function withBigInts(rounded, quoted) {
 
 /**
  * Like `JSON.stringify`, but writes a BigInt as an integer.
- * @type {(value: unknown) => string | undefined}
+ * @param {unknown} value
+ * @param {(key: string, value: unknown) => unknown} replacer
+ * @returns {string | undefined}
  */
-function stringify(value) {
-  const marked = JSON.stringify(value, (_, each) => (typeof each === 'bigint' ? `${BIGINT_MARK}${each}` : each));
+function stringify(value, replacer = (_, each) => each) {
+  const marked = JSON.stringify(value, function (key, each) {
+    return typeof each === 'bigint' ? `${BIGINT_MARK}${each}` : replacer.call(this, key, each);
+  });
   return marked?.replace(MARKED_BIGINT, '$1');
 }
 

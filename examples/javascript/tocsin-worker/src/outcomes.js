@@ -4,6 +4,7 @@
 const { inspect } = require('node:util');
 const { stringify } = require('./json.js');
 const { mask } = require('./masking.js');
+const { lossless, unfinishedWork } = require('./results.js');
 
 /** @typedef {import('#proto/Completions')._tocsin_v1_Completions_Item} Outcome */
 
@@ -11,12 +12,14 @@ const RESULT_BYTES_MAX = 4_000_000; // a frame over 4 MiB would end every stream
 const CAUSES_MAX = 8;
 
 /**
- * The handler has done its work, so a result that cannot be stored must not fail the attempt.
+ * If the handler has done its work, a result that cannot be stored must not fail the attempt.
  * @type {(value: unknown) => Outcome}
  */
-function success(value) {
+function returned(value) {
   try {
-    const json = stringify(value ?? null);
+    const unfinished = unfinishedWork(value);
+    if (unfinished) return notDone(unfinished);
+    const json = stringify(value ?? null, lossless);
     if (json === undefined) throw new TypeError(`got a value of type ${typeof value}`);
     const result = Buffer.from(json);
     if (result.length <= RESULT_BYTES_MAX) return { result };
@@ -24,6 +27,13 @@ function success(value) {
   } catch (error) {
     return withoutResult(`the result is not JSON: ${describe(error).message}`);
   }
+}
+
+/** @type {(type: string) => Outcome} */
+function notDone(type) {
+  const advice = 'await it, as with Promise.all, or iterate over it before returning';
+  const message = `the handler's result has a value of type ${type}, so its work may not be done: ${advice}`;
+  return { error: { kind: 'result-invalid', message }, retryable: false };
 }
 
 /** @type {(reason: string) => Outcome} */
@@ -105,4 +115,4 @@ const text = (value) => mask(typeof value === 'string' ? value : inspect(value, 
  */
 const clip = (string, bytes) => Buffer.from(string).toString('utf8', 0, bytes);
 
-module.exports = { describe, failure, lateError, success, uncertain };
+module.exports = { describe, failure, lateError, returned, uncertain };
