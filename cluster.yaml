@@ -89,7 +89,7 @@ retry:
 # Without --from, `tocsin cluster init` sets runs_per_job to 1000 and finished_runs to 250000.
 limits:
   payload: 256KiB           # per job
-  result: 16KiB             # a larger result fails its run, with no retry
+  result: 16KiB             # a run with a larger result succeeds without it
   jobs: 1000000
   # jobs_per_namespace: 1000000  # defaults to jobs, and cannot exceed it
   pending_runs: 1000000

@@ -191,6 +191,12 @@ async def test_one_argument_changes_and_the_others_stay(cluster):
     assert "drops the job's dry_run, id" in replaced.stderr
 
 
+async def test_the_error_for_oversized_arguments_gives_their_size(cluster):
+    await cluster.client.apply_job("j", handler="h")
+    with pytest.raises(InvalidArgument, match=r"args: got 3000\d\d, allowed: at most 262144 bytes"):
+        await cluster.client.trigger("j", args={"a": "x" * 300_000})
+
+
 async def test_one_variable_changes_and_the_command_stays(cluster):
     await cluster.tocsin("job create j --command 'echo $A' --cwd /srv --env A=all --env B=csv")
     await cluster.tocsin("job trigger j --env A=acme --request-id a")

@@ -18,6 +18,7 @@ from tocsin.workers.shell_payload import ShellPayload
 
 pytestmark = pytest.mark.slow
 
+GREP_HINT = "; grep also fails if nothing matches, so add `|| true` to allow that"
 STEPS = "false\necho reached"
 
 
@@ -46,6 +47,11 @@ async def test_it_stops_and_the_error_names_the_step(site, attempt, tmp_path):
         "cat missing | gzip > a.gz": "exit code 1: a pipe (exit codes 1 0) failed on line 1",
         "f() {\n  ls missing\n  rm orders\n}\nf": "exit code 2: ls failed on line 2",
         "true; KEY=hunter2 false hunter2; rm orders": "exit code 1: a step failed on line 1",
+        "n=$(grep ERROR orders | wc -l)\nrm orders": "exit code 1: n=$(grep ...) failed on line 1"
+        + GREP_HINT,
+        'n="$(ls missing)"; rm orders': "exit code 2: n=$(ls ...) failed on line 1",
+        "grep ERROR orders; rm orders": "exit code 1: grep failed on line 1" + GREP_HINT,
+        "grep ERROR missing; rm orders": "exit code 2: grep failed on line 1",
         "cat missing": "exit code 1",
         "set +e; false; exit 3": "exit code 3",
     }

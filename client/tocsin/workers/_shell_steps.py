@@ -18,8 +18,10 @@ set -E
 trap '{ _tocsin_failed "${PIPESTATUS[*]}" "$LINENO"; } 3>&2 2>/dev/null' ERR
 _tocsin_note() {
   local step="a step" program='^([[:alnum:]_./-]+)( |$)'
+  local assigned='^([[:alnum:]_]+)="?\$\(([[:alnum:]_./-]+)[ )]'
   if [[ $1 = *' '* && $1 = *[1-9]* ]]; then step="a pipe (exit codes $1)"
   elif [[ $BASH_COMMAND =~ $program ]]; then step=${BASH_REMATCH[1]}
+  elif [[ $BASH_COMMAND =~ $assigned ]]; then step="${BASH_REMATCH[1]}=\$(${BASH_REMATCH[2]} ...)"
   fi
   echo "[tocsin: $step failed on line $2]" >&3
 }
@@ -43,6 +45,7 @@ _tocsin_failed() {
 _PRELUDE = 'eval "$1"; shift; '
 _SEPARATOR = re.compile(r"[\n;|(`]|&&")
 _NOTE = re.compile(r"\[tocsin: ([^\n\]]+ failed on line \d+)\]\s*\Z")
+_GREP = re.compile(r"\b[efz]?grep ")
 
 
 def arguments(payload: ShellPayload, *, is_listing: bool) -> list[str]:
@@ -66,3 +69,12 @@ def failed_step(output: str) -> tuple[str, str]:
     if (note := _NOTE.search(output)) is None:
         return "", output
     return note[1], output[: note.start()]
+
+
+def step_advice(step: str, command: str, exit_code: int) -> str:
+    """What to append to a failed step whose line has a `grep` that may only have found nothing."""
+    number = int(step.rpartition(" ")[2][:9])
+    line = "".join(command.split("\n")[number - 1 : number])
+    if exit_code != 1 or not _GREP.search(line):
+        return ""
+    return "; grep also fails if nothing matches, so add `|| true` to allow that"

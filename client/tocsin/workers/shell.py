@@ -26,7 +26,7 @@ from tocsin.worker._capture._output import Output
 from tocsin.worker._capture._secrets import LogMasker, Masker, Secrets, namespace_of
 from tocsin.workers._script_file import as_script, deletion_note, import_advice
 from tocsin.workers._shell_listing import PrintedList, listing_payload
-from tocsin.workers._shell_steps import arguments, failed_step
+from tocsin.workers._shell_steps import arguments, failed_step, step_advice
 from tocsin.workers.shell_environment import (
     ShellPolicy,
     directory_or_root,
@@ -206,7 +206,7 @@ def _for_exit(
     kind, what = _name(process)
     what += import_advice(command, payload, tail) + ended.hint
     if step:
-        what += f": {step}"
+        what += f": {step}{step_advice(step, payload.command, process.exit_code)}"
     return AttemptFailed(f"{what}\n{tail}".rstrip(), kind=kind)
 
 
