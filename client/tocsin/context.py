@@ -148,6 +148,10 @@ class Context:
         It returns once the data is replicated. Each checkpoint replaces the previous one, and is
         deleted when the run succeeds. In an async handler, use `save_checkpoint_async`.
 
+        If the attempt must stop, this raises as `check` does. It saves the data first, unless the
+        lease is lost or the stop may have cut the work short: the handler has already seen it, or
+        runs in a process, whose subprocesses get signals.
+
         Args:
             data: At most 16 KiB.
             timeout: Seconds to wait for the leader.
@@ -159,19 +163,34 @@ class Context:
             ValueError: `data` is too large.
             TypeError: `data` is text.
         """
-        self.check()
-        saved = self._save(data)
-        try:
-            saved.result(timeout)
-        except concurrent.futures.TimeoutError:
-            self.check()
-            raise TimeoutError(f"the checkpoint was not acknowledged in {timeout:g} s") from None
+        with self._saving(data) as saved:
+            try:
+                saved.result(timeout)
+            except concurrent.futures.TimeoutError:
+                self.check()
+                message = f"the checkpoint was not acknowledged in {timeout:g} s"
+                raise TimeoutError(message) from None
 
     async def save_checkpoint_async(self, data: bytes, *, timeout: float = 30.0) -> None:
         """Saves a checkpoint from an async handler. Otherwise the same as `save_checkpoint`."""
-        self.check()
-        async with asyncio.timeout(timeout):
-            await asyncio.wrap_future(self._save(data))
+        with self._saving(data) as saved:
+            async with asyncio.timeout(timeout):
+                await asyncio.wrap_future(saved)
+
+    @contextlib.contextmanager
+    def _saving(self, data: bytes) -> Iterator[concurrent.futures.Future[None]]:
+        """Raises an earlier stop only after the block, if the checkpoint records complete work.
+
+        The cluster refuses a checkpoint whose lease has ended, so a late one is harmless.
+        """
+        cause = self.control.stopped()
+        if isinstance(cause, LeaseLost) or self.control.may_be_cut_short:
+            self.check()
+        try:
+            yield self._save(data)
+        finally:
+            if cause is not None:
+                self.check()
 
     def _save(self, data: bytes) -> concurrent.futures.Future[None]:
         text: object = data  # untyped callers may pass a str
@@ -365,6 +384,11 @@ class Control:
     @property
     def is_draining(self) -> bool:
         return False
+
+    @property
+    def may_be_cut_short(self) -> bool:
+        """Whether a stop, if there is one, may have ended a step of the handler early."""
+        return self.is_noticed
 
     def set_resumable(self, is_resumable: bool) -> None:
         """While set, a drain with a timeout stops the attempt at once if another will follow."""

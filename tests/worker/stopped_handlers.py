@@ -39,7 +39,18 @@ async def awaiting(ctx, reaction, folder):
         ctx.finished()
 
 
+async def on_thread(ctx, reaction, folder):
+    await asyncio.to_thread(plain, ctx, reaction, folder)
+
+
 def runs_a_program(ctx, folder, is_done):
     subprocess.run(["/bin/sh", "-c", ": > started; exec sleep 60"], cwd=folder, check=False)
     if is_done:
         ctx.finished()
+
+
+def saves_after_a_program(ctx, folder):
+    runs_a_program(ctx, folder, is_done=False)
+    while ctx.control.stopped() is None:
+        time.sleep(0.01)
+    ctx.save_checkpoint(b"done")

@@ -14,7 +14,7 @@ from tests.workers.processes.test_processes import is_running
 from tocsin import Worker
 from tocsin.errors import ControlFlow, Draining, LeaseLost, TimedOut
 from tocsin.v1 import worker_pb2
-from tocsin.worker._attempts import _drain
+from tocsin.worker._attempts import _drain, _stuck
 
 pytestmark = pytest.mark.slow
 
@@ -233,3 +233,34 @@ async def test_a_lost_lease_ends_the_process_that_a_handler_waits_for(kit, tmp_p
     await kit.until(lambda: errors and not is_running(pid))
     assert errors == [LeaseLost]
     assert not (tmp_path / "continued").exists()
+
+
+async def test_a_stopped_attempt_is_reported_only_after_its_calls_on_threads_end(kit, monkeypatch):
+    monkeypatch.setattr(_stuck, "DESCRIBE_AFTER", 0.1)
+    node, begun, may_end = await kit.node(), threading.Event(), threading.Event()
+    worker = Worker([node.address])
+
+    def export():
+        begun.set()
+        may_end.wait(30)
+
+    @worker.handler
+    async def work(ctx):
+        await asyncio.to_thread(export)
+
+    def described():
+        return [each for beat in stream.of_kind("heartbeat") for each in beat.stopping]
+
+    kit.serve(worker)
+    stream = await node.accept()
+    stream.welcome()
+    stream.assign(item := kit.item("a/job/dump", 1))
+    try:
+        await kit.until(begun.is_set)
+        stream.send(cancel=worker_pb2.Cancel(lease=item.lease))
+        await kit.until(lambda: described() or stream.reports())
+        assert not stream.reports()
+        assert "in export" in described()[0].stack
+    finally:
+        may_end.set()
+    assert (await stream.report("a/job/dump", 1)).cancelled

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import time
 from typing import Any
 
 import pytest
 
+from tests.worker.stopped_handlers import saves_after_a_program
 from tocsin import Context, LeaseLost, Worker
 from tocsin.v1 import worker_pb2
 
@@ -135,3 +138,45 @@ async def test_a_checkpoint_that_is_too_large_is_refused_at_once(kit: Any) -> No
     stream.assign(kit.item(RUN, 5))
     assert (await stream.report(RUN, 5)).WhichOneof("outcome") == "result"
     assert refused
+
+
+@pytest.mark.parametrize("has_seen_it", [False, True])
+async def test_a_checkpoint_after_a_timeout_is_saved_unless_the_handler_saw_it(
+    kit: Any, has_seen_it: bool
+) -> None:
+    node = await kit.node()
+    worker = Worker([node.address], slots=1)
+
+    @worker.handler
+    def work(ctx: Context) -> None:
+        while not (ctx.stopped if has_seen_it else ctx.control.stopped()):
+            time.sleep(0.01)
+        ctx.save_checkpoint(b"1")
+
+    kit.serve(worker)
+    stream = await node.accept()
+    stream.welcome()
+    stream.assign(kit.item(RUN, 5, timeout_seconds=0.2))
+    if not has_seen_it:
+        frame = await stream.frame("checkpoints")
+        assert (frame.items[0].data, stream.reports()) == (b"1", {})
+        acknowledge(stream, frame)
+    assert (await stream.report(RUN, 5)).error.kind == "timed-out"
+    assert len(stream.of_kind("checkpoints")) == (0 if has_seen_it else 1)
+
+
+@pytest.mark.slow
+async def test_a_process_handler_cannot_record_a_signalled_program_as_done(
+    kit: Any, tmp_path: Any
+) -> None:
+    node = await kit.node()
+    worker = Worker([node.address], slots=1)
+    worker.add_handler("work", saves_after_a_program, executor="process")
+    kit.serve(worker)
+    stream = await node.accept()
+    stream.welcome()
+    stream.assign(item := kit.item(RUN, 5, payload=json.dumps({"folder": str(tmp_path)}).encode()))
+    await kit.until((tmp_path / "started").exists)
+    stream.send(cancel=worker_pb2.Cancel(lease=item.lease))
+    assert (await stream.report(RUN, 5)).cancelled
+    assert not stream.of_kind("checkpoints")

@@ -18,7 +18,7 @@ from tests.support.async_waiting import until
 from tests.support.http_jobs import LOCAL
 from tests.support.http_site import site
 from tests.support.stop_table import STOPS, ending_of, outcomes
-from tests.worker.stopped_handlers import awaiting, plain
+from tests.worker.stopped_handlers import awaiting, on_thread, plain
 from tocsin import Job, RetryPolicy, Worker
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
@@ -61,6 +61,7 @@ def worker_and_payload(kind, reaction, folder, site):
         return create_celery_worker(SimpleNamespace(tasks={}, send_task=hang), None), {"task": "t"}
     function, executor = {
         "async handler": (awaiting, "thread"),
+        "asyncio.to_thread": (on_thread, "thread"),
         "thread handler": (plain, "thread"),
         "process handler": (plain, "process"),
     }[kind]

@@ -24,7 +24,7 @@ from tocsin._supervisor.tree import end_children
 from tocsin.errors import ControlFlow, LeaseLost
 from tocsin.worker._attempts._attempt import Attempt, WorkerServices
 from tocsin.worker._attempts._reports import Ended
-from tocsin.worker._capture._helper_threads import current_control
+from tocsin.worker._capture._helper_threads import current_control, unfinished_call
 from tocsin.worker._capture._text import loggable
 
 GRACE_S = 0.5  # from SIGTERM to SIGKILL; the retry, or the worker's exit, is waiting
@@ -98,7 +98,8 @@ def hold_stopped(reports: list[Ended], services: WorkerServices) -> list[Ended]:
     """Returns the reports that may be sent now.
 
     A report lets the retry start, so that of a stopped attempt is queued again once the attempt's
-    subprocesses have ended. It is already a failure, so cut work cannot be reported as done.
+    subprocesses, and its calls in thread pools, have ended. It is already a failure, so cut work
+    cannot be reported as done. Until then the attempt counts as running, and can become stuck.
     """
     stopped = {
         lease: services.stopped.pop(lease) for lease, _ in reports if lease in services.stopped
@@ -107,15 +108,27 @@ def hold_stopped(reports: list[Ended], services: WorkerServices) -> list[Ended]:
     _begin_ending(stopped.values())
     ready = []
     for lease, report in reports:
-        ending = _endings.get(stopped[lease]) if lease in stopped else None
-        if ending is None or ending.done():
+        work = _remaining_work(stopped[lease]) if lease in stopped else None
+        if work is None:
             ready.append((lease, report))
         else:
-            ending.add_done_callback(functools.partial(_release, services, (lease, report)))
+            services.stopped[lease] = stopped[lease]  # so that the queued report is checked again
+            work.add_done_callback(functools.partial(_release, services, (lease, report)))
     return ready
 
 
-def _release(services: WorkerServices, report: Ended, ending: Future[None]) -> None:
+def _remaining_work(attempt: Attempt) -> Future[Any] | None:
+    ending = _endings.get(attempt)
+    if ending is not None and not ending.done():
+        return ending
+    if (call := unfinished_call(attempt)) is None:
+        return None
+    future, thread_id = call
+    attempt.continues_on(thread_id)
+    return future
+
+
+def _release(services: WorkerServices, report: Ended, work: Future[Any]) -> None:
     services.ends.put([report])
 
 
@@ -124,8 +137,8 @@ def abandon(running: Collection[object], services: WorkerServices) -> None:
     advice = 'A handler with executor="process" can always be stopped'
     for each in running:
         assert isinstance(each, Attempt), "a worker's sessions run only its attempts"
-        if each in _held:  # Its handler has ended, but its report was still held.
-            continue
+        if each in _held and unfinished_call(each) is None:
+            continue  # Its work has ended, but its report was still held.
         stack = loggable(f"{advice}.\n{each.stack()}")
         log.warning("%s: abandoning its handler, which has not stopped. %s", each.name, stack)
     owners = {attempt for _, attempt in _live_processes()}

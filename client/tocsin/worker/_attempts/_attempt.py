@@ -584,6 +584,10 @@ class Attempt(Control):
     def end(self, report: Report) -> None:
         self._services.ends.put([(self._lease, report)])
 
+    def continues_on(self, thread_id: int) -> None:
+        """Makes `stack` show a thread that still does the work of an ended handler."""
+        self._place = thread_id
+
     def stack(self) -> str:
         if isinstance(place := self._place, int):
             return stack_of(place)

@@ -334,6 +334,10 @@ class _ChildControl(Control):
     def remaining(self) -> float:
         return float("inf") if self._ends is None else max(0.0, self._ends - boottime())
 
+    @property
+    def may_be_cut_short(self) -> bool:
+        return True  # This process cannot tell whether its subprocesses were signalled.
+
     def overdue(self) -> ControlFlow | None:
         return None if self.remaining() else TimedOut("the attempt timed out")
 

@@ -3,7 +3,7 @@
 Threads do not inherit context variables. `install` therefore wraps `Thread.start` and
 `ThreadPoolExecutor.submit`. When a handler calls either, the wrapper records which attempt the
 thread belongs to. It does not change the thread's context variables, and does nothing outside an
-attempt.
+attempt. A stopped attempt's report also waits for the calls that it has submitted.
 """
 
 from __future__ import annotations
@@ -13,13 +13,24 @@ import functools
 import threading
 import weakref
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 from tocsin.context import Control, current
 
+
+@dataclass(slots=True)
+class _Call:
+    """A function that an attempt has submitted to a pool."""
+
+    owner: weakref.ref[Control]
+    thread_id: int = 0  # until it starts
+
+
 _owners: weakref.WeakKeyDictionary[threading.Thread, weakref.ref[Control]] = (
     weakref.WeakKeyDictionary()
 )
+_calls: dict[concurrent.futures.Future[Any], _Call] = {}  # until they end
 _local = threading.local()
 
 
@@ -30,6 +41,16 @@ def current_control() -> Control | None:
     except LookupError:
         owner = _owners.get(threading.current_thread()) if _owners else None
         return None if owner is None else owner()
+
+
+def unfinished_call(control: Control) -> tuple[concurrent.futures.Future[Any], int] | None:
+    """An attempt's newest unfinished call in a pool, and the ID of a busy thread, or else 0."""
+    newest, thread_id = None, 0
+    for future, call in _calls.copy().items():
+        if call.owner() is control and not future.done():
+            newest = future
+            thread_id = thread_id or call.thread_id
+    return None if newest is None else (newest, thread_id)
 
 
 @functools.cache
@@ -54,11 +75,15 @@ def install() -> None:
     def submit_for_attempt(pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         if (owner := _owner()) is None or isinstance(pool, isolated):
             return submit(pool, function, *args, **kwargs)
+        call = _Call(owner)
         _local.submitting = True
         try:
-            return submit(pool, functools.partial(_call_for, owner, function), *args, **kwargs)
+            future = submit(pool, functools.partial(_call_for, call, function), *args, **kwargs)
         finally:
             _local.submitting = False
+        _calls[future] = call
+        future.add_done_callback(_calls.pop)
+        return future
 
     threading.Thread.start = start_for_attempt  # type: ignore[method-assign, assignment]
     concurrent.futures.ThreadPoolExecutor.submit = submit_for_attempt  # type: ignore[method-assign]
@@ -71,11 +96,10 @@ def _owner() -> weakref.ref[Control] | None:
     return weakref.ref(control)
 
 
-def _call_for(
-    owner: weakref.ref[Control], function: Callable[..., Any], /, *args: Any, **kwargs: Any
-) -> Any:
+def _call_for(call: _Call, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     thread = threading.current_thread()
-    _owners[thread] = owner
+    call.thread_id = threading.get_ident()
+    _owners[thread] = call.owner
     try:
         return function(*args, **kwargs)
     finally:
