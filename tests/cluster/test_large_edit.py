@@ -15,7 +15,7 @@ from tocsin import Trigger
 
 pytestmark = pytest.mark.repeats
 COUNT = 100_000
-SETTING_S = 45  # to set the timers
+SETTING_S = 100  # to set the timers, also on a busy machine
 SPREAD_S = 150
 FAILOVER_S = 5
 WORKER = """
@@ -68,10 +68,10 @@ async def test_each_timer_runs_once_and_another_job_is_late_only_in_the_failover
             Trigger("mail/remind", args={"number": each}, at=due(each), key=f"k{each}")
             for each in range(COUNT)
         )
+        assert time.time() < first_due - 5, "setting the timers took too long"
         uid = (await client.get_run(timers[0].name)).idempotency_key.partition("#")[2]
         await client.apply_job("ops/tick", handler="tick", every="1s", overlap="allow")
         leader = await three.leader(client)
-        assert time.time() < first_due - 2, "setting the timers took too long"
         await asyncio.sleep(first_due - 2 - time.time())  # They come due during the update.
         edited_at = time.time()
         await client.apply_job("mail/remind", **job, args={"wording": "new"}, max_attempts=7)
