@@ -1,4 +1,4 @@
-"""A rollback in a paused namespace restores a definition that would otherwise be refused."""
+"""A rollback in a paused namespace is not refused, and the bad definition does not run again."""
 
 from datetime import datetime
 
@@ -62,3 +62,17 @@ async def test_without_a_pause_an_edit_cannot_add_a_past_time(shop):
     await shop.cluster.advance("2h")
     with pytest.raises(SyncError, match="a time in the future"):
         await shop.deploy(bonus=ONCE)
+
+
+async def test_a_later_edit_does_not_release_a_run_that_the_rollback_has_held(shop):
+    await shop.deploy(bonus={"parts": 2})
+    await shop.client.trigger("shop/bonus")
+    await shop.cluster.advance("1m")
+    await go_back(shop, {})
+    await shop.deploy(bonus={"max_attempts": 5})
+    await shop.serve("bonus")
+    await shop.cluster.advance("1m")
+    assert (shop.done, await shop.rows()) == ([], [("held", False)])
+    await shop.deploy(bonus={"parts": 2})
+    await shop.cluster.advance("1m")
+    assert (shop.labels("bonus"), await shop.rows()) == ([0, 0], [])

@@ -11,6 +11,7 @@ from tocsin.types import Job
 
 # The checks judge each item's result, so these do not raise for a refused one.
 BATCH_CALLS = "apply_jobs", "trigger_many", "cancel_runs", "retry_runs"
+PRIVATE_CALLS = {"remove_job": "_remove_job"}  # Only a sync and a prune make these.
 
 
 class Request(SimpleNamespace):
@@ -38,7 +39,8 @@ class User:
         return lambda *args, **kwargs: self._call(method, args, kwargs)
 
     async def _call(self, method, args, kwargs):
-        sim, history, function = self._sim, self._sim.history, getattr(self.client, method)
+        sim, history = self._sim, self._sim.history
+        function = getattr(self.client, PRIVATE_CALLS.get(method, method))
         signature = inspect.signature(function)
         if "request_id" in signature.parameters:
             kwargs["request_id"] = f"r{sim.number()}"

@@ -42,6 +42,12 @@ class Stops(Check):
     def retried(self, run, before, previous_definition):
         run.is_stopped = False
 
+    def updated(self, run, before):
+        """The parts that have failed count under an edit's `stop_on_failure` and `tolerate`."""
+        job = run.definition
+        if run.is_parent and job.stop_on_failure:
+            run.is_stopped = run.is_stopped or len(self._failed[run]) > job.tolerate
+
     def ended(self, run):
         if run.parent and run.state == "FAILED":
             job, failed = run.parent.definition, self._failed[run.parent]

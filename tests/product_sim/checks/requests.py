@@ -30,7 +30,7 @@ class JobChanges(Check):
 
     def deleted(self, life):
         asked = self._asked(life, "delete_job")
-        assert asked, f"nobody deleted {life.name}"
+        assert asked or self._asked(life, "remove_job"), f"nobody deleted {life.name}"
         if not any(request.cancel_active_runs for request in asked):
             for run in life.unfinished.values():
                 is_resting = run.is_next_time and run.shown.due_time_ms > self.history.time_ms
@@ -41,6 +41,7 @@ class JobChanges(Check):
             run.state == "FAILED" and run.shown.end_index == self.history.index for run in life.runs
         )
         is_asked = self._asked(life, "pause_job") or self.history.asked(life.name, "reconcile_runs")
+        is_asked = is_asked or self._asked(life, "remove_job")
         assert is_braked or is_asked, f"nobody paused {life.name}"
 
     def resumed(self, life):

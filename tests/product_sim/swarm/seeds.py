@@ -280,6 +280,7 @@ class Swarm(simulation.Simulation):
 
     def random_steps(self):
         rng = self.rng
+        self.actions += undoing.for_tasks(self)
         drawn = dict.fromkeys(each.__name__ for each in self.actions + self.behaviours)
         self.note(f"{self.slots} slots on {self.hosts}; {', '.join(drawn)}")
         if "calendar" in self.features:

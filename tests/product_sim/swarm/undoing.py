@@ -1,4 +1,4 @@
-"""undo.md: a team stops, goes back, reconciles and resumes, among the seed's other actions.
+"""undo.md and deleting.md: a team undoes a deploy or removes a task, among other actions.
 
 `Cancellations` judges that no timer is lost, and `Executions` that each keeps its own input.
 """
@@ -15,9 +15,10 @@ from tests.product_sim.snoozes import snooze
 from tests.scheduler_sim.workers import fail
 from tocsin.errors import ApiError
 from tocsin.types import PauseCause
+from tocsin_node.core import schemas
 
 NOTE = "bad deploy"
-_PAUSING = ("pause_", "resume_")
+_PAUSING = ("pause_", "resume_", "remove_")
 
 
 def in_some_seeds(seed):
@@ -53,6 +54,40 @@ async def undo_a_deploy(sim, job):
             await user.resume_job(name)
 
 
+async def remove_a_task(sim, job):
+    """A deploy or a rollback removes it, and a later deploy brings it back with its work."""
+    life = sim.history.jobs.get(job)
+    if life is None or sim.history.schema < schemas.RETIRES_JOBS:
+        return
+    rng, team, good = sim.rng, site.team_of(job), life.definition
+    user, is_rollback = sim.users[team], rng.random() < 0.5
+    with _misbehaving(sim):
+        await rng.choice((trigger, timers.set_timers))(sim, job)
+        await asyncio.sleep(rng.random())
+    if is_rollback:
+        await user.pause_queue(team, kind="NAMESPACE")
+    try:
+        remaining = await user.remove_job(job, PauseCause.PRUNE, 0)
+    finally:
+        if is_rollback:
+            await user.resume_queue(team, kind="NAMESPACE")
+    await asyncio.sleep(rng.uniform(1, 4))
+    if remaining is None:
+        await sim.users["admin"].apply_job(definitions.written(sim, good))
+    else:
+        await user.resume_job(job)
+
+
+def for_tasks(sim):
+    """The actions to add to a seed in which only triggers start jobs.
+
+    The twins and the seeds of undone work remove the other jobs, and know their gaps.
+    """
+    if sim.periods != (0,) or not {"after", "across_teams", "fixed_delay"}.isdisjoint(sim.features):
+        return []
+    return [remove_a_task] * random.Random(f"remove {sim.seed}").choice((0, 0, 1, 2))
+
+
 @contextlib.contextmanager
 def _misbehaving(sim):
     """Most handlers fail or snooze during a bad deploy, so the stop meets started runs."""
@@ -72,6 +107,7 @@ class Undone(Check):
         super().__init__(sim)
         self._stops = {}  # by team: the log index from which nothing may start
         self._removed = set()  # the names of jobs
+        self._withdrawn = {}  # by job: the log index at which a rollback had retired it
         self._bad = {}  # by run: the request that reconciled it
         self._keys = {}  # by run, the idempotency key that its handler first got
 
@@ -79,6 +115,7 @@ class Undone(Check):
         if request.method.startswith(_PAUSING):
             self._stops.pop(request.name, None)
             self._removed.discard(request.name)
+            self._withdrawn.pop(request.name, None)
             rivals = self._pausing(request.name)
             for each in rivals:
                 each.is_contested = len(rivals) > 1
@@ -103,6 +140,9 @@ class Undone(Check):
         elif request.method == "pause_job" and request.reply.paused_by is PauseCause.PRUNE:
             if not request.reply.pause_after_failures:
                 self._removed.add(request.name)
+        elif request.method == "remove_job" and request.reply.retired:
+            if request.reply.held:
+                self._withdrawn[request.name] = self.history.index
         elif request.method == "reconcile_runs":
             request.done_index = self.history.index
             request.held = {each.job for each in request.reply.jobs if each.held_count}
@@ -111,6 +151,7 @@ class Undone(Check):
 
     def deleted(self, life):
         self._removed.discard(life.name)
+        self._withdrawn.pop(life.name, None)
 
     def ended(self, run):
         """A later retry, or a trigger that replaces the run, is a new request."""
@@ -125,6 +166,8 @@ class Undone(Check):
         assert self._keys.setdefault(run, key) == key, f"{run} has a new idempotency key"
         stop_index = self._stops.get(site.team_of(life.name), call.token)
         assert call.token <= stop_index, f"{run} started after the stop"
+        retired_index = self._withdrawn.get(life.name, call.token)
+        assert call.token <= retired_index, f"{run} started after a rollback retired its job"
         request = self._bad.get(run.root)
         if request is None or call.token <= request.done_index:
             return

@@ -1,5 +1,6 @@
 """A team follows docs/guide/undo.md to its end. It knows only what its bad deploy has changed."""
 
+import re
 from datetime import datetime
 from itertools import chain
 
@@ -12,7 +13,9 @@ from tests.product_sim.swarm.bad_deploys.plan import JOB, LAST_HOUR, RENAMED, TE
 ROUNDS_MAX = 8  # of `reconcile`, which names only some of the held runs
 INCOMPLETE = (0, 10)  # the exit codes of a repair
 RECONCILE = f"tocsin job reconcile {TEAM}/"
+CANCEL_BACKFILL = f"tocsin job backfill {JOB} --cancel"
 UNATTENDED = "--yes --no-wait"
+_UNKNOWN_NEED = re.compile(r"retry (\S+/(\w+Z)) with --ignore-needs")
 
 
 class Undoing:
@@ -49,7 +52,10 @@ class Undoing:
     def finish(self):
         sim = self._sim
         sim.disturb("go back")
-        is_advised = RECONCILE in sim.deploy_good()
+        printed = sim.deploy_good()
+        is_advised = RECONCILE in printed
+        if CANCEL_BACKFILL in printed:
+            self._run(CANCEL_BACKFILL)
         sim.disturb("reconcile")
         if is_advised:
             self._client.reconcile_runs(TEAM)
@@ -116,7 +122,7 @@ class Undoing:
         rows = [row for row in self._rows(JOB) if row.kind == "held"]
         if held := {row.run: row.reason for row in rows}:
             if _names(self._plan.good):
-                self._listed.update(held)
+                self._listed.update(name for name in held if self._client.get_run(name).children)
             self._cancel(held)
             self._sim.rest()
 
@@ -209,10 +215,19 @@ class Undoing:
         if is_asked or self._plan.edit.undo in (Undo.DISMISS, Undo.BY_HAND):
             self._dismiss_extra_times()
         is_refused = self._run(f"job repair {TEAM}/ --relist {UNATTENDED}", INCOMPLETE)
+        self._ignore_unknown_needs()
         self._sim.rest()
         if is_refused and _names(self._plan.good) == _names(self._plan.bad):
             self._run(f"job repair {TEAM}/ {UNATTENDED}", INCOMPLETE)
             self._sim.rest()
+
+    def _ignore_unknown_needs(self):
+        """A deleted job has lost its results, so the repair asks the team to check its records."""
+        for run, time in _UNKNOWN_NEED.findall(self._sim.terminals[TEAM].output):
+            work = JOB, datetime.strptime(time, "%Y%m%dT%H%M%S%z")
+            calls = (call for call in self._sim.calls if call.has_succeeded)
+            if any(each[:2] == work for call in calls for each in call.work):
+                self._run(f"run retry {run} --ignore-needs")
 
     def _dismiss_extra_times(self):
         for row in self._rows(JOB):

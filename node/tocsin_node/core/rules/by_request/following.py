@@ -80,6 +80,8 @@ def _delay(state: State, run: Run, until_ms: int) -> None:
 
 def _decide(state: State, job: Job, update: Update, run: Run) -> None:
     is_rollback = run.version < update.rollback_version
+    # A run that a rollback has held must not get its definition back through a later edit.
+    may_keep = not (is_rollback or run.stage.misfit)
     if checks.ended(run):
         run = changed(run, judged_version=update.version, next_key=_next_key(state, job, run))
         put_quietly(state, run)
@@ -89,7 +91,7 @@ def _decide(state: State, job: Job, update: Update, run: Run) -> None:
             put_run(state, changed(run, next_key=key, revision=state.index))
     elif run.origin.child is not None:
         _decide_child(state, job, update, run)
-    elif _is_exempt(state, job, run) or (not is_rollback and _has_begun(state, job, run)):
+    elif _is_exempt(state, job, run) or (may_keep and _has_begun(state, job, run)):
         _keep(state, job, update, run, Misfit.NONE)
     elif misfit := misfit_for(state, job, run):
         _keep(state, job, update, run, misfit)
