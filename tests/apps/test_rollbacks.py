@@ -5,6 +5,7 @@ from datetime import datetime
 import pytest
 
 from tests.apps.test_removed_jobs import at, shop  # noqa: F401
+from tocsin import Snooze, Worker
 from tocsin.errors import SyncError
 
 # ruff: noqa: F811
@@ -76,3 +77,22 @@ async def test_a_later_edit_does_not_release_a_run_that_the_rollback_has_held(sh
     await shop.deploy(bonus={"parts": 2})
     await shop.cluster.advance("1m")
     assert (shop.labels("bonus"), await shop.rows()) == ([0, 0], [])
+
+
+async def test_the_checkpoint_of_a_held_part_does_not_bring_the_bad_definition_back(shop):
+    async def poll(ctx, order: int = 0):
+        if order == 1 and not ctx.checkpoint:
+            await ctx.save_checkpoint_async(b"sent")
+            raise Snooze(3_600)
+        await shop.work(ctx, order)
+
+    worker = Worker()
+    worker.add_handler("bonus", poll)
+    await shop.cluster.serve(worker)
+    await shop.deploy(bonus={"parts": 2, "args": {"order": 1}})
+    await shop.client.trigger("shop/bonus")
+    await shop.cluster.advance("1m")
+    await go_back(shop, {})
+    await shop.deploy(bonus={"parts": 2, "args": {"order": 2}})
+    await shop.cluster.advance("1m")
+    assert shop.labels("bonus") == [2, 2]

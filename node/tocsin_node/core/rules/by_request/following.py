@@ -106,12 +106,12 @@ def _decide_child(state: State, job: Job, update: Update, run: Run) -> None:
         _decide(state, job, update, parent)
         parent = state.runs[parent.name]
     is_rollback = run.version < update.rollback_version
-    has_own_checkpoint = not is_rollback and _is_bound_by_checkpoint(state, run, job.spec)
-    if parent is None or parent.version < update.version or has_own_checkpoint:
+    is_bound = _is_bound_by_checkpoint(state, run, job.spec)
+    if is_bound and is_rollback:  # Also if it is held, or a later edit would leave it as it is.
+        run = changed(run, checkpoint=b"")
+    if parent is None or parent.version < update.version or (is_bound and not is_rollback):
         _keep(state, job, update, run, Misfit.NONE)
         return
-    if _is_bound_by_checkpoint(state, run, job.spec):
-        run = changed(run, checkpoint=b"")
     release_version(state, run)
     origin = replace(run.origin, params=parent.origin.params)
     run = replace(run, version=job.version, template=job.template, origin=origin)
