@@ -82,7 +82,7 @@ async def test_a_rollback_lists_the_runs_that_its_function_cannot_take(cluster, 
     await cluster.serve(worker)
     await cluster.advance("70m")
     assert [row.run for row in client.list_undone()] == [run.name]
-    assert client.get_run(run.name).payload == run.payload
+    assert client.get_run(run.name).payload == b'{"order_id": 7}'
 
 
 def test_a_sync_says_when_it_has_not_checked_every_run(client, monkeypatch):
