@@ -92,7 +92,7 @@ def fits(run: Run, spec: JobSpec) -> bool:
     if spec.params == run.template.params:
         return True
     values = msgspec.json.decode(run.origin.params or b"{}")
-    arguments = {} if spec.handler in BUILT_IN_HANDLERS else _arguments(run)
+    arguments = {} if spec.handler in BUILT_IN_HANDLERS else given_arguments(run)
     declared = {param.name for param in run.template.params}
     if _seems_renamed(run.template.params, spec.params, values):
         return False  # the new parameter's default would silently replace the trigger's value
@@ -122,7 +122,7 @@ def with_args_as_params(run: Run, spec: JobSpec) -> Run:
         return run
     if old.handler in BUILT_IN_HANDLERS or spec.handler in BUILT_IN_HANDLERS:
         return run
-    arguments, declared = _arguments(run), {param.name for param in old.params}
+    arguments, declared = given_arguments(run), {param.name for param in old.params}
     moved = {}
     for param in spec.params:
         if param.name in arguments and param.name not in declared:
@@ -238,7 +238,7 @@ def _text(value: object) -> str:
     return value if isinstance(value, str) else str(value).lower()
 
 
-def _arguments(run: Run) -> dict[str, object]:
+def given_arguments(run: Run) -> dict[str, object]:
     """The arguments that a run's trigger gave."""
     members = payloads.members(run.origin.payload, object) or {}
     for name in run.origin.default_args:
