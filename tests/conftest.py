@@ -92,6 +92,14 @@ def _no_elections_from_pauses():
         yield
 
 
+@pytest.fixture
+def runs_keep_definitions(monkeypatch):
+    """Waiting runs do not follow edits, as under schema 12. Upgraded clusters hold such runs."""
+    from tocsin_node.core import command, schemas
+
+    monkeypatch.setattr(schemas, "RUNS_FOLLOW_EDITS", command.SCHEMA + 1)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Caches rewritten assertions and pauses garbage collection, which dominate collection time."""

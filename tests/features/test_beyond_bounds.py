@@ -7,8 +7,6 @@ import pytest
 
 from tocsin import Calendar, Need, RunState, Worker
 from tocsin.testing import Cluster
-from tocsin_node.core import schemas
-from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import repairs
 from tocsin_node.core.store import ledger
@@ -45,10 +43,10 @@ async def attempts(cluster, monkeypatch):
 @pytest.mark.parametrize("overlap", ["queue_one", "per_key"])
 @pytest.mark.parametrize("do_runs_follow", [True, False])
 async def test_a_trigger_passes_any_number_of_held_retries(
-    cluster, attempts, monkeypatch, overlap, do_runs_follow
+    cluster, attempts, request, overlap, do_runs_follow
 ):
     if not do_runs_follow:
-        monkeypatch.setattr(schemas, "RUNS_FOLLOW_EDITS", SCHEMA + 1)
+        request.getfixturevalue("runs_keep_definitions")
     await cluster.client.apply_job("send", handler="send", overlap=overlap, args={"fixed": True})
     await cluster.client.trigger("send")
     await cluster.advance(5)
@@ -61,9 +59,8 @@ async def test_a_trigger_passes_any_number_of_held_retries(
     assert attempts == [1] + [2] * RETRY_COUNT
 
 
+@pytest.mark.usefixtures("runs_keep_definitions")
 async def test_a_new_leader_finds_a_trigger_behind_held_retries(cluster, attempts, monkeypatch):
-    # Retries that follow the edit give up their turns at once.
-    monkeypatch.setattr(schemas, "RUNS_FOLLOW_EDITS", SCHEMA + 1)
     await cluster.client.apply_job("send", handler="send", overlap="skip", args={"fixed": True})
     with monkeypatch.context() as patch:
         patch.setattr(HeldRetries, "_make_way", mock.AsyncMock())

@@ -155,7 +155,7 @@ async def test_a_cause_sends_one_event_at_its_start_and_one_at_its_end(site, cau
             await site.change_leader()
         await site.advance(seconds)
 
-    await site.subscribe("default/plain", ())
+    await site.subscribe("default/plain", (EventKind.DEAD_LETTER, EventKind.RECOVERED))
     expected, fix = await cause(site)
     await site.advance(50)
     assert site.kinds() == []

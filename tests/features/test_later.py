@@ -54,7 +54,7 @@ async def test_a_run_starts_on_time_despite_failover_pause_edit_and_start_deadli
         assert (await c.client.get_job(JOB)).waits_for == why
         with pytest.raises(FailedPrecondition, match="2 unfinished runs"):
             await c.client.delete_job(JOB)
-        await c.client.apply_job(Job(name=JOB, handler="other"))
+        await c.client.apply_job(Job(name=JOB, handler="h", priority=1))
         await c.client.pause_job(JOB, hold=False)
         await c.kill_leader()
         await c.advance("3h")

@@ -120,6 +120,7 @@ def test_edit_stores_the_file_or_keeps_it(run, client, monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize("which", ["{run}", "--filter '*' --yes"])
+@pytest.mark.usefixtures("runs_keep_definitions")
 def test_last_result_and_retry_with_the_current_definition(run, client, which):
     run("job create pay/a --handler old")
     run("run get pay/a", code=3)

@@ -48,6 +48,7 @@ class Simulation(simulation.Simulation):
     expected_errors = ("alarm:", "alert:")  # a full limit raises both
     slots = SLOTS  # of each worker
     limits_payloads = False  # whether an action sets a quota on them
+    withdraws_grants = False
     periods = (0, 1, 2, 2, 2, 3, 4)  # of schedules, in seconds; 0 for no schedule
 
     def __init__(self, seed, checks, verbose, limits=None):

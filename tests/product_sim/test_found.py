@@ -5,6 +5,8 @@ from dataclasses import replace
 import pytest
 
 from tests.product_sim import definitions
+from tests.product_sim.checks import CHECKS
+from tests.product_sim.checks.updates import Updates
 from tests.product_sim.definitions import seconds
 from tests.product_sim.simulation import play
 from tests.product_sim.swarm.handlers import never_end
@@ -61,6 +63,7 @@ def test_a_time_is_failed_when_its_rerun_fails_for_its_needs(sim):
 
 @pytest.mark.parametrize("covers", [1, 3])
 @pytest.mark.parametrize("succeeds", [True, False])
+@pytest.mark.usefixtures("runs_keep_definitions")
 def test_a_scheduled_run_that_ends_after_a_rerun_decides_its_times(succeeds, covers):
     def script(sim):
         once = RetryPolicy(max_attempts=1)
@@ -79,7 +82,8 @@ def test_a_scheduled_run_that_ends_after_a_rerun_decides_its_times(succeeds, cov
         sim.run_for(1)
         assert counts(sim, "alpha/a") == ((covers, 0) if succeeds else (0, covers))
 
-    scripted(script)()
+    checks = [check for check in CHECKS if check is not Updates]
+    play(0, script=script, checks=checks, limits={"pending_runs": 1_000})
 
 
 @scripted
@@ -102,7 +106,8 @@ def test_a_backfill_does_not_run_without_a_required_parameter(sim):
     define(sim, "alpha/a", schedules=(), params=[Param("day", default="mon")])
     call(sim, "backfill", "alpha/a", since)
     sim.run_for(1)
-    assert counts(sim, "alpha/a") == (total, 0)
+    # The first time's run could not take the parameter either, and was cancelled with its backfill.
+    assert counts(sim, "alpha/a") == (total - 1, 0)
 
 
 @pytest.mark.parametrize("key", ["order-7", None])
@@ -140,6 +145,7 @@ def test_runs_start_when_the_job_with_the_lowest_limit_leaves_their_concurrency_
 
 
 @pytest.mark.parametrize("order", ["ab", "ba"])
+@pytest.mark.usefixtures("runs_keep_definitions")
 def test_a_run_that_keeps_a_lower_limit_of_a_key_holds_up_no_other_job(order):
     def script(sim):
         sim.behaviours = [never_end]

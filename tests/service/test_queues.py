@@ -14,8 +14,6 @@ from tests.service.test_limits import trigger
 from tests.support.api import ServerCluster, Stubs, config, create, refusal, rid, running
 from tocsin.v1 import job_pb2, queue_pb2, queue_pb2_grpc, run_pb2
 from tocsin_node.core import command as commands
-from tocsin_node.core import schemas
-from tocsin_node.core.command import SCHEMA
 
 QUEUE, NAMESPACE = queue_pb2.QUEUE_KIND_QUEUE, queue_pb2.QUEUE_KIND_NAMESPACE
 KINDS = pytest.mark.parametrize("kind", [QUEUE, NAMESPACE])
@@ -174,9 +172,8 @@ async def test_deleted_limits_are_gone_and_the_queue_goes_on(one: Stubs, queues:
     assert await names(queues) == ["slow"], "a job still names it"
 
 
-async def test_lists_have_whatever_there_is_to_say_of(one: Stubs, queues: Any, monkeypatch) -> None:
-    # A run stays in a queue that no job names, as it does after an edit under schema 12.
-    monkeypatch.setattr(schemas, "RUNS_FOLLOW_EDITS", SCHEMA + 1)
+@pytest.mark.usefixtures("runs_keep_definitions")
+async def test_lists_have_whatever_there_is_to_say_of(one: Stubs, queues: Any) -> None:
     await create(one, "a/x", queue="named")
     await create(one, "b/y", queue="waits")
     await trigger(one, "b/y")
