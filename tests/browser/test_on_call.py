@@ -33,7 +33,7 @@ async def test_failed_reminders_stay_in_view_beside_timers(site, page, inspect, 
     await expect(page.locator("#timers tbody tr")).to_have_count(8)
     await expect(page.locator("#subscribers")).to_contain_text("No subscription watches")
     await site.create("ops", notify=Notify(), queue="unserved")
-    await expect(page.locator("#subscribers")).to_contain_text("ops Cannot deliver")
+    await expect(page.locator("#subscribers")).to_contain_text("ops Blocked")
     await inspect("on-call-job")
     await click("Dismiss all")
     await click("Confirm")

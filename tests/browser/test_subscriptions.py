@@ -134,7 +134,7 @@ async def test_a_subscription_whose_attempts_fail_does_not_look_healthy(
     await until(lambda: len(receiver.events) >= 2)
     for path, place in ("/jobs/default/bill", "#subscribers"), ("/subscriptions", "tbody tr"):
         await page.goto(f"{site.url}{path}")
-        await expect(page.locator(place)).to_contain_text("Cannot deliver")
+        await expect(page.locator(place)).to_contain_text("Blocked")
     await inspect("subscriptions-failing")
     await page.get_by_role("link", name="is retrying").click()
     await expect(page.locator("main")).to_contain_text("500")
@@ -142,4 +142,4 @@ async def test_a_subscription_whose_attempts_fail_does_not_look_healthy(
     receiver.status, failed_count = 200, len(receiver.events)
     await until(lambda: len(receiver.events) > failed_count)
     await page.goto(f"{site.url}/subscriptions")
-    await expect(page.locator("tbody tr")).not_to_contain_text("Cannot deliver")
+    await expect(page.locator("tbody tr")).not_to_contain_text("Blocked")
