@@ -29,6 +29,8 @@ class AccessServiceStub(object):
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.
+    An owner may also list and revoke the tokens of `NAMESPACE-editor` and `NAMESPACE-worker`, if
+    their roles cover only that namespace and its unshared queues.
     """
 
     def __init__(self, channel):
@@ -103,6 +105,8 @@ class AccessServiceServicer(object):
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.
+    An owner may also list and revoke the tokens of `NAMESPACE-editor` and `NAMESPACE-worker`, if
+    their roles cover only that namespace and its unshared queues.
     """
 
     def WhoAmI(self, request, context):
@@ -265,6 +269,8 @@ class AccessService(object):
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.
+    An owner may also list and revoke the tokens of `NAMESPACE-editor` and `NAMESPACE-worker`, if
+    their roles cover only that namespace and its unshared queues.
     """
 
     @staticmethod

@@ -34,6 +34,8 @@ class AccessServiceStub:
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.
+    An owner may also list and revoke the tokens of `NAMESPACE-editor` and `NAMESPACE-worker`, if
+    their roles cover only that namespace and its unshared queues.
     """
 
     @_typing.overload
@@ -72,6 +74,8 @@ class AccessServiceAsyncStub(AccessServiceStub):
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.
+    An owner may also list and revoke the tokens of `NAMESPACE-editor` and `NAMESPACE-worker`, if
+    their roles cover only that namespace and its unshared queues.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -106,6 +110,8 @@ class AccessServiceServicer(metaclass=_abc_1.ABCMeta):
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.
+    An owner may also list and revoke the tokens of `NAMESPACE-editor` and `NAMESPACE-worker`, if
+    their roles cover only that namespace and its unshared queues.
     """
 
     @_abc_1.abstractmethod

@@ -1982,7 +1982,7 @@ class Worker(_message.Message):
     """The slots taken by handlers that still run although the cluster has given up their attempts."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The queues that it takes runs from."""
+        """The queues that it takes runs from. A team sees only those that are granted to it."""
 
     @_builtins.property
     def handlers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
