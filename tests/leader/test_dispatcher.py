@@ -51,17 +51,20 @@ async def test_higher_priority_first_then_what_was_due_first() -> None:
 
 @virtual
 async def test_behind_a_run_that_is_held_back_priorities_are_weighed_anew() -> None:
-    """The next one of its priority may have been due so much later that a lower one comes first."""
+    """The next one of its priority may have been due so much later that a lower one is aged."""
     async with Node() as node:
         for name, priority in (("first", 9), ("low", 5), ("late", 9)):
             await node.create(f"default/{name}", priority=priority)
         for minutes, name in ((0, "first"), (0, "first"), (5.5, "low"), (4.5, "late")):
             await asyncio.sleep(60 * minutes)
             await node.trigger(f"default/{name}")
-        worker = node.worker(slots=2)
-        await worker.greet(credit=2)
-        taken = await worker.take_runs(2)
-        assert [run.split("/")[1] for run in taken] == ["first", "low"]
+        for name in ("late2", "late3", "late4"):
+            await node.create(f"default/{name}", priority=9)
+            await node.trigger(f"default/{name}")
+        worker = node.worker(slots=5)
+        await worker.greet(credit=5)
+        taken = await worker.take_runs(5)
+        assert [run.split("/")[1] for run in taken] == ["first", "late", "late2", "late3", "low"]
 
 
 @virtual

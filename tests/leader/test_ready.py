@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import itertools
 import random
+from collections import Counter
 
 import pytest
 
 from tocsin_node.core.model import JobSpec
 from tocsin_node.leader.dispatch import ready
-from tocsin_node.leader.dispatch.ready import AGING_MS, NAMESPACE, QUEUE, Offer, ReadyOrder, Ticket
+from tocsin_node.leader.dispatch.ready import (
+    AGED_SHARE,
+    AGING_MS,
+    NAMESPACE,
+    QUEUE,
+    Offer,
+    ReadyOrder,
+    Ticket,
+)
 
 
 class Line:
@@ -75,9 +84,13 @@ def test_turns_are_kept_over_the_handlers_of_a_worker() -> None:
 def test_a_higher_priority_comes_first_until_a_lower_one_has_waited_long_enough() -> None:
     line = Line()
     line.push("a/low", priority=0, due_ms=0)
-    line.push("a/soon", priority=9, due_ms=9 * AGING_MS - 1)
-    line.push("a/late", priority=9, due_ms=9 * AGING_MS + 1)
-    assert line.all() == ["a/soon", "a/low", "a/late"]
+    line.push("a/low2", priority=0, due_ms=0)
+    for number in range(5):
+        line.push(f"a/soon{number}", priority=9, due_ms=9 * AGING_MS - 1)
+    for number in range(7):
+        line.push(f"a/late{number}", priority=9, due_ms=9 * AGING_MS + 1)
+    kinds = [run[2:].rstrip("0123456789") for run in line.all()]
+    assert kinds == ["soon"] * 5 + (["late"] * 3 + ["low"]) * 2 + ["late"]
 
 
 def test_a_namespace_that_is_shut_is_passed_over_until_it_opens() -> None:
@@ -106,7 +119,8 @@ def test_nothing_starves_and_turns_are_fair(seed: int) -> None:
     """More comes in than is given out, for ever more urgent; yet each run has its turn in time.
 
     A run waits at most for those of its own namespace before it, each time for one turn of every
-    other namespace and for what was due within nine steps of aging.
+    other namespace and for what was due within nine steps of aging. After that, aged runs get their
+    share of the starts.
     """
     rng = random.Random(seed)
     line = Line()
@@ -123,8 +137,9 @@ def test_nothing_starves_and_turns_are_fair(seed: int) -> None:
         run = line.next()
         assert run is not None
         given.append(run)
-    late = [run for run in given[:-1] if waiting[run] > 9 * AGING_MS]
-    assert late == [], f"seed {seed}: came before one that had waited longer than they can"
+    is_late = [waiting[run] > 9 * AGING_MS for run in given[:-1]]
+    in_a_row = [len(list(runs)) for late, runs in itertools.groupby(is_late) if late]
+    assert max(in_a_row, default=0) < AGED_SHARE, f"seed {seed}: aged runs missed their share"
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -150,7 +165,7 @@ def test_the_order_equals_a_full_scan(seed, monkeypatch):
     monkeypatch.setattr(ready, "GARBAGE_MIN", -20)  # compact often
     rng, line = random.Random(seed), Line(limited="pq")
     line.next(*"xyz", queues="pqrs")
-    turns = {}
+    turns, contests = {}, Counter()
     for step, due_ms in enumerate(rng.sample(range(10 * AGING_MS), 1_500)):
         action = rng.random()
         if action < 0.45:
@@ -174,6 +189,10 @@ def test_the_order_equals_a_full_scan(seed, monkeypatch):
                 if served and not line.shut & {t.namespace, t.spec.queue}:
                     heads.setdefault(t.spec.priority, t)
             first = min(heads.values(), key=Ticket.rank, default=None)
+            if first and first.priority < max(heads):
+                contests[offer := (frozenset(queues), frozenset(handlers))] += 1
+                if contests[offer] % AGED_SHARE:
+                    first = heads[max(heads)]
             assert line.next(*handlers, queues=queues) == (first and first.run), f"seed {seed}"
             if first:
                 turns[first.spec.priority, first.namespace] = step

@@ -1,7 +1,9 @@
 """The order in which ready runs are dispatched: priority with aging, fair turns, then due time.
 
 Namespaces of equal priority take turns, whatever their backlog. Within a namespace the earliest due
-time goes first. One priority level is worth `AGING_MS` of waiting, so no run starves.
+time goes first. A run is "aged" if it has waited `AGING_MS` longer, for each level between them, than
+the next run of the highest priority. Aged runs get one start in `AGED_SHARE`, so that they neither
+starve nor keep urgent runs waiting.
 
 Runs are indexed in four layers, so that the next run for a worker is found without a scan:
 
@@ -34,6 +36,7 @@ from tocsin_node.leader.dispatch.crowd import Crowd
 from tocsin_node.leader.dispatch.features import Features
 
 AGING_MS = 60_000  # waiting this long raises a run's effective priority by one
+AGED_SHARE = 4  # while runs of a higher priority are ready, aged runs get one start in this many
 # The priority of a run that delivers successes. No aging lifts it above another run.
 SUCCESS_PRIORITY = -1_000_000
 SKIPS_MAX = 1_000  # a search for the next run gives up after this many outdated heap items
@@ -140,6 +143,7 @@ class Offer:
     # Groups of runs whose first run may have changed. They are pushed onto `heaps` again before the
     # next run is chosen.
     notified: dict[_Level, None] = field(default_factory=dict)
+    overtakes: int = 0  # how many runs have started ahead of an aged run since one last started
 
 
 # Identifies a `Pool` of ready runs. It holds the offers of the workers that can take the runs, the
@@ -253,7 +257,8 @@ class ReadyOrder:
         self._turns: dict[tuple[int, Scope], _Turn] = {}  # by priority and namespace
         # For each queue that is paused or at a limit, the groups of runs that are skipped for it.
         self._parked_levels: dict[Scope, dict[_Level, None]] = {}
-        self._parked_queues: dict[Scope, list[tuple[int, int, ReadyQueue]]] = {}  # by namespace
+        # Likewise for each namespace, with a heap for each priority.
+        self._parked_queues: dict[Scope, dict[int, list[tuple[int, int, ReadyQueue]]]] = {}
         self._numbers = itertools.count(FIRST_TURNS)
         # numbers for each namespace's first turn, which sort before all of `_numbers`
         self._first_turns = itertools.count(1)
@@ -266,6 +271,8 @@ class ReadyOrder:
         # The priority that `next_queue` last chose, and the lowest `Ticket.rank` that it saw among
         # the other priorities. These let its next call avoid searching the other priorities.
         self._leading = 0, 0
+        # The offer of the last `next_queue`, if it had to choose between an aged and an urgent run.
+        self._contested: Offer | None = None
 
     def __len__(self) -> int:
         return self._count
@@ -404,6 +411,8 @@ class ReadyOrder:
         reaches `most_bytes`. The caller must set the `place` of each returned ticket.
         """
         heap, taken = queue.tickets, []
+        if self._contested:
+            most = 1
         due_time_ms, count = heap[0].due_time_ms, 0
         while heap and most and most_bytes > 0 and (first := heap[0]).place is READY:
             if first.due_time_ms != due_time_ms:
@@ -473,19 +482,20 @@ class ReadyOrder:
     def reopen(self, scope: Scope, most: int) -> None:
         """Resumes dispatch for a queue or namespace that was skipped because it had no room.
 
-        A namespace's runs can be spread over many `ReadyQueue`s. Up to `most` of them are resumed,
-        the most urgent first.
+        A namespace's runs can be spread over many `ReadyQueue`s. Up to `most` of each priority
+        are resumed, the oldest first.
         """
         for level in self._parked_levels.pop(scope, ()):
             self._notify(level)
-        parked = self._parked_queues.get(scope, [])
-        for _ in range(min(most, len(parked))):
-            queue = heappop(parked)[2]
-            if queue.tickets:  # empty if `regroup` has moved its tickets elsewhere
-                heappush(queue.level.turns, (queue.turn.number, queue))
-                if queue.level.turns[0][1] is queue:
-                    self._notify(queue.level)
-        if not parked:
+        heaps = self._parked_queues.get(scope, {})
+        for parked in heaps.values():
+            for _ in range(min(most, len(parked))):
+                queue = heappop(parked)[2]
+                if queue.tickets:  # empty if `regroup` has moved its tickets elsewhere
+                    heappush(queue.level.turns, (queue.turn.number, queue))
+                    if queue.level.turns[0][1] is queue:
+                        self._notify(queue.level)
+        if not any(heaps.values()):
             self._parked_queues.pop(scope, None)
             self.closed.discard(scope)
 
@@ -530,19 +540,22 @@ class ReadyOrder:
 
     def charge(self, queue: ReadyQueue, count: int, turn_length: int) -> None:
         """Adds dispatched runs to their namespace's turn, and ends the turn at `turn_length`."""
+        if (offer := self._contested) and count:
+            offer.overtakes = (offer.overtakes + 1) % AGED_SHARE
         turn = queue.turn
         turn.taken += count
         if turn.taken >= turn_length:
             turn.number, turn.taken = next(self._numbers), 0
 
     def _first_of_offer(self, offer: Offer) -> tuple[ReadyQueue | None, int]:
-        """Returns the `ReadyQueue` to serve next, and the lowest `rank` at any other priority."""
+        """Returns the `ReadyQueue` to serve next, and the `rank` up to which its priority leads."""
         while offer.notified:
             level, _ = offer.notified.popitem()
             level.watchers.append(offer)
             item_id = offer.item_ids[level] = next(self._numbers)
             heappush(offer.heaps.setdefault(level.priority, []), (0, 0, 0, item_id, level))
         best, best_rank, rival_rank = None, UNLIMITED, UNLIMITED
+        urgent, self._contested = None, None
         for priority, heap in offer.heaps.items():
             if heap and (queue := self._first_of_priority(offer, priority)) is not None:
                 rank = heap[0][1] - priority * AGING_MS
@@ -550,7 +563,13 @@ class ReadyOrder:
                     best, best_rank, rival_rank = queue, rank, best_rank
                 elif rank < rival_rank:
                     rival_rank = rank
-        return best, rival_rank
+                if urgent is None or priority > urgent.level.priority:
+                    urgent = queue
+        if best is urgent:
+            return best, rival_rank
+        self._contested = offer
+        is_turn_of_aged = offer.overtakes == AGED_SHARE - 1
+        return best if is_turn_of_aged else urgent, -UNLIMITED
 
     def _first_of_priority(self, offer: Offer, priority: int) -> ReadyQueue | None:
         heap = offer.heaps[priority]
@@ -594,7 +613,8 @@ class ReadyOrder:
                 return queue
             else:
                 heappop(turns)
-                parked = self._parked_queues.setdefault(turn.namespace, [])
+                heaps = self._parked_queues.setdefault(turn.namespace, {})
+                parked = heaps.setdefault(level.priority, [])
                 heappush(parked, (tickets[0].rank(), next(self._numbers), queue))
                 self.closed.add(turn.namespace)
             self.skips_left -= 1
