@@ -55,9 +55,9 @@ def test_a_terminal_gets_one_page_of_a_table_but_all_json(tocsin, monkeypatch):
 
 def test_workers_are_grouped(tocsin):
     assert tocsin("worker", "list", "--group-by", "queue").stdout.splitlines() == [
-        "QUEUE  WORKING  DRAINING  STUCK  LOST  BUSY  SLOTS",
-        "q0         125         0      0     0   125   1000",
-        "q1         124         1      0     0   125   1000",
+        "QUEUE  WORKING  DRAINING  STUCK  FAILING  LOST  BUSY  SLOTS",
+        "q0         125         0      0        0     0   125   1000",
+        "q1         124         1      0        0     0   125   1000",
     ]
 
 
@@ -89,3 +89,10 @@ def test_doctor_prints_the_worst_of_many_findings_and_can_search_them(tocsin, mo
     ]
     one = tocsin("doctor", "--search", "q49")
     assert (len(one.stdout.splitlines()), one.exit_code) == (1, 8)
+
+
+def test_a_failing_worker_is_listed_with_its_handlers(tocsin, client):
+    client.workers.append(make_worker("broken", failing_handlers=("receipt",)))
+    header, row = tocsin("worker", "list", "--state", "failing").stdout.splitlines()
+    shown = dict(zip(header.split(), row.split(), strict=False))
+    assert (shown["WORKER"], shown["FAILING"], row.split()[-1]) == ("broken", "receipt", "failing")

@@ -7,6 +7,7 @@ from tocsin.testing import Cluster
 from tocsin.types import Queue, QueueKind
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["slots", "key", "queue", "namespace"])
 async def test_an_old_backlog_gets_every_fourth_start(limit):
     worker, started = Worker(app="shop", slots=1 if limit == "slots" else 8), []

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 LOOK_EVERY_S = 0.5  # between checks for drained workers
 GONE_AFTER = 2  # consecutive checks that must find none of them
-_STATES = "working", "draining", "stuck", "lost"
+_STATES = "working", "draining", "stuck", "failing", "lost"
 _GROUPS: Mapping[str, Callable[[WorkerInfo], Sequence[str]]] = {
     "queue": lambda worker: worker.queues or [""],
     "host": lambda worker: [worker.host],
@@ -159,7 +159,8 @@ def list_(settings: Settings, /, **options: Any) -> None:
 
     A lost worker is disconnected but still holds leases. It is listed as lost until it reconnects
     or its leases expire. A stuck slot is taken by a handler that did not stop when its attempt was
-    given up. Restart the worker to free it.
+    given up. Restart the worker to free it. A failing worker keeps failing runs that other workers
+    complete, and is used last.
 
     --state gone instead lists the workers that have disconnected from this leader, idle or not.
 
@@ -210,6 +211,11 @@ def list_(settings: Settings, /, **options: Any) -> None:
                 lambda worker: str(worker.stuck),
                 right=True,
                 wide=not any(w.stuck for w in workers),
+            ),
+            Column(
+                "FAILING",
+                lambda worker: ",".join(worker.failing_handlers),
+                wide=not any(w.failing_handlers for w in workers),
             ),
             Column("QUEUES", lambda worker: ",".join(worker.queues)),
             Column("HANDLERS", lambda worker: ",".join(worker.handlers)),
@@ -363,4 +369,6 @@ def _state(worker: WorkerInfo) -> str:
         return "lost"
     if worker.draining:
         return "draining"
-    return "stuck" if worker.stuck >= worker.slots else "working"
+    if worker.stuck >= worker.slots:
+        return "stuck"
+    return "failing" if worker.failing_handlers else "working"

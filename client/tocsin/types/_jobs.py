@@ -165,6 +165,7 @@ class Event:
         labels, description: Those of `job`, with `Notify.include_labels`.
         job_change_time: For a problem, when the job's definition last changed, if its last success
             had an earlier one.
+        worker_id: The worker of the attempt that failed, or empty.
     """
 
     kind: EventKind
@@ -200,6 +201,7 @@ class Event:
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     description: str = ""
     job_change_time: datetime | None = None
+    worker_id: str = ""
 
     @property
     def problem_key(self) -> str:

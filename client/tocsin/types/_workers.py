@@ -70,6 +70,7 @@ class WorkerInfo:
             attempts.
         lost: It is disconnected but still holds leases. Its other details are unknown.
         gone: It has disconnected, and these are its last details.
+        failing_handlers: The handlers whose runs it keeps failing, although others complete them.
     """
 
     worker_id: str
@@ -87,3 +88,4 @@ class WorkerInfo:
     left_out_queues: Sequence[str] = ()
     stuck: int = 0
     gone: bool = False
+    failing_handlers: Sequence[str] = ()

@@ -347,6 +347,7 @@ class Event(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     JOB_CHANGE_TIME_FIELD_NUMBER: _builtins.int
+    WORKER_ID_FIELD_NUMBER: _builtins.int
     kind: Global___EventKind.ValueType
     """What happened."""
     job: _builtins.str
@@ -393,6 +394,8 @@ class Event(_message.Message):
     """For SUCCEEDED with `Notify.include_output`, the masked end of the output. Hidden from viewers."""
     description: _builtins.str
     """With `Notify.include_labels`, the description of `job`."""
+    worker_id: _builtins.str
+    """The worker of the attempt that failed, or empty."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """The cluster time of that entry."""
@@ -483,10 +486,11 @@ class Event(_message.Message):
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         description: _builtins.str = ...,
         job_change_time: _timestamp_pb2.Timestamp | None = ...,
+        worker_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "incident", b"incident", "job_change_time", b"job_change_time", "nominal_time", b"nominal_time", "time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "description", b"description", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_run_count", b"failed_run_count", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_change_time", b"job_change_time", "job_uid", b"job_uid", "kind", b"kind", "labels", b"labels", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "output", b"output", "problem_job_count", b"problem_job_count", "problem_jobs", b"problem_jobs", "run", b"run", "time", b"time", "undone_count", b"undone_count", "upstream", b"upstream"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "covers_count", b"covers_count", "covers_from_time", b"covers_from_time", "covers_to_time", b"covers_to_time", "dashboard_url", b"dashboard_url", "description", b"description", "error_kind", b"error_kind", "error_message", b"error_message", "events", b"events", "failed_part_count", b"failed_part_count", "failed_parts", b"failed_parts", "failed_run_count", b"failed_run_count", "failed_time", b"failed_time", "failed_time_count", b"failed_time_count", "failure_streak", b"failure_streak", "fencing_token", b"fencing_token", "incident", b"incident", "job", b"job", "job_change_time", b"job_change_time", "job_uid", b"job_uid", "kind", b"kind", "labels", b"labels", "log_index", b"log_index", "max_attempts", b"max_attempts", "needed_by", b"needed_by", "nominal_time", b"nominal_time", "output", b"output", "problem_job_count", b"problem_job_count", "problem_jobs", b"problem_jobs", "run", b"run", "time", b"time", "undone_count", b"undone_count", "upstream", b"upstream", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

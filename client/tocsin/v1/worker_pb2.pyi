@@ -1960,6 +1960,7 @@ class Worker(_message.Message):
     HOST_FIELD_NUMBER: _builtins.int
     LEFT_OUT_QUEUES_FIELD_NUMBER: _builtins.int
     STUCK_FIELD_NUMBER: _builtins.int
+    FAILING_HANDLERS_FIELD_NUMBER: _builtins.int
     worker_id: _builtins.str
     """Its display name, which several processes can share."""
     instance_id: _builtins.str
@@ -2000,6 +2001,10 @@ class Worker(_message.Message):
     def left_out_queues(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Its queues whose `each_host` jobs leave it out, because it has no host name."""
 
+    @_builtins.property
+    def failing_handlers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The handlers whose runs it keeps failing, although other workers complete them."""
+
     def __init__(
         self,
         *,
@@ -2018,10 +2023,11 @@ class Worker(_message.Message):
         host: _builtins.str = ...,
         left_out_queues: _abc.Iterable[_builtins.str] | None = ...,
         stuck: _builtins.int = ...,
+        failing_handlers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_heartbeat_time", b"last_heartbeat_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "gone", b"gone", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "left_out_queues", b"left_out_queues", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "stuck", b"stuck", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "draining", b"draining", "failing_handlers", b"failing_handlers", "gone", b"gone", "handlers", b"handlers", "host", b"host", "instance_id", b"instance_id", "labels", b"labels", "last_heartbeat_time", b"last_heartbeat_time", "left_out_queues", b"left_out_queues", "lost", b"lost", "queues", b"queues", "sdk", b"sdk", "slots", b"slots", "stuck", b"stuck", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

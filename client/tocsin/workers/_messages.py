@@ -82,6 +82,8 @@ def message_of(event: Event, link: str, style: Style) -> tuple[str, str, str]:
         lines.append(f"Scheduled for: {_time(event.nominal_time)}")
     if event.attempt:
         lines.append(f"Attempt: {event.attempt} of {event.max_attempts}")
+    if event.worker_id:
+        lines.append(f"Worker: {_inert(_display.escape(event.worker_id))}")
     if times := event.failed_time:
         more = event.failed_time_count - len(times[-3:])
         listed = ", ".join(map(_time, times[-3:])) + (f" and {more} earlier" if more else "")

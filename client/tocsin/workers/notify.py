@@ -252,6 +252,7 @@ def _routing_fields(event: Event) -> dict[str, Any]:
     fields = {
         "problem_key": event.problem_key,
         "error_line": event.run and event.error_kind and last_line(event.error_message),
+        "worker_id": event.worker_id,
         "job_change_time": _shown(event.job_change_time),
         "labels": dict(event.labels),
         "description": event.description,

@@ -332,6 +332,19 @@ def stuck_slots(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
             )
 
 
+def failing_workers(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
+    for worker in workers:
+        if worker.failing_handlers:
+            handlers = ", ".join(worker.failing_handlers)
+            yield Finding(
+                "workers",
+                worker.worker_id,
+                f"it keeps failing runs that other workers complete ({handlers})",
+                Level.WARNING,
+                "find the cause in this worker's log, and then fix or stop the worker",
+            )
+
+
 def hosts(workers: Iterable[WorkerInfo]) -> Iterator[Finding]:
     """Warns of the workers that `each_host` jobs leave out."""
     left_out: dict[str, list[str]] = {}

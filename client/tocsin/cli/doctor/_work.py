@@ -76,6 +76,7 @@ def _fleet(client: Client, groups: list[ProblemGroup]) -> Iterator[Finding]:
         return
     advice = partial(workers_for, client)
     yield from _checks.stuck_slots(workers)
+    yield from _checks.failing_workers(workers)
     yield from _checks.queues(queues, workers, groups, returning=returning, advice=advice)
     yield from _checks.hosts(workers)
 

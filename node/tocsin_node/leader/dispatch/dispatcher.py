@@ -24,7 +24,6 @@ from tocsin_node.core.model import (
     utc_name,
 )
 from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
-from tocsin_node.core.rules.kernel.lease import ARGUMENTS_INVALID
 from tocsin_node.leader.dispatch import explain, features, prefetch
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.paces import Paces
@@ -251,19 +250,30 @@ class Dispatcher(LeaderLoop):
         for stage, names in changes.leased:
             self._on_leased(stage, names)
         returned = [run.name for run in changes.waiting if run.stage.last_token]
-        released = {name for name in returned if _needs_other_worker(changes.state.runs[name])}
+        failures = self.sessions.failures
         placement.remove(self.holders.not_held(changes.over))
         for instance_id, ended in self.holders.remove(changes.over + returned).items():
             placement.leases_ended(ended.items())
-            if released and not released.isdisjoint(ended):
-                self.sessions.avoid(instance_id, self._replica.clock.elapsed_ms())
+            if returned or failures.suspects:
+                self._judge(instance_id, ended)
             if (session := self.sessions.get(instance_id)) is not None:
                 self.sessions.reconsider(session)
+        if failures.suspects:
+            failures.forget(changes.over)
+            failures.prune(self.sessions, self._replica.clock.now_ms())
         if changes.waiting:
             placement.place(changes.waiting)
         placement.limits_changed(changes)
         if changes.waiting or placement.has_work():
             self._wake.set()
+
+    def _judge(self, instance_id: str, ended: Iterable[str]) -> None:
+        """Records how a worker's leases ended, and avoids it if it releases or fails too many."""
+        now_ms = self._replica.clock.now_ms()
+        for run in filter(None, map(self._replica.state.runs.get, ended)):
+            is_failing = self.sessions.failures.note(run, instance_id, now_ms)
+            if is_failing or run.is_often_released:
+                self.sessions.avoid(instance_id, now_ms)
 
     def _on_leased(self, stage: RunProgress, names: Sequence[str]) -> None:
         assert stage.lease is not None, f"{names[0]} is leased without a lease"
@@ -291,7 +301,8 @@ class Dispatcher(LeaderLoop):
             self._wake.set()
             await time_slice.pause()
         await time_slice.run(placement.update())
-        self.sessions.expire_avoided(self._replica.clock.elapsed_ms())
+        if self.sessions.avoided:
+            self.sessions.expire_avoided(self._replica.clock.now_ms())
         if len(self._tasks) < BATCHES_IN_FLIGHT_MAX:
             backlogs = self.sessions.backlogs
             if backlogs.is_used:
@@ -323,6 +334,8 @@ class Dispatcher(LeaderLoop):
         state, soon_ms = self._replica.state, self._replica.clock.now_ms() + LATER_MS
         waiting = []
         for run in filter(None, map(state.runs.get, names)):
+            if run.stage.attempts and not run.stage.end_index:
+                self.sessions.failures.inherit(run)
             if run.stage.lease is not None:
                 self._on_leased(run.stage, (run.name,))
             elif run.stage.ready_time_ms > soon_ms:
@@ -401,6 +414,8 @@ class Dispatcher(LeaderLoop):
         """
         if not self.sessions or self._inherited is not None or sum(map(size, making)) > AHEAD_MAX:
             return []
+        if self.sessions.avoided:  # The loop may not have run since the time was up.
+            self.sessions.expire_avoided(self._replica.clock.now_ms())
         batches = self._placement.pick_ahead(self.sessions, _runs_of(making))
         if self.permit_time_ms is not None or self._placement.prompts.postponed:
             # Runs may now wait for a rate limit or a prompt, so the loop must recompute its sleep.
@@ -483,14 +498,6 @@ class Dispatcher(LeaderLoop):
             log.error("granting %s was refused: %s", name, rejected.message)
         retry_ms = self._replica.clock.now_ms() + REGRANT_MS[min(count, len(REGRANT_MS)) - 1]
         self._placement.place((self._replica.state.runs[name],), not_before_ms=retry_ms)
-
-
-def _needs_other_worker(run: Run) -> bool:
-    """Whether a run keeps being handed back, or its last worker could not take its arguments."""
-    is_refused = bool(run.attempts) and run.attempts[-1].error_kind == ARGUMENTS_INVALID
-    return run.is_often_released or (
-        is_refused and run.stage.revision == run.attempts[-1].end_index
-    )
 
 
 def _grants(batches: Iterable[Batch]) -> list[Grants]:

@@ -1,9 +1,9 @@
 """The order in which ready runs are dispatched: priority with aging, fair turns, then due time.
 
 Namespaces of equal priority take turns, whatever their backlog. Within a namespace the earliest due
-time goes first. A run is "aged" if it has waited `AGING_MS` longer, for each level between them, than
-the next run of the highest priority. Aged runs get one start in `AGED_SHARE`, so that they neither
-starve nor keep urgent runs waiting.
+time goes first. A run is "aged" if it has waited `AGING_MS` longer, for each level between them,
+than the next run of the highest priority. Aged runs get one start in `AGED_SHARE`, so that they
+neither starve nor keep urgent runs waiting.
 
 Runs are indexed in four layers, so that the next run for a worker is found without a scan:
 
@@ -528,6 +528,14 @@ class ReadyOrder:
             if item[0] == best.turn.number:
                 due_by_ms = min(due_by_ms, item[1])
         return best, due_by_ms
+
+    def pass_over(self, offer: Offer, queue: ReadyQueue) -> None:
+        """Hides from an offer the runs of a queue's pool and priority, until `reveal`."""
+        del offer.item_ids[queue.level]
+        queue.level.watchers.remove(offer)
+
+    def reveal(self, offer: Offer, queue: ReadyQueue) -> None:
+        offer.notified[queue.level] = None
 
     def room(self, queue: ReadyQueue) -> int:
         """How many runs the limits allow to start from the queue just returned by `next_queue`."""

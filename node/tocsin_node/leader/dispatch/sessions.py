@@ -11,7 +11,7 @@ import asyncio
 import itertools
 import math
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from typing import Protocol
@@ -21,6 +21,7 @@ from tocsin_node.core.model import JobSpec, Run
 from tocsin_node.leader.dispatch import features
 from tocsin_node.leader.dispatch.backlogs import Backlogs
 from tocsin_node.leader.dispatch.departures import Departures
+from tocsin_node.leader.dispatch.failures import Failures
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.ready import Offer, ReadyOrder
 from tocsin_node.leader.dispatch.returns import Returns
@@ -37,7 +38,7 @@ BACKLOG_BYTES_MAX = 4 * 1024 * 1024  # a worker with more unsent payload bytes g
 UNUSED_OFFERS_MAX = 64
 WITHHELD_MS_MAX = 30_000  # a worker with no lease and no credit for longer is stuck
 RESTING_TURNS = 2**60  # puts a resting worker after the equally loaded ones that need no prompt
-AVOIDED_LOAD = 2**19  # puts a worker that hands runs back after the others with a free slot
+AVOIDED_LOAD = 2**19  # puts a worker that releases or fails runs after others with a free slot
 AVOIDED_MS = 60_000  # for this long, which outlasts the backoff of those runs
 PREFETCH_LOAD = 2**20  # puts a worker that can only prefetch after those with a free slot
 
@@ -175,6 +176,7 @@ class WorkerInfo:
     labels: Mapping[str, str]
     host: str = ""
     stuck: int = 0
+    failing_handlers: tuple[str, ...] = ()
 
 
 Ranked = tuple[float, int, Session]  # the fraction of slots in use, `Session.turn`, and the session
@@ -221,6 +223,7 @@ class Sessions:
     ) -> None:
         self.returns = returns
         self.departures = Departures()
+        self.failures = Failures()
         self._ready = ready
         self._holders = holders
         self._leases = leases
@@ -238,14 +241,17 @@ class Sessions:
         # The reason and deadline of each drain request that its worker has not confirmed yet, by
         # the worker's instance id.
         self._asked_to_drain: dict[str, tuple[str, int | None]] = {}
-        # Until when each worker process is ranked last, on the monotonic clock, soonest first.
-        self._avoided: dict[str, int] = {}
+        # Until when each worker process is ranked last, in cluster time, soonest first.
+        self.avoided: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self._sessions)
 
     def __iter__(self) -> Iterator[Session]:
         return iter(self._sessions.values())
+
+    def __contains__(self, instance_id: object) -> bool:
+        return instance_id in self._sessions
 
     def get(self, instance_id: str) -> Session | None:
         return self._sessions.get(instance_id)
@@ -257,6 +263,7 @@ class Sessions:
             session.stream.redirect()
         self._ready = ready
         self.departures = Departures()  # They may return to another leader.
+        self.failures = Failures()
         self.by_host.clear()
         self.backlogs.clear()
         for table in (self._sessions, self._offers, self._fleets, self._asked_to_drain):
@@ -356,17 +363,24 @@ class Sessions:
         if session.offer is not None:
             self._fleets[session.offer].changed.add(session)
 
-    def avoid(self, instance_id: str, elapsed_ms: int) -> None:
-        """For `AVOIDED_MS`, gives a worker process only the runs that no other has a slot for."""
-        self._avoided.pop(instance_id, None)
-        self._avoided[instance_id] = elapsed_ms + AVOIDED_MS
+    def step_aside(self, session: Session) -> None:
+        """Hides a session from `least_loaded`, until `rerank` or a change of its load."""
+        assert session.offer is not None, "a detached session was ranked"
+        fleet = self._fleets[session.offer]
+        fleet.ranks[session] = None
+        fleet.changed.discard(session)
 
-    def expire_avoided(self, elapsed_ms: int) -> None:
-        while self._avoided:
-            instance_id, until_ms = next(iter(self._avoided.items()))
-            if until_ms > elapsed_ms:
+    def avoid(self, instance_id: str, now_ms: int) -> None:
+        """For `AVOIDED_MS`, gives a worker process only the runs that no other has a slot for."""
+        self.avoided.pop(instance_id, None)
+        self.avoided[instance_id] = now_ms + AVOIDED_MS
+
+    def expire_avoided(self, now_ms: int) -> None:
+        while self.avoided:
+            instance_id, until_ms = next(iter(self.avoided.items()))
+            if until_ms > now_ms:
                 return
-            del self._avoided[instance_id]
+            del self.avoided[instance_id]
             if (session := self.get(instance_id)) is not None:
                 self.rerank(session)
 
@@ -412,7 +426,7 @@ class Sessions:
             busy = self._holders.count(session.instance_id) + session.granting
             turn = session.turn + RESTING_TURNS if session.resting else session.turn
             load = busy / session.slots + (0 if session.free() > 0 else PREFETCH_LOAD)
-            if session.instance_id in self._avoided:
+            if session.instance_id in self.avoided:
                 load += AVOIDED_LOAD
             ranked = (load, turn, session) if session.room() > 0 and not session.prompted else None
             ranks[session] = ranked
@@ -465,7 +479,10 @@ class Sessions:
 
     def attached(self, queue: str, handler: str) -> Iterator[Session]:
         """As `serving`, but only the workers that have a session or a standby."""
-        for fleet in filter(None, map(self._fleets.get, self._ready.offers_for(queue, handler))):
+        return self.of_offers(self._ready.offers_for(queue, handler))
+
+    def of_offers(self, offers: Iterable[Offer]) -> Iterator[Session]:
+        for fleet in filter(None, map(self._fleets.get, offers)):
             yield from fleet.ranks
 
     def workers(self) -> list[WorkerInfo]:
@@ -487,6 +504,7 @@ class Sessions:
             session.labels,
             session.host,
             session.stuck,
+            self.failures.failing_handlers(session),
         )
 
     def busy(self, session: Session) -> int:

@@ -134,6 +134,7 @@ def worker_proto(
         slots=worker.slots,
         busy=worker.busy,
         stuck=worker.stuck,
+        failing_handlers=worker.failing_handlers,
         draining=worker.draining,
         sdk=worker.sdk,
         labels=dict(worker.labels),

@@ -48,6 +48,7 @@ def worker(rows: list[worker_pb2.Worker]) -> worker_pb2.Worker:
     )
     merged.busy = min(merged.busy, merged.slots or merged.busy)  # the others wait for a slot
     merged.stuck = max(row.stuck for row in rows)  # every shard gets the worker's total
+    merged.failing_handlers[:] = sorted({name for row in rows for name in row.failing_handlers})
     merged.draining = any(row.draining for row in rows)
     merged.left_out_queues[:] = sorted({queue for row in rows for queue in row.left_out_queues})
     return merged

@@ -278,13 +278,14 @@ def run_event(state: State, kind: EventKind, run: Run, streak: int = 0) -> Event
         (last.error_kind or str(last.outcome)) if last is not None and failed else "",
         _event_error(state, last.error_message) if last is not None and failed else "",
         streak,
+        worker_id=_failed_worker(state, run),
     )
     if (
         run.stage.family
         and state.schema >= schemas.PARENT_DETAILS
         and (child := children.last_attempted(state, run))
     ):
-        event = _with_attempt_of(event, child)
+        event = _with_attempt_of(state, event, child)
     if run.stage.family is not None and (error := children.error_of(run))[0]:
         event = _with_child_error(state, replace(event, error_kind=error[0]), run, error[1])
     if run.template.needs and (cause := needs.unmet_cause(run)):
@@ -313,16 +314,31 @@ def _with_child_error(state: State, event: Event, parent: Run, summary: str) -> 
     room, text = ERROR_CHARS_MAX - len(head), last.error_message
     if len(text) > room:
         text = _CUT + text[len(text) - room + len(_CUT) :]
-    return replace(_with_attempt_of(event, child), error_message=head + text if text else summary)
+    return replace(
+        _with_attempt_of(state, event, child), error_message=head + text if text else summary
+    )
 
 
-def _with_attempt_of(event: Event, child: Run) -> Event:
-    """Returns a parent run's event with the attempt number and token of `child`.
+def _with_attempt_of(state: State, event: Event, child: Run) -> Event:
+    """Returns a parent run's event with the attempt number, token and worker of `child`.
 
     A parent has no attempts of its own, so its events describe a child's last attempt.
     """
-    token = child.attempts[-1].token
-    return replace(event, attempt=child.attempt_count, max_attempts=child.max_attempts, token=token)
+    return replace(
+        event,
+        attempt=child.attempt_count,
+        max_attempts=child.max_attempts,
+        token=child.attempts[-1].token,
+        worker_id=_failed_worker(state, child),
+    )
+
+
+def _failed_worker(state: State, run: Run) -> str:
+    """The worker of a run's last attempt, unless that succeeded."""
+    if state.schema < schemas.NAMES_FAILED_WORKER or not run.attempts:
+        return ""
+    last = run.attempts[-1]
+    return "" if last.outcome is AttemptOutcome.SUCCEEDED else last.worker_id
 
 
 def _about(state: State, event: Event, run: Run | None) -> Event:
