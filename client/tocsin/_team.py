@@ -9,6 +9,8 @@ from collections.abc import Iterable
 
 # The metadata key by which a client states that it reads a bare job name as the nodes do.
 TEAM_AWARE = "tocsin-team-aware"
+# The metadata key of a handler's lease. Its value is the fencing token, a space and the run's name.
+LEASE_KEY = "tocsin-lease"
 
 _NAMESPACE_ROLES = ("viewer", "operator", "editor", "owner", "admin")
 _QUEUE_ROLES = ("worker", "admin")

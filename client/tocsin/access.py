@@ -179,6 +179,7 @@ class AccessEvent:
         follows_gap: events were evicted between this one and the one that was read before it.
         display_name: the readable name of a caller who used single sign-on.
         note: the reason that the caller gave for dismissing work.
+        run: the run whose handler made the change with its worker's credential.
     """
 
     sequence: int
@@ -192,3 +193,4 @@ class AccessEvent:
     follows_gap: bool = False
     display_name: str = ""
     note: str = ""
+    run: str = ""

@@ -41,7 +41,7 @@ MUTATIONS = (
     Mutation(
         "only the first run of a turn is checked",
         Placement._fill,
-        "1 if batch.takes else allowed",
+        "1 if batch.takes or batch.refers else allowed",
         "allowed",
         tests.test_a_long_turn_stops_at_a_slow_handler,
     ),

@@ -28,6 +28,7 @@ FILES = {
 # Single tests of other files.
 TESTS = {
     "test_a_revoked_token_passes_on_no_role",
+    "test_a_retried_handler_triggers_once_with_the_workers_credential",
     "test_a_new_token_raises_no_other_token_or_session",
     "test_an_earlier_run_starts_only_after_the_advised_release",
     "test_a_watch_does_not_name_the_earlier_run_that_a_run_waits_for",

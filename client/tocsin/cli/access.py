@@ -406,6 +406,8 @@ def _show_event(settings: Settings, event: AccessEvent) -> None:
         f"{event.sequence}  {shown_instant(event.time)}  {who} ({event.token_id})  "
         f"{event.action}  {event.target}"
     )
+    if event.run:
+        line += f"  by run: {event.run}"
     if event.note:
         line += f"  note: {event.note}"
     _output.stream_object(settings, lambda: as_json(event), name=str(event.sequence), line=line)

@@ -11,7 +11,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from tocsin._transport.channel import Router, resolve
+from tocsin._transport.channel import Router
+from tocsin._transport.worker_settings import resolve_for_client
+from tocsin.client import _lease_claim
 from tocsin.client._access import AccessCalls
 from tocsin.client._calendars import CalendarCalls
 from tocsin.client._cluster import ClusterCalls
@@ -79,9 +81,11 @@ class AsyncClient(
         timeout: float = TIMEOUT,
         credentials: str | Path | None = None,
     ) -> None:
-        self._pool = (
-            endpoints if isinstance(endpoints, Router) else Router(resolve(endpoints, credentials))
-        )
+        if isinstance(endpoints, Router):
+            self._pool = endpoints
+        else:
+            self._pool = Router(resolve_for_client(endpoints, credentials))
+        self._pool.caller.claim_lease = _lease_claim.metadata
         self.timeout = timeout
         self._triggers = Triggers(self._pool)
 

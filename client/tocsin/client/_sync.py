@@ -113,7 +113,8 @@ class Client:
             the credential file, the `tocsin dev` node of this directory, and `./cluster.yaml`.
         timeout: Seconds allowed for each call, including retries and any wait behind other calls.
         credentials: The path of a secured cluster's credential file. Default:
-            `$TOCSIN_CREDENTIALS`. Changes to the file take effect within a second.
+            `$TOCSIN_CREDENTIALS`. Changes to the file take effect within a second. In a handler, a
+            client that finds no endpoints or no credential uses those of the worker.
 
     Raises:
         ConfigError: The endpoints or credentials are unusable, or the process was forked after its

@@ -78,7 +78,12 @@ class Triggers:
                 await batcher.close()
 
     def _may_stream(self, request: Request) -> bool:
-        """A repeated request ID needs a single call, which carries its first send time."""
+        """A repeated request ID needs a single call, which carries its first send time.
+
+        So does a handler's trigger, which carries its lease.
+        """
+        if self._router.caller.lease():
+            return False
         return request.ByteSize() <= LARGE_BYTES and self._router.caller.begins(request.request_id)
 
     def _batcher_for(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> _Batcher:

@@ -209,6 +209,7 @@ class AccessEvent(_message.Message):
     FOLLOWS_GAP_FIELD_NUMBER: _builtins.int
     DISPLAY_NAME_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Increases by one with each event. In a cluster with shards it exceeds 2^62, and rises in larger
     steps.
@@ -231,6 +232,8 @@ class AccessEvent(_message.Message):
     """The readable name of a caller who used single sign-on."""
     note: _builtins.str
     """The reason that the caller gave for dismissing work."""
+    run: _builtins.str
+    """The run whose handler made the change with its worker's credential, or empty."""
     @_builtins.property
     def time(self) -> _timestamp_pb2.Timestamp:
         """Cluster time of that entry."""
@@ -249,10 +252,11 @@ class AccessEvent(_message.Message):
         follows_gap: _builtins.bool = ...,
         display_name: _builtins.str = ...,
         note: _builtins.str = ...,
+        run: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["time", b"time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "administrative", b"administrative", "display_name", b"display_name", "follows_gap", b"follows_gap", "log_index", b"log_index", "note", b"note", "principal", b"principal", "sequence", b"sequence", "target", b"target", "time", b"time", "token_id", b"token_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "administrative", b"administrative", "display_name", b"display_name", "follows_gap", b"follows_gap", "log_index", b"log_index", "note", b"note", "principal", b"principal", "run", b"run", "sequence", b"sequence", "target", b"target", "time", b"time", "token_id", b"token_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

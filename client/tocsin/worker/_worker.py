@@ -30,6 +30,7 @@ from tocsin._signature import lacks_context
 from tocsin._transport.channel import Router, quiet_poller, resolve
 from tocsin._transport.green_threads import require_real_threads
 from tocsin._transport.retry import new_request_id
+from tocsin._transport.worker_settings import Connection
 from tocsin.client import Endpoints, _blocked_loop
 from tocsin.client._handlers import declare
 from tocsin.client._logs import log_urls
@@ -580,7 +581,8 @@ class Worker(Application):
             log.warning("%s", warning)
         before, after = flask.before + self._hooks.before, self._hooks.after + flask.after
         hooks = Hooks(before, after) if before or after else None
-        secrets, new_context = self._secrets(), _variables.snapshot()
+        secrets, connection = self._secrets(), Connection(self.endpoints, self.credentials)
+        new_context = _variables.snapshot(connection)
         max_stuck = self.max_stuck or (self.slots if self._owns_process else None)
         limits = self.max_runs, self.max_memory, max_stuck
         lifetime = Lifetime(*limits) if any(each is not None for each in limits) else None

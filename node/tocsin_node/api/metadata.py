@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from tocsin._team import TEAM_AWARE
-from tocsin_node.service.context import CallContext
+from tocsin._team import LEASE_KEY, TEAM_AWARE
+from tocsin_node.service.context import CallContext, LeaseClaim
 
 AUTHORIZATION_KEY = "authorization"
 FORWARDED_KEY = "tocsin-forwarded"  # id of the node that forwarded
@@ -30,12 +30,13 @@ INVALID_SHARD = -1
 
 _SHARD = re.compile(r"[0-9]{1,9}")
 _REQUEST_TIME = re.compile(r"[0-9]{1,15}")
+_LEASE = re.compile(r"([0-9]{1,19}) ([!-~]{1,512})")
 
 
 def call_context(call: Any, *, streaming: bool) -> CallContext:
     """Builds the context from a gRPC servicer context.
 
-    The request time is ignored if it is malformed, and on streams, which carry many requests.
+    A request time or lease is ignored if malformed, and on streams, which carry many requests.
     """
     context = CallContext(
         call.time_remaining, call.write, peer=lambda: call.peer().rpartition(":")[0]
@@ -61,6 +62,8 @@ def call_context(call: Any, *, streaming: bool) -> CallContext:
             context.team_aware = value == "1"
         elif key == REQUEST_TIME_KEY and not streaming and _REQUEST_TIME.fullmatch(value):
             context.request_time_ms = int(value)
+        elif key == LEASE_KEY and not streaming and (claim := _LEASE.fullmatch(value)):
+            context.lease = LeaseClaim(claim[2], int(claim[1]))
     return context
 
 
@@ -78,4 +81,6 @@ def caller_metadata(context: CallContext, shard: int | None) -> Metadata:
         metadata += ((PART_KEY, "1"),)
     if context.request_time_ms:
         metadata += ((REQUEST_TIME_KEY, str(context.request_time_ms)),)
+    if context.lease:
+        metadata += ((LEASE_KEY, f"{context.lease.token} {context.lease.run}"),)
     return metadata

@@ -173,6 +173,9 @@ class Actor(Record, frozen=True):
     # True for a token from the cluster file. The state does not store such tokens, so only the
     # leader checks them.
     is_root_token: bool = False
+    # The run and lease of a handler that acts with its worker's credential.
+    run: Annotated[str, Since(13)] = ""
+    lease_token: Annotated[int, Since(13)] = 0
 
 
 class AccessEvent(Record, frozen=True):
@@ -188,3 +191,4 @@ class AccessEvent(Record, frozen=True):
     administrative: bool
     display_name: Annotated[str, Since(6)] = ""
     note: Annotated[str, Since(12)] = ""  # why work was dismissed
+    run: Annotated[str, Since(13)] = ""  # see `Actor.run`

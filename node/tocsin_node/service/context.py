@@ -4,16 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from google.protobuf.message import Message
 
 from tocsin_node.core.access import Actor
 from tocsin_node.core.command import RequestKey
+from tocsin_node.core.model import namespace_of
 from tocsin_node.service.access.caller import ANONYMOUS, NOBODY, Caller
 
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024
 CALL_TIMEOUT_S = 10.0  # for calls without a deadline
 RESPONSE_MARGIN_S = 0.1
+
+
+class LeaseClaim(NamedTuple):
+    """The lease that a caller claims to hold. Nothing has checked that yet."""
+
+    run: str
+    token: int
+
+    @property
+    def namespace(self) -> str:
+        return namespace_of(self.run)
 
 
 @dataclass(slots=True)
@@ -44,6 +57,8 @@ class CallContext:
         namespace: the namespace that the request names, if it names exactly one.
         accepted_ms: if the call repeats a request to cancel or retry runs by filter, the earliest
             cluster time at which any shard accepted that request; otherwise 0.
+        lease: the lease of the handler that calls. Authentication drops it unless it can add a
+            right; see service/access/handlers.py.
     """
 
     time_remaining: Callable[[], float | None]
@@ -66,6 +81,7 @@ class CallContext:
     shard: int | None = None
     accepted_ms: int = 0
     is_part: bool = False
+    lease: LeaseClaim | None = None
 
     def actor(self) -> Actor:
         caller = self.caller

@@ -110,12 +110,18 @@ _ROWS = (
     Method("JobService/EraseHistory", Effect.WRITE, Route.LEADER, p.ADMIN, subject=p.of_parent),
     Method("JobService/PauseJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
     Method("JobService/ResumeJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
-    Method("JobService/TriggerJob", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/TriggerJob", Effect.WRITE, Route.LEADER, p.or_lease(p.operator(p.of_name))),
     Method("JobService/GetByKey", Effect.READ, Route.LOCAL_IF_STALE_OK, p.operator(p.of_name)),
-    Method("JobService/CancelByKey", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
-    Method("JobService/TriggerJobLater", Effect.WRITE, Route.LEADER, p.operator(p.of_name)),
+    Method("JobService/CancelByKey", Effect.WRITE, Route.LEADER, p.or_lease(p.operator(p.of_name))),
     Method(
-        "JobService/TriggerJobs", Effect.WRITE, Route.LEADER, p.per_item(Role.OPERATOR), Scope.SPANS
+        "JobService/TriggerJobLater", Effect.WRITE, Route.LEADER, p.or_lease(p.operator(p.of_name))
+    ),
+    Method(
+        "JobService/TriggerJobs",
+        Effect.WRITE,
+        Route.LEADER,
+        p.or_lease(p.per_item(Role.OPERATOR)),
+        Scope.SPANS,
     ),
     Method(
         "JobService/StreamTriggers",

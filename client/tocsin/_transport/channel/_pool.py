@@ -108,12 +108,17 @@ class Caller:
         self.uniform = uniform
         self.dial = dial
         self.schemas = Schemas()
+        self.claim_lease: Callable[[], tuple[tuple[str, str], ...]] = tuple  # A client sets it.
         self._wall_ms = wall_ms
         # First send time by request ID, in UTC ms. OrderedDict evicts its oldest faster than dict.
         self._sent: OrderedDict[str, int] = OrderedDict()
 
     def token(self) -> str:
         return self.credentials.current().token if self.credentials else ""
+
+    def lease(self) -> tuple[tuple[str, str], ...]:
+        """The metadata with which a handler presents its lease. It only adds to a token."""
+        return self.claim_lease() if self.credentials else ()
 
     def trust(self) -> tuple[Any, ...]:
         """The TLS arguments of `open_channel`. Channels are replaced when they change."""
@@ -649,6 +654,7 @@ class Pool:
         metadata = (*self._call_metadata(), *first_sent, *partial.metadata())
         if getattr(request, "validate_only", False):
             metadata += ((TEAM_AWARE, "1"),)
+        metadata += self._caller.lease()
         return await self._send(link, method, request, metadata, within, pinned=pinned)
 
     async def confirm(

@@ -35,6 +35,7 @@ from tocsin._platform.clock import boottime
 from tocsin._supervisor.protocol import Command
 from tocsin._supervisor.run import Ended, supervise
 from tocsin._tracing import spans
+from tocsin._transport import worker_settings
 from tocsin.context import Context, Control
 from tocsin.errors import AttemptFailed, ControlFlow, LeaseLost, Snooze, TimedOut
 from tocsin.types import AttemptDetails
@@ -73,6 +74,7 @@ class Work:
         failure: converts the handler's exception to the failure to report.
         interrupt: raise an exception in the handler when it must stop.
         ends: when the attempt times out, on the `boottime` clock. None means no limit.
+        connection: the worker's settings, which the child's import of its program may not repeat.
     """
 
     hooks: Hooks = field(default_factory=Hooks)
@@ -83,6 +85,9 @@ class Work:
     ends: float | None
     secrets: Secrets = field(default_factory=Secrets)
     captures_printing: bool = True
+    connection: worker_settings.Connection | None = field(
+        default_factory=worker_settings.OF_WORKER.get
+    )
 
 
 def is_importable(function: Callable[..., Any]) -> bool:
@@ -272,6 +277,7 @@ def _call(work: Work, pipe: Connection) -> None:
     control = _ChildControl(pipe, work.ends, work.secrets)
     threading.Thread(target=control.listen, daemon=True, name="tocsin-worker").start()
     context = replace(work.context, control=control)
+    worker_settings.OF_WORKER.set(work.connection)
     pid = os.getpid()  # a process that the handler forks must not write to the pipe
     _logging.forward(
         lambda line: control.send(("record", line)) if os.getpid() == pid else None,

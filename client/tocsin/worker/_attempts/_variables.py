@@ -9,8 +9,10 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from tocsin._transport.worker_settings import OF_WORKER, Connection
 
-def snapshot() -> Callable[[], contextvars.Context]:
+
+def snapshot(connection: Connection) -> Callable[[], contextvars.Context]:
     """Returns a function that makes copies of the caller's context variables as they are now.
 
     The `decimal` context and Sentry's scopes are mutable, so each copy gets its own, and one
@@ -38,6 +40,7 @@ def snapshot() -> Callable[[], contextvars.Context]:
             )
         else:
             base.run(variable.set, value)
+    base.run(OF_WORKER.set, connection)
 
     def copy_with_own_values() -> contextvars.Context:
         context = base.copy()

@@ -173,6 +173,7 @@ def event_proto(event: AccessEvent) -> access_pb2.AccessEvent:
         administrative=event.administrative,
         display_name=event.display_name,
         note=event.note,
+        run=event.run,
     )
     put_time(proto.time, event.time_ms)
     return proto

@@ -22,6 +22,7 @@ from tocsin_node.admission.fields import RUN_PART
 from tocsin_node.admission.jobs import AFTER_MAX
 from tocsin_node.core.store.access import Access
 from tocsin_node.service.access import permission
+from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
 from tocsin_node.service.methods import METHODS, Method
 
@@ -55,6 +56,8 @@ class Team:
 def resolve(method: Method, request: Message, context: CallContext, access: Access) -> Team | None:
     """Changes a request in place. Returns None if the caller is no team, or it names nothing."""
     namespace = context.caller.namespace
+    if context.lease and not context.caller.scopes[Role.VIEWER]:
+        namespace = _team.only([context.lease.namespace])  # It has no namespace but its run's.
     if not namespace or method.name not in _RULES:
         return None
     team = Team(namespace, _team.only(access.policy(namespace).queues), context.team_aware)

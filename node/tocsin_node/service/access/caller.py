@@ -126,6 +126,10 @@ class Caller:
         return f"; it has roles in several namespaces, so write a full name, such as {own[0]}/NAME"
 
     @property
+    def is_worker(self) -> bool:
+        return bool(self.scopes[Role.WORKER])
+
+    @property
     def sees_totals(self) -> bool:
         """Whether the caller may see counts that include every namespace."""
         return self.has(Role.MONITOR) or self.has(Role.VIEWER)

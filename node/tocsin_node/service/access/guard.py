@@ -26,10 +26,10 @@ from tocsin_node.admission import RequestError, printable
 from tocsin_node.core.access import TOKEN_ID_LENGTH
 from tocsin_node.core.command import RecordAction, RequestKey
 from tocsin_node.replica import Changes, Replica
-from tocsin_node.service.access import bare_names
+from tocsin_node.service.access import bare_names, handlers
 from tocsin_node.service.access.caller import ANONYMOUS, Caller, Role
 from tocsin_node.service.access.earlier import hide_earlier
-from tocsin_node.service.access.redaction import redact
+from tocsin_node.service.access.redaction import redact, redact_for_handler
 from tocsin_node.service.access.streams import OpenStreams
 from tocsin_node.service.access.tokens import Verifier, bearer_hash, invalid_token
 from tocsin_node.service.context import CallContext
@@ -129,7 +129,7 @@ class Guard:
                     f"the cluster requires authentication, but the cluster file of node "
                     f"{self._leadership.node_id} has no auth section; update it and restart",
                 )
-            context.caller = ANONYMOUS
+            context.caller, context.lease = ANONYMOUS, None
             return
         if method.permission.public:
             return
@@ -145,8 +145,10 @@ class Guard:
             self._defer_worker(sha256)
         if caller is not None and method.name != _STATUS and not self._trusts(caller):
             caller = await self._ask_leader(method, context)
-        elif caller is None or not method.permission.admits(caller):
+        elif caller is None or not _admits(method, caller, context):
             caller = await self._second_opinion(method, caller, context)
+        if context.lease and not _needs_lease(method, caller, context):
+            context.lease = None
         context.caller, context.action = caller, method.name.partition("/")[2]
 
     def limit_public(self, size_bytes: int, context: CallContext) -> None:
@@ -176,9 +178,15 @@ class Guard:
         if caller is ANONYMOUS:
             return
         namespaces = [] if request is None else sorted(set(permission.namespaces(request)))
+        if permission.by_lease and not _admits(method, caller, context) and caller.is_worker:
+            raise handlers.outside_a_handler(caller, namespaces)
         for namespace in namespaces:
-            caller.require(permission.roles[0], namespace)
-        if not permission.admits(caller):
+            if context.lease and not caller.has(permission.roles[0], namespace):
+                access = self._replica.state.access
+                handlers.require_namespace(access, caller, context.lease, namespace)
+            else:
+                caller.require(permission.roles[0], namespace)
+        if not _admits(method, caller, context):
             raise caller.missing(permission.roles[0])
         context.namespace = namespaces[0] if len(namespaces) == 1 else ""
         if Role.BACKUP in permission.roles:
@@ -200,7 +208,7 @@ class Guard:
                 record = RecordAction(RequestKey("", b"", actor=context.actor()), target)
                 await self._replica.execute(record, timeout=context.timeout_s(), reserved=True)
             response = await handler(request, context)
-            redact(response, context.caller)
+            (redact_for_handler if context.lease else redact)(response, context.caller)
             await hide_earlier(response, self._replica, context)
             return response
 
@@ -310,7 +318,7 @@ class Guard:
             raise RequestError("OVERLOADED", "too many invalid tokens from this address")
         failures[address] += 1
         caller = await self._ask_leader(method, context)
-        if method.permission.admits(caller):
+        if _admits(method, caller, context):
             failures[address] -= 1
         return caller
 
@@ -337,7 +345,7 @@ class Guard:
         await source.checked(context.timeout_s())
         sha256 = bearer_hash(context.authorization)
         caller = self._local_caller(sha256)
-        if caller is not None and method.permission.admits(caller):
+        if caller is not None and _admits(method, caller, context):
             return
         if await source.refresh(context.timeout_s() / 2) or caller is not None:
             return
@@ -378,6 +386,17 @@ class Guard:
         token = access.sign_ins.sessions.get(token_id) or access.tokens.get(token_id)
         until_ms = self._tick_time_ms + RECHECK_MS
         return min(token.expire_time_ms or until_ms, until_ms) if token else until_ms
+
+
+def _admits(method: Method, caller: Caller, context: CallContext) -> bool:
+    return method.permission.admits(caller) or _needs_lease(method, caller, context)
+
+
+def _needs_lease(method: Method, caller: Caller, context: CallContext) -> bool:
+    """Whether the call claims a lease that would allow more than the caller's roles do."""
+    if context.lease is None or not (method.permission.by_lease and caller.is_worker):
+        return False
+    return not caller.has(Role.EDITOR, context.lease.namespace)
 
 
 def _access_changed() -> RequestError:

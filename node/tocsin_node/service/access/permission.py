@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from tocsin_node.core.model import DEFAULT_NAMESPACE, namespace_of
@@ -24,12 +24,15 @@ class Permission:
         target: returns what a request acts on. If set, `Guard` adds the call to the access log
             before it runs. Set it for calls whose own commands do not appear in that log.
         public: the call needs no token. `Guard` limits the size and rate of such calls instead.
+        by_lease: a worker may also call it for a handler. The handler of the RPC must then check
+            each job with `HandlerRights`.
     """
 
     roles: tuple[Role, ...]
     namespaces: Namespaces = lambda request: ()
     target: Callable[[Any], str] | None = None
     public: bool = False
+    by_lease: bool = False
 
     def admits(self, caller: Caller) -> bool:
         """Whether the caller holds one of `roles` anywhere, whatever the request names."""
@@ -60,6 +63,10 @@ def editor(namespaces: Namespaces) -> Permission:
 def per_item(*roles: Role) -> Permission:
     """A permission whose handler checks each item against `context.caller`."""
     return Permission(roles)
+
+
+def or_lease(permission: Permission) -> Permission:
+    return replace(permission, by_lease=True)
 
 
 def recorded_admin(target: Callable[[Any], str] = lambda request: "") -> Permission:

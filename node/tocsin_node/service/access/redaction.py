@@ -22,6 +22,11 @@ def redact(response: Message, caller: Caller) -> None:
         _walk(response, caller)
 
 
+def redact_for_handler(response: Message, caller: Caller) -> None:
+    """A lease gives no right to read, although a trigger can return an earlier run."""
+    _walk(response, caller)
+
+
 async def redacted(
     responses: AsyncGenerator[Message, None], context: CallContext
 ) -> AsyncGenerator[Message, None]:

@@ -29,7 +29,7 @@ def apply_as(
     """Applies a caller's command, and records its changes in the access log.
 
     The command is rejected if the caller's token is no longer active. The token may have expired or
-    been revoked while the command was being replicated.
+    been revoked while the command was being replicated. The same holds for a handler's lease.
     """
     session = state.access.sign_ins.active(actor.token_id, state.time_ms)
     if not actor.is_root_token and session is None:
@@ -37,6 +37,8 @@ def apply_as(
         status = "revoked" if token is None else token.status(state.time_ms)
         if status != "active":
             return Rejected(Reason.UNAUTHENTICATED, f"token {actor.token_id} is {status}")
+    if actor.run and state.leases.get(actor.run) != actor.lease_token:
+        return Rejected(Reason.PERMISSION_DENIED, f"the lease on {actor.run} has ended")
     first = len(state.edits)
     result = rule(state, command)
     if len(state.edits) > first:
@@ -60,6 +62,7 @@ def apply_as(
                     administrative,
                     session.display_name if session else "",
                     command.note if isinstance(command, _DISMISSALS) else "",
+                    actor.run,
                 ),
                 state.schema,
             )
