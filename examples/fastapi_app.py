@@ -26,7 +26,7 @@ class Report(BaseModel):
     amounts: list[Decimal]
 
 
-@worker.job(name="reports/build", overlap="allow", max_attempts=5)
+@worker.job(name="reports/build", max_attempts=5)
 async def build(report: Report) -> dict[str, object]:
     return {"day": report.day, "total": sum(report.amounts)}
 

@@ -82,7 +82,7 @@ def place_order(db: psycopg.Connection[Any], email: str) -> int:
     return int(order.id)
 
 
-@worker.job(overlap="allow")
+@worker.job
 def confirm(ctx: Context, order_id: int) -> None:
     print(f"confirming order {order_id}")
     with connect() as db, once(db, ctx.idempotency_key) as first:

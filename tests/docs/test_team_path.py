@@ -58,7 +58,7 @@ def edited(text, old, new):
 
 
 GOOD = f"{code('guide/jobs.md')}\n\n{code('guide/schedules.md')}"
-BAD = edited(GOOD, 'overlap="allow"', 'overlap="allow", max_attempts=1')
+BAD = edited(GOOD, "@worker.job\ndef remind", "@worker.job(max_attempts=1)\ndef remind")
 BAD = edited(BAD, "if not shop.has_valid_card(ctx.part)", "if ctx.part != 'acme'")
 (PREVIEW,) = steps("guide/schedules.md")
 SYNC, WORKER, LIST, PAUSE, GO_BACK, RESUME, RELIST = steps("guide/deploying.md")

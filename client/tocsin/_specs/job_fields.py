@@ -414,7 +414,7 @@ ATTRIBUTE_FIELDS = (
         "in_order, the runs of each concurrency key go one at a time, oldest first; that is the "
         "default if the key ends in a parameter.",
         attribute="overlap_policy",
-        default="queue_one, or queue_all if the job needs every time",
+        default="queue_one; queue_all if the job needs every time; allow for a declared task",
     ),
     Field(
         "misfire",

@@ -1,7 +1,8 @@
 """Labels a declared job with a digest of what its function takes.
 
 A deploy that changes only a function's parameters is then an edit of the job. The sync checks the
-waiting runs against it, and the cluster expects old workers to refuse the new arguments.
+waiting runs against it, and the cluster expects old workers to refuse the new arguments. The
+label also shows the cluster that a job without a schedule is a task, whose runs may overlap.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ async def count_unconfirmed() -> int:
     return await Order.objects.filter(confirmed=False).acount()
 
 
-@worker.job(overlap="allow")
+@worker.job
 def confirm_order(order_id: int) -> str:
     order = Order.objects.get(pk=order_id)
     order.confirmed = True

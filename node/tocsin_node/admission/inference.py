@@ -18,13 +18,21 @@ from msgspec.structs import replace
 
 from tocsin._parts import LISTING
 from tocsin.v1 import job_pb2
-from tocsin_node.admission import every_time, in_order, min_parts, run_days, shells, subscriptions
+from tocsin_node.admission import (
+    every_time,
+    in_order,
+    min_parts,
+    run_days,
+    shells,
+    subscriptions,
+    tasks,
+)
 from tocsin_node.admission.fields import duration_text
 from tocsin_node.config import Config
 from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
 
-REASONS = {"": "", **every_time.REASONS, **in_order.REASONS, **subscriptions.REASONS}
+REASONS = {"": "", **every_time.REASONS, **in_order.REASONS, **subscriptions.REASONS, **tasks.REASONS}
 
 
 class _Setting(NamedTuple):
@@ -108,6 +116,7 @@ def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
     spec = in_order.applied(run_days.with_types(spec))
     spec = min_parts.applied(spec)
     spec = subscriptions.applied(spec)
+    spec = tasks.applied(spec)
     return every_time.applied(spec, uses_time=uses_time)
 
 
@@ -158,6 +167,7 @@ def outdated(spec: JobSpec) -> list[str]:
     keys += min_parts.outdated(spec)
     keys += subscriptions.outdated(spec)
     keys += shells.outdated(spec)
+    keys += tasks.outdated(spec)
     return [*keys, "params"] if dates.may_follow(spec) else keys
 
 

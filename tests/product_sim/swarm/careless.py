@@ -51,7 +51,7 @@ class Team:
         effect = job, *arguments
         self.attempted.add(effect)
         fate = self.play.fates.get(job)
-        if fate == "hangs":
+        if fate == "hangs" or self.play.slow_customer in arguments:
             raise Snooze(6 * 3_600)  # A handler that really hangs makes virtual days slow.
         if fate == "fails":
             raise Permanent("broken")
@@ -123,6 +123,7 @@ class Play:
         self.zone, self.hour = self.rng.choice(ZONES), self.rng.randrange(24)
         self.meter_minutes = self.rng.choice((20, 30))
         self.fates = {}  # by job: "fails", "hangs", or the customer for whom it fails
+        self.slow_customer = None  # The work for this customer hangs.
         self.teams = [Team(self, "careless"), Team(self, "careful")]
         self.trace = []
         self._number = 0
@@ -204,6 +205,16 @@ class Play:
             assert not during, f"{team.name} ran {during} during a pause"
             await self.client.resume_job(f"{team.name}/{job}")
 
+    async def one_reminder_hangs(self):
+        self.note("one customer's reminder hangs")
+        self.slow_customer = "initech"
+        await self.each(Team.remind, "initech", 0, timedelta(0))
+        await self.each(Team.remind, "umbrella", 0, timedelta(minutes=1))
+        await self.cluster.advance(timedelta(minutes=2))
+        self.slow_customer = None
+        for team in self.teams:
+            assert team.effects["remind", "umbrella", 0], f"{team.name}: a reminder is held up"
+
     async def follow_the_list(self, team):
         for _ in range(REPAIRS_MAX):
             rows = await self.client.list_undone(team.name)
@@ -222,6 +233,7 @@ class Play:
         for episode in self.rng.sample(episodes, len(episodes)):
             await episode()
             await self.live(self.rng.choice((HOUR, 8 * HOUR)))
+        await self.one_reminder_hangs()
         await self.cluster.advance(7 * HOUR)  # Snoozes end, and the last timers come due.
         for team in self.teams:
             await self.follow_the_list(team)

@@ -105,6 +105,9 @@ class Application:
         converted to their annotated types. The decorator returns a `JobFunction`. Put `@worker.job`
         above all other decorators. Runs would bypass a decorator above it, so `sync` refuses one.
 
+        A function that takes arguments and runs only on demand is a task. Its runs execute side by
+        side, unless it has `overlap`, `parts`, `each_host` or a `concurrency_key`.
+
         Args:
             options: The keys of a job file, such as `cron`, `every`, `tz`, `args` and
                 `max_attempts`, and the options of `add_handler` except `raw`. `name`, which can
