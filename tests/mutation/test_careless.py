@@ -4,7 +4,7 @@ import pytest
 
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.product_sim.swarm import careless
-from tocsin_node.admission import every_time, min_parts
+from tocsin_node.admission import every_time, min_parts, tasks
 from tocsin_node.core.rules.policies import backlog
 from tocsin_node.planning import backlog as planning
 
@@ -15,6 +15,7 @@ MUTATIONS = (
         "param.today_zone is not None",
         "False",
     ),
+    Mutation("the runs of a task take turns", tasks.applied, "overlap=Overlap.ALLOW", ""),
     Mutation("an empty list succeeds", min_parts.with_default, "=DEFAULT", "=0"),
     Mutation(
         "times merge beyond 100 waiting runs",
