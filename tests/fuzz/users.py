@@ -169,6 +169,14 @@ def _followed(s):
     return ((other.name, other.version - s.pick(0, 1)),)
 
 
+def _calling_run(s, job, key):
+    """One of the key's runs, or none."""
+    if s.state.schema < schemas.KEEPS_TIMELY_RUNS:
+        return ""
+    names = ["", *sorted(s.state.keyed.names(job.name, key))]
+    return names[s.state.index % len(names)]
+
+
 def _trigger(s, job):
     spec, only = job.template, ()
     if spec.fan_out and s.chance(0.3):
@@ -191,6 +199,7 @@ def _trigger(s, job):
         key=key,
         keep_existing=bool(key) and not keep_unfinished and s.chance(0.2),
         keep_unfinished=keep_unfinished,
+        calling_run=_calling_run(s, job, key) if keep_unfinished else "",
         is_restored=s.state.schema >= schemas.MARKS_KEYS and s.chance(0.15),
         if_unknown=s.state.index % 2 == 0,
     )

@@ -16,6 +16,8 @@ EXEMPT = {
     "an older leader infers nothing": "Job.inferred Job.has_earlier_defaults",
     "an older leader refuses no trigger": "TriggerJobRequest.again TriggerJobLaterRequest.again "
     "TriggerJobsRequest.Trigger.again",
+    "an older leader keeps any unfinished run": "TriggerJobRequest.calling_run "
+    "TriggerJobLaterRequest.calling_run TriggerJobsRequest.Trigger.calling_run",
     "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count Job.problems",
 }
 

@@ -20,6 +20,7 @@ from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE
 from tocsin.client._batch_errors import check_items
+from tocsin.client._calling_run import calling_run
 from tocsin.client._handlers import job_of
 from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
@@ -472,7 +473,8 @@ class JobCalls(RunCalls):
                 and the job's current definition. It is returned with `replaced` set.
             keep_existing: Return such a run unchanged instead, with `kept` set.
             keep_unfinished: If the key has a run that is waiting, running or retrying, return it
-                unchanged, with `kept` set. This call's time and input are then dropped.
+                with `kept` set, and drop this call's input. A timer that is due later moves to this
+                call's time. A handler's own run is not kept, so it can trigger its successor.
             again: Run even though the job has undone times with the same parts or date. That can
                 repeat work, and they stay listed; `repair_undone` finishes them.
 
@@ -523,6 +525,8 @@ class JobCalls(RunCalls):
         if again:
             request.again = True
         put_key(request, key, keep_existing=keep_existing, keep_unfinished=keep_unfinished)
+        if keep_unfinished:
+            request.calling_run = calling_run()
         timed = request if at is None and delay is None else later_request(request, at, delay)
         await self._require_fields(timed)
         run = await self._triggers.trigger(timed, within=self.timeout)

@@ -18,6 +18,7 @@ from tocsin._convert.params import default_args, put_input, put_key, repeats_key
 from tocsin._tracing import propagation
 from tocsin.client import _waiting
 from tocsin.client._batch_errors import refused_among
+from tocsin.client._calling_run import calling_run
 from tocsin.client._later import put_due
 from tocsin.errors import ApiError, BatchError
 from tocsin.types import ItemResult, Run, Trigger
@@ -337,6 +338,8 @@ def _options(trigger: Trigger) -> job_pb2.TriggerJobsRequest.Trigger:
         keep_existing=trigger.keep_existing,
         keep_unfinished=trigger.keep_unfinished,
     )
+    if trigger.keep_unfinished:
+        message.calling_run = calling_run()
     if trigger.at is not None or trigger.delay is not None:
         put_due(message, trigger.at, trigger.delay)
     if trigger.only is not None:

@@ -231,7 +231,7 @@ class Run:
         superseded: A later trigger with the same key has created another run.
         key_cancelled: It is its key's newest run, and `cancel_by_key` was called for that key.
         replaced: A trigger found this waiting run under its key, and replaced its time and input.
-        kept: A trigger with `keep_existing` or `keep_unfinished` left this run unchanged.
+        kept: A trigger with `keep_existing` or `keep_unfinished` left this run's input unchanged.
         overtakes_retry: A trigger found that an earlier run of its key waits for a retry, and may
             execute after this one. The client also logs a warning.
         archived: It is no longer in memory, and was read from the archive. It cannot be retried.

@@ -3416,6 +3416,7 @@ class TriggerJobRequest(_message.Message):
     KEEP_EXISTING_FIELD_NUMBER: _builtins.int
     KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
     AGAIN_FIELD_NUMBER: _builtins.int
+    CALLING_RUN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3440,12 +3441,17 @@ class TriggerJobRequest(_message.Message):
     keep_existing: _builtins.bool
     """Return such a run unchanged, instead of replacing it. Needs `key`. Default: false."""
     keep_unfinished: _builtins.bool
-    """If the key has a run that is waiting, running or retrying, return it unchanged and drop this
-    trigger's time and input. Needs `key`. Not with `keep_existing`. Default: false.
+    """If the key has a run that is waiting, running or retrying, return it and drop this trigger's
+    input. A timer that is due later moves to this trigger's time. Needs `key`. Not with
+    `keep_existing`. Default: false.
     """
     again: _builtins.bool
     """Run even though the job has undone times with the same parts or date. Otherwise such a trigger is
     rejected as JOB_HAS_UNDONE_TIMES, unless it has other input than those times. Default: false.
+    """
+    calling_run: _builtins.str
+    """The full name of the run whose handler sends this trigger, at most 512 characters. If it has this
+    job and key, `keep_unfinished` keeps only a newer run. Default: none.
     """
     @_builtins.property
     def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -3484,10 +3490,11 @@ class TriggerJobRequest(_message.Message):
         keep_existing: _builtins.bool = ...,
         keep_unfinished: _builtins.bool = ...,
         again: _builtins.bool = ...,
+        calling_run: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "key", b"key", "payload_override", b"payload_override"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "default_args", b"default_args", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -3582,6 +3589,7 @@ class TriggerJobLaterRequest(_message.Message):
     KEEP_EXISTING_FIELD_NUMBER: _builtins.int
     KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
     AGAIN_FIELD_NUMBER: _builtins.int
+    CALLING_RUN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
     payload_override: _builtins.bytes
@@ -3602,6 +3610,8 @@ class TriggerJobLaterRequest(_message.Message):
     """Return the key's unfinished run, as in `TriggerJobRequest`."""
     again: _builtins.bool
     """Run every part despite undone times, as in `TriggerJobRequest`."""
+    calling_run: _builtins.str
+    """The run that `keep_unfinished` must not keep, as in `TriggerJobRequest`."""
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
         """The run is due at this time, or at once if it has passed."""
@@ -3647,10 +3657,11 @@ class TriggerJobLaterRequest(_message.Message):
         keep_existing: _builtins.bool = ...,
         keep_unfinished: _builtins.bool = ...,
         again: _builtins.bool = ...,
+        calling_run: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "when", b"when"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -4644,6 +4655,7 @@ class TriggerJobsRequest(_message.Message):
         RESTORED_FIELD_NUMBER: _builtins.int
         KEEP_UNFINISHED_FIELD_NUMBER: _builtins.int
         AGAIN_FIELD_NUMBER: _builtins.int
+        CALLING_RUN_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """Required. The job, as `{namespace}/{job}`, or `{job}` in the namespace `default`."""
         payload_override: _builtins.bytes
@@ -4666,6 +4678,8 @@ class TriggerJobsRequest(_message.Message):
         """Return the key's unfinished run, as in `TriggerJobRequest`."""
         again: _builtins.bool
         """Run every part despite undone times, as in `TriggerJobRequest`."""
+        calling_run: _builtins.str
+        """The run that `keep_unfinished` must not keep, as in `TriggerJobRequest`."""
         @_builtins.property
         def params(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
             """Values for the job's parameters, as in `TriggerJobRequest`."""
@@ -4714,10 +4728,11 @@ class TriggerJobsRequest(_message.Message):
             restored: Global___TriggerJobsRequest.RestoredTimer | None = ...,
             keep_unfinished: _builtins.bool = ...,
             again: _builtins.bool = ...,
+            calling_run: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "delay", b"delay", "due_time", b"due_time", "key", b"key", "payload_override", b"payload_override", "restored", b"restored", "when", b"when"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_payload_override", b"_payload_override", "again", b"again", "args", b"args", "calling_run", b"calling_run", "default_args", b"default_args", "delay", b"delay", "due_time", b"due_time", "env", b"env", "keep_existing", b"keep_existing", "keep_unfinished", b"keep_unfinished", "key", b"key", "name", b"name", "only", b"only", "params", b"params", "payload_override", b"payload_override", "request_id", b"request_id", "restored", b"restored", "traceparent", b"traceparent", "tracestate", b"tracestate", "when", b"when"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
         _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015

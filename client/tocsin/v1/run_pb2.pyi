@@ -673,8 +673,8 @@ class Run(_message.Message):
     replaced: _builtins.bool
     """Only triggers set it. The key had this waiting run, and the request replaced its time and input."""
     kept: _builtins.bool
-    """Only triggers set it. The key had this run, and `keep_existing` or `keep_unfinished` left it
-    unchanged.
+    """Only triggers set it. The key had this run, and `keep_existing` or `keep_unfinished` left its
+    input unchanged.
     """
     overtakes_retry: _builtins.bool
     """Only triggers set it. The job allows overlap, and an earlier run of this key waits for a retry.

@@ -4,7 +4,7 @@ import copy
 import math
 from contextlib import contextmanager
 
-from tests.product_sim.keys.model import DISTURBANCE, Rule
+from tests.product_sim.keys.model import DISTURBANCE, SLACK, Rule
 from tests.scheduler_sim import faults
 from tocsin import Trigger
 from tocsin.errors import FailedPrecondition, Overloaded
@@ -60,8 +60,19 @@ def trigger_once(sim):
         sim.report("Unique", f"{run.name} was kept, but has ended")
     if not is_kept and before & after:
         sim.report("Unique", f"no run was kept for the key {key}")
+    if is_kept:
+        _brought_forward(sim, run)
     work.trigger_key = key
     _triggered(sim, work, None if is_kept else run)
+
+
+def _brought_forward(sim, run):
+    due = run.due_time.timestamp()
+    if due > sim.now_ms / 1_000 + SLACK and run.state == "PENDING":
+        sim.report("Unique", f"{run.name} was kept for a trigger for now, but is due later")
+    for work in sim.model.works.values():
+        if work.name == run.name:
+            work.due = due
 
 
 def wait(sim):

@@ -101,7 +101,8 @@ def needed_by(client: Client, name: str) -> list[str]:
 @click.option(
     "--keep-unfinished",
     is_flag=True,
-    help="Create no run if the key has one that is waiting, running or retrying.",
+    help="Create no run if the key has one that is waiting, running or retrying. "
+    "A later timer moves to this trigger's time.",
 )
 @click.option(
     "--request-id",

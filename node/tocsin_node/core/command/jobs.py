@@ -135,10 +135,12 @@ class TriggerJob(Command, frozen=True, tag=7):
     # The other `in_order` jobs whose triggers precede this one in its batch and may share its key,
     # each with its version. If their triggers are stale, so is this one, which keeps their order.
     follows: Annotated[tuple[tuple[str, int], ...], Since(13)] = ()
+    # With `keep_unfinished`, the run of this job whose handler sent the trigger.
+    calling_run: Annotated[str, Since(13)] = ""
 
     @property
     def may_keep(self) -> bool:
-        """Whether the trigger returns a run of its key unchanged, instead of replacing it."""
+        """Whether the trigger leaves a run of its key its input, instead of replacing it."""
         return self.keep_existing or self.keep_unfinished
 
 

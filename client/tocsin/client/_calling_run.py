@@ -1,0 +1,15 @@
+"""Finds the run whose work is making a call."""
+
+from __future__ import annotations
+
+import os
+
+from tocsin.context import current
+
+
+def calling_run() -> str:
+    """The run of this handler, or of the command that this process belongs to. Empty if none."""
+    try:
+        return current().run
+    except LookupError:
+        return os.environ.get("TOCSIN_RUN", "")
