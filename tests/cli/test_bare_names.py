@@ -46,7 +46,13 @@ def test_a_team_deploys_fails_and_repairs(onboard, tmp_path):
     assert "default" not in applied.output
     team.start("tocsin worker shell")
     team.tocsin("job trigger bill --wait", 10)
-    assert "shop/bill" in team.tocsin("job list --undone").stdout
+    for scope in "", "bill", "shop", "shop/bill":
+        assert "shop/bill" in team.tocsin(f"job list {scope} --undone").stdout
+    for line in "bill", "shop/bill", "bill --filter '*'", "--filter job=bill":
+        assert team.tocsin(f"job list {line} -o name").stdout.split() == ["shop/bill"]
+    assert "shop/bill" in team.tocsin("run export --filter job=bill").stdout
+    for line in "run cancel --yes", "run retry --yes", "run watch", "run export":
+        assert "did you mean shop/bill?" in team.tocsin(f"{line} --filter job=bil", 3).stderr
     assert "shop/bill" in team.tocsin("doctor --team", 8).stdout
 
     team.tocsin("job diff -f -", 9, stdin=jobs(tmp_path))

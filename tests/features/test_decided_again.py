@@ -170,7 +170,7 @@ async def test_neither_a_repair_nor_a_current_retry_runs_an_excluded_time(shop, 
     assert "calendars exclude its time" in shop.tocsin("job repair shop/ --no-wait", code=10)
     await shop.cluster.advance(60)
     assert shop.hours("remind") == [2]
-    (row,) = await shop.client.list_undone("shop")
+    (row,) = await shop.client.list_undone("shop/")
     assert row.from_time == datetime(2027, 1, 1, 1, tzinfo=UTC)
     assert not row.fix.startswith("tocsin ")
 

@@ -74,7 +74,7 @@ async def test_a_gap_whose_count_is_a_lower_bound_is_filled(shop):
     shop.follow(output)
     await shop.cluster.advance(30)
     assert len({call.context.nominal_time for call in shop.calls}) == len(shop.calls) == 210
-    assert await shop.client.list_undone("shop") == []
+    assert await shop.client.list_undone("shop/") == []
 
 
 @pytest.mark.parametrize("latest_only", [False, True])
@@ -182,7 +182,7 @@ async def test_filling_a_followers_gap_runs_neither_its_upstream_job_nor_a_sibli
     shop.follow(shop.tocsin("job audit shop/"))
     await shop.cluster.advance(5)
     assert [shop.hours(job) for job in ("bill", "mail", "report")] == [[1, 2, 3]] * 3
-    assert await shop.client.list_undone("shop") == []
+    assert await shop.client.list_undone("shop/") == []
 
 
 @pytest.mark.parametrize("who", ["", "fails"])

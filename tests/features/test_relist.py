@@ -128,7 +128,7 @@ async def test_no_list_repeats_a_name_that_any_earlier_list_has_finished(shop, b
         billing.failing = set(failing)
         await billing.run(RELIST)
         assert billing.billed == list(billed)
-    assert not list(await shop.client.list_undone("shop"))
+    assert not list(await shop.client.list_undone("shop/"))
     assert shop.seen() == [("report", "good", "")]
 
 
@@ -201,7 +201,7 @@ async def test_each_hint_for_an_outdated_list_lists_again(shop, billing, is_trig
     await shop.cluster.advance(5)
     shop.tocsin("job resume shop/bill")
     await shop.resume()
-    is_undone = bool(list(await shop.client.list_undone("shop")))
+    is_undone = bool(list(await shop.client.list_undone("shop/")))
     assert ("stays undone" in hint) == is_undone
     if source == "repair":
         plain = f"job repair shop/bill --run {run} --no-wait"

@@ -15,7 +15,7 @@ async def repair_and_finish(shop):
     await shop.resume()
     shop.tocsin("job repair shop/ --yes --no-wait")
     await shop.cluster.advance(60)
-    assert list(await shop.client.list_undone("shop")) == []
+    assert list(await shop.client.list_undone("shop/")) == []
     return sorted(f"{call.context.nominal_time:%H:%M}" for call in shop.calls)
 
 

@@ -38,7 +38,7 @@ def site():
 
 
 def listed(site):
-    return [(work.job, work.kind, work.parts) for work in site.client.list_undone("pay")]
+    return [(work.job, work.kind, work.parts) for work in site.client.list_undone("pay/")]
 
 
 def calls_of(site, command, code=0):

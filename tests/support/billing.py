@@ -106,7 +106,7 @@ class Billing:
         await self.cluster.advance(20)
 
     async def listed(self):
-        return [(work.kind, work.run, work.parts) for work in await self.client.list_undone("pay")]
+        return [(work.kind, work.run, work.parts) for work in await self.client.list_undone("pay/")]
 
     async def is_kept(self, hour):
         return run_of(hour) in [run.name for run in await self.cluster.runs(BILL)]

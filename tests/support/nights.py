@@ -45,7 +45,7 @@ class Nights:
         """Advances to a day and time of January, such as `02T03:00`."""
         await self.cluster.advance(f"2027-01-{time}:00Z")
 
-    async def listed(self, parent="pay"):
+    async def listed(self, parent="pay/"):
         """The rows as in `bill 02T01 globex: failed`. A range of times is `02T01..02T03`."""
         rows = []
         for work in await self.client.list_undone(parent):

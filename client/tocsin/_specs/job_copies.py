@@ -8,9 +8,10 @@ from typing import Any
 
 from tocsin._input.tree import matching_key
 from tocsin._owner_labels import APPLICATION, with_owner
+from tocsin._signature import is_declared
 from tocsin._specs import job_code, job_defaults
 from tocsin.types import Job
-from tocsin.worker._declaring._declared import param_values
+from tocsin.worker._declaring._declared import declared_name, param_values
 
 _FIXED = ("job", "handler", "params")
 _SCHEDULES = ("cron", "every", "every_local", "at", "schedule", "schedules", "fixed_delay")
@@ -29,9 +30,10 @@ class Template:
         declared = self.declaration.document
         if not isinstance(name, str):
             raise TypeError(f"expected the job's name, got {type(name).__name__}")
-        name = name if "/" in name else f"{declared.name.partition('/')[0]}/{name}"
-        if name == declared.name:
-            raise ValueError(f"{name} is the declared job; choose another name")
+        if "/" not in name and "/" in declared.job.name:
+            name = f"{declared.name.partition('/')[0]}/{name}"
+        if name in (declared.name, declared.job.name):
+            raise ValueError(f"{declared.name} is the declared job; choose another name")
         for key in filter(None, (matching_key(each, given) for each in _FIXED)):
             raise TypeError(f"{key} cannot be an option of as_job")
         inherited, zone = dict(self.options), self.tz
@@ -43,6 +45,8 @@ class Template:
             zone = inherited.pop(matching_key("tz", inherited) or "", zone)
         merged = job_defaults.merged(inherited, given)
         options = {key: value for key, value in merged.items() if value is not None}
+        if "/" not in name:
+            options = {key: _with_declared_names(value) for key, value in options.items()}
         values = {}
         if isinstance(args := options.get("args"), Mapping):
             named = [param for param in declared.job.params if param.name in args]
@@ -57,3 +61,10 @@ class Template:
         job = replace(read.document.job, params=params)
         job_code.check_arguments(parameters, job)
         return with_owner(job, APPLICATION)
+
+
+def _with_declared_names(option: Any) -> Any:
+    """Replaces the functions in an option such as `after`, so that bare names stay bare."""
+    if isinstance(option, list | tuple):
+        return [declared_name(each) if is_declared(each) else each for each in option]
+    return declared_name(option) if is_declared(option) else option

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tocsin._named import names_in, no_job_in
 from tocsin.errors import ApiError, NotAllowed, NotFound
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from tocsin.types import Run
 
 _JOB_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
+_JOB_NAME = re.compile(rf"({_JOB_PART.pattern}/)?{_JOB_PART.pattern}")
 _RUN_PART = re.compile(r"[0-9]{8}T[0-9]{6}Z([~@].+)?|(manual|after|event|delay)-.+")
 
 
@@ -104,12 +106,13 @@ def is_job(name: str) -> bool:
     return "/" not in part and (part == name or not _RUN_PART.fullmatch(part))
 
 
-def check_exists(client: Client, parent: str, *, stale: bool = False) -> None:
-    """Checks that the job or namespace `parent` exists. A deleted job with runs counts.
+def check_exists(client: Client, parent: str, *, terms: str = "", stale: bool = False) -> None:
+    """Checks that `parent` and the jobs in `terms` exist. A deleted job with runs counts.
 
     Raises:
         NotFound: there is no such job, or the namespace has neither jobs nor runs.
     """
+    check_filter(client, terms)
     with suggesting_namespace(client, parent, stale=stale):
         if not parent or next(iter(client.list_runs(parent, stale_ok=stale)), None) is not None:
             return
@@ -117,6 +120,12 @@ def check_exists(client: Client, parent: str, *, stale: bool = False) -> None:
             client.get_job(parent, stale_ok=stale)
         else:
             check_namespace(client, parent, stale=stale)
+
+
+def check_filter(client: Client, terms: str) -> None:
+    """Checks that the jobs which a filter of runs names exist. The cluster judges its syntax."""
+    for name in filter(_JOB_NAME.fullmatch, names_in(terms, "job")):
+        check_exists(client, client._parent_of(name))
 
 
 @contextmanager
@@ -142,9 +151,4 @@ def _has_jobs(client: Client, namespace: str, *, stale: bool) -> bool:
 def check_namespace(client: Client, namespace: str, *, stale: bool = False) -> None:
     """Raises NotFound if the namespace has no job."""
     if next(iter(client.list_jobs(namespace, stale_ok=stale)), None) is None:
-        raise NotFound(
-            f"no job in namespace {namespace}",
-            reason="JOB_NOT_FOUND",
-            metadata={"namespace": namespace},
-            hint="tocsin job list shows all jobs; tocsin job get shows one",
-        )
+        raise no_job_in(namespace)

@@ -13,7 +13,7 @@ from tocsin import _advice
 from tocsin._losses import Losses, losses_json, suffix, total
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
-from tocsin.cli._names import check_exists
+from tocsin.cli._names import check_exists, check_filter
 from tocsin.cli._options import Settings
 from tocsin.cli._output import Column
 from tocsin.errors import InvalidArgument
@@ -34,15 +34,15 @@ def sweep(
     change: Callable[..., WideChange],
     *,
     job: str,
+    terms: str,
     verb: str,
     done: str,
     dry_run: bool,
     yes: bool,
-    cancelled: str = "",
 ) -> int:
     """Changes the matching runs, after confirmation if there are several.
 
-    Returns the number of runs that were refused. `cancelled` is a cancellation's filter.
+    Returns the number of runs that were refused. `terms` is the filter.
     """
 
     def lost(result: WideChange) -> Losses:
@@ -90,8 +90,9 @@ def sweep(
 
     with settings.client() as client:
         parent = client._parent_of(job)
-        if cancelled:
-            _warn_of_fixed_delays(client, cancelled, parent)
+        check_filter(client, terms)
+        if verb == "cancel":
+            _warn_of_fixed_delays(client, terms, parent)
         if dry_run or not yes:
             found = change(client, parent, validate_only=True)
             if not found.matched_count:
@@ -112,7 +113,7 @@ def sweep(
         )
         if not result.matched_count:
             check_exists(client, parent)
-    if cancelled and result.changed_count > (result.timer_count or 0):
+    if verb == "cancel" and result.changed_count > (result.timer_count or 0):
         _output.note(_advice.CANCELLED_MANY)
     left = result.matched_count - result.changed_count
     show(

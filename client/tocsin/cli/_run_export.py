@@ -94,7 +94,7 @@ def export(
     with settings.client() as client:
         parent = client._parent_of(job)
         if not resumed:
-            check_exists(client, parent)
+            check_exists(client, parent, terms=filter_)
             if not archived and _has_archive(client, parent):
                 _output.note("this exports the runs in memory; --archived includes older ones")
         try:

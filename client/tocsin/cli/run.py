@@ -432,7 +432,7 @@ def watch(
     caught_up = from_revision > 0
     with settings.client() as client:
         parent = client._parent_of(job)
-        check_exists(client, parent)
+        check_exists(client, parent, terms=filter_)
         for changes in client.watch_runs(
             parent=parent,
             filter=f"state={state.upper()} {filter_}".strip() if state else filter_,
@@ -599,7 +599,7 @@ def cancel(
             ),
             job=bulk["job"],
             verb="cancel",
-            cancelled=bulk["filter_"],
+            terms=bulk["filter_"],
             done="cancel requested for",
             dry_run=bulk["dry_run"],
             yes=bulk["yes"],
@@ -722,6 +722,7 @@ def retry(
             ),
             job=bulk["job"],
             verb="retry",
+            terms=bulk["filter_"],
             done="requeued",
             dry_run=bulk["dry_run"],
             yes=bulk["yes"],

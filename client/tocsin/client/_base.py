@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from google.protobuf.message import Message
 
+from tocsin._named import no_job_in
 from tocsin._newer_fields import newest_field
 from tocsin._team import own_namespace
 from tocsin._transport.channel import Router, Stubs
 from tocsin._transport.directory import pinned
-from tocsin.errors import ApiError, FailedPrecondition
-from tocsin.v1 import access_pb2, cluster_pb2
+from tocsin.errors import ApiError, FailedPrecondition, NotAllowed, NotFound
+from tocsin.v1 import access_pb2, cluster_pb2, job_pb2
 
 if TYPE_CHECKING:
     from grpc.aio import UnaryUnaryMultiCallable
@@ -56,6 +57,28 @@ class ServiceCalls:
         if "/" in name or not name:
             return name.removesuffix("/")
         return f"{await self._own_namespace() or 'default'}/{name}"
+
+    async def _namespace_or_job(self, name: str, *, stale_ok: bool = False) -> str:
+        """The API's parent for a read whose bare name can be a namespace or else a job.
+
+        Raises:
+            NotFound, NotAllowed: It is neither. The error is about the namespace.
+        """
+        jobs = job_pb2.ListJobsRequest(parent=name, page_size=1, stale_ok=stale_ok)
+        error: ApiError = no_job_in(name)
+        try:
+            async for page in self._pages(lambda s: s.jobs.ListJobs, jobs):
+                if page.jobs:
+                    return name
+        except NotAllowed as refusal:
+            error = refusal
+        job = job_pb2.GetJobRequest(name=name, stale_ok=stale_ok)
+        try:
+            return (
+                await self._pool.call(lambda s: s.jobs.GetJob, job, within=self.timeout)
+            ).job.name
+        except (NotAllowed, NotFound):
+            raise error from None
 
     def _pages(
         self, method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Page]], request: _Req

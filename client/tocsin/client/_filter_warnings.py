@@ -1,46 +1,75 @@
-"""Explains a filter of runs that matched nothing because it names an undeclared parameter."""
+"""Explains a filter that matched nothing because it names something that does not exist."""
 
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from tocsin.errors import ApiError
+from tocsin._named import names_in, terms_of
+from tocsin.errors import ApiError, NotAllowed, NotFound
 from tocsin.v1 import job_pb2
 
 if TYPE_CHECKING:
     from tocsin._transport.channel import Router
 
 JOBS_MAX = 1_000  # A filter that can match the runs of more jobs gets no warning.
-_TERMS = re.compile(r'(?:[^\s"]|"[^"]*")+')
 _ABOUT_JOBS = ("job=", "namespace=", "queue=", "handler=", "label.")
 
 log = logging.getLogger("tocsin.client")
 
 
-async def undeclared(pool: Router, parent: str, text: str, *, within: float) -> tuple[str, ...]:
-    """Logs and returns a warning for each `param.` term that none of the jobs declares."""
-    terms = _TERMS.findall(text)
-    keys = (term.partition("=")[0] for term in terms if term.startswith("param."))
-    if not (names := {key.removeprefix("param.") for key in keys}):
-        return ()
+async def why_empty(pool: Router, parent: str, text: str, *, within: float) -> tuple[str, ...]:
+    """Logs and returns a warning for each unknown job, namespace or parameter in a filter."""
     try:
-        jobs = await _jobs(pool, parent, terms, within)
+        reasons = await _unknown_names(pool, parent, text, within)
+        reasons = reasons or await _undeclared(pool, parent, terms_of(text), within)
     except ApiError:  # The caller's own request has succeeded.
         return ()
-    if not jobs:
-        return ()
-    subject = f"{jobs[0].name} declares no" if len(jobs) == 1 else "none of the jobs declares a"
-    warnings = tuple(
-        f"the filter matches nothing, because {subject} parameter {name!r}; to search by an "
-        "argument, add it to the job's params"
-        for name in sorted(names - {param.name for job in jobs for param in job.params})
-    )
+    warnings = tuple(f"the filter matches nothing, because {reason}" for reason in reasons)
     for warning in warnings:
         log.warning("%s", warning)
     return warnings
+
+
+async def _unknown_names(pool: Router, parent: str, text: str, within: float) -> list[str]:
+    reasons = [await _job_problem(pool, parent, name, within) for name in names_in(text, "job")]
+    for namespace in names_in(text, "namespace"):
+        reasons.append(await _namespace_problem(pool, parent, namespace, within))
+    return list(filter(None, reasons))
+
+
+async def _job_problem(pool: Router, parent: str, name: str, within: float) -> str:
+    request = job_pb2.GetJobRequest(name=name)
+    try:
+        job = (await pool.call(lambda s: s.jobs.GetJob, request, within=within)).job.name
+    except (NotAllowed, NotFound) as error:
+        return error.message
+    return "" if parent in ("", job, job.partition("/")[0]) else f"{job} is not in {parent}"
+
+
+async def _namespace_problem(pool: Router, parent: str, namespace: str, within: float) -> str:
+    if parent and parent.partition("/")[0] != namespace:
+        return f"{parent} is not in the namespace {namespace}"
+    request = job_pb2.ListJobsRequest(parent=namespace, page_size=1)
+    try:
+        page = await pool.call(lambda s: s.jobs.ListJobs, request, within=within)
+    except NotAllowed as error:
+        return error.message
+    return "" if page.jobs or page.next_page_token else f"the namespace {namespace} has no jobs"
+
+
+async def _undeclared(pool: Router, parent: str, terms: Sequence[str], within: float) -> list[str]:
+    keys = (term.partition("=")[0] for term in terms if term.startswith("param."))
+    if not (names := {key.removeprefix("param.") for key in keys}):
+        return []
+    if not (jobs := await _jobs(pool, parent, terms, within)):
+        return []
+    subject = f"{jobs[0].name} declares no" if len(jobs) == 1 else "none of the jobs declares a"
+    return [
+        f"{subject} parameter {name!r}; to search by an argument, add it to the job's params"
+        for name in sorted(names - {param.name for job in jobs for param in job.params})
+    ]
 
 
 async def _jobs(

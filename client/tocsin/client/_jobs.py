@@ -21,6 +21,7 @@ from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE
 from tocsin.client._batch_errors import check_items
 from tocsin.client._calling_run import calling_run
+from tocsin.client._filter_warnings import why_empty
 from tocsin.client._handlers import job_of
 from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
@@ -314,9 +315,13 @@ class JobCalls(RunCalls):
         request = job_pb2.ListJobsRequest(
             parent=parent, filter=filter, page_size=PAGE_SIZE, stale_ok=stale_ok
         )
+        is_empty = True
         async for page in self._pages(lambda s: s.jobs.ListJobs, request):
             for job in page.jobs:
+                is_empty = False
                 yield _convert.from_job(job)
+        if is_empty and not stale_ok:  # The check needs a leader.
+            await why_empty(self._pool, parent, filter, within=self.timeout)
 
     async def delete_job(
         self,

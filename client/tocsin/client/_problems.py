@@ -33,18 +33,23 @@ class ProblemCalls(ServiceCalls):
         This is `tocsin job list --undone`. A row leaves when its work succeeds or is dismissed.
 
         Args:
-            parent: A namespace, or a job as `namespace/job`. Default: all that the caller may view.
+            parent: A namespace or a job. A bare name is a job only if the caller sees no job in a
+                namespace of that name. `pay/` is always a namespace, which may be empty. Default:
+                all that the caller may view.
             skip_quiet: Leave out the rows that need no attention.
             rows_per_job: Return only this many rows of each job, and as many of its quiet rows.
                 At most 1,000. Default: all.
 
         Raises:
-            NotFound: The job does not exist.
+            NotFound: The job does not exist, or a bare name is neither a job nor a namespace with
+                jobs.
 
         Example:
             >>> client.list_undone("default")
             []
         """
+        if parent and "/" not in parent and parent != "default":
+            parent = await self._namespace_or_job(parent, stale_ok=stale_ok)
         request = job_pb2.ListUndoneRequest(
             parent=parent.removesuffix("/"),
             page_size=UNDONE_PAGE_SIZE,

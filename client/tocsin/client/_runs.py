@@ -16,7 +16,7 @@ from tocsin._transport.retry import new_request_id, request_id_or_new
 from tocsin.client import _later, _waiting
 from tocsin.client._base import PAGE_SIZE
 from tocsin.client._batch_errors import check_items
-from tocsin.client._filter_warnings import undeclared
+from tocsin.client._filter_warnings import why_empty
 from tocsin.client._history import report_reach
 from tocsin.client._names import to_name
 from tocsin.client._workers import WorkerCalls
@@ -109,7 +109,7 @@ class RunCalls(WorkerCalls):
                 is_empty = False
                 yield _convert.from_run(run)
         if is_empty and not stale_ok:  # The check needs a leader.
-            await undeclared(self._pool, parent, filter, within=self.timeout)
+            await why_empty(self._pool, parent, filter, within=self.timeout)
 
     async def watch_runs(
         self, parent: str = "", filter: str = "", from_revision: int = 0
@@ -480,7 +480,7 @@ class RunCalls(WorkerCalls):
     async def _with_warnings(self, change: WideChange, parent: str, filter: str) -> WideChange:
         if change.matched_count:
             return change
-        warnings = await undeclared(self._pool, parent, filter, within=self.timeout)
+        warnings = await why_empty(self._pool, parent, filter, within=self.timeout)
         return replace(change, warnings=warnings)
 
 

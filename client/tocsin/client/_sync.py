@@ -151,6 +151,9 @@ class Client:
     def _own_namespace(self) -> str:
         return self._portal.run(self._async._own_namespace())
 
+    def _namespace_or_job(self, name: str, *, stale_ok: bool = False) -> str:
+        return self._portal.run(self._async._namespace_or_job(name, stale_ok=stale_ok))
+
     def _parent_of(self, name: str) -> str:
         return self._portal.run(self._async._parent_of(name))
 

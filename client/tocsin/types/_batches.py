@@ -134,7 +134,7 @@ class WideChange:
             runs. They are not in `matched_count`.
         cancelled_key_count: The same, for the runs whose keys were cancelled.
         dismissed_count: The same, for the runs that were dismissed.
-        warnings: If nothing matched, the filter's parameters that no job declares. Each is also
+        warnings: If nothing matched, the filter's unknown jobs, namespaces or parameters. Each is
             logged.
         timer_count: For a cancellation, how many of the runs were triggered for a time that had not
             come. None if that is unknown.

@@ -144,6 +144,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
             try:
                 context = await self._admit(method, call, streaming=True)
                 request = await self._decoder.decode(parse, data, context.caller)
+                self._guard.resolve_names(method, request, context)
                 self._guard.authorize(method, request, context)
                 responses: AsyncGenerator[Message | bytes, None]
                 if self._shards is None:

@@ -28,7 +28,7 @@ from tocsin_node.admission import (
     run_name,
     shown,
 )
-from tocsin_node.admission.fields import CHILD_NAME
+from tocsin_node.admission.fields import CHILD_NAME, RUN_PART
 from tocsin_node.admission.params import values_of
 from tocsin_node.core.model import (
     FINAL_STATES,
@@ -469,6 +469,28 @@ def _term(word: str) -> Term | None:
 
 def _unquoted(value: str) -> str:
     return value[1:-1] if len(value) > 1 and value[0] == value[-1] == '"' else value
+
+
+def in_namespace(text: str, namespace: str) -> str:
+    """Puts the bare names of a filter's jobs, calendars and runs in a namespace.
+
+    Everything else stays as it is, including a term that is not valid.
+    """
+
+    def completed(word: re.Match[str]) -> str:
+        term = _term(word[0])
+        if term is None or term.operator != "=" or not _has_bare_name(term):
+            return word[0]
+        return f"{term.key}={namespace}/{term.value}"
+
+    return text if len(text) > FILTER_CHARS_MAX else _WORDS.sub(completed, text)
+
+
+def _has_bare_name(term: Term) -> bool:
+    if term.key == "parent":
+        job, _, run = term.value.partition("/")
+        return bool(NAME_PART.fullmatch(job) and RUN_PART.fullmatch(run))
+    return term.key in ("job", "calendar") and bool(NAME_PART.fullmatch(term.value))
 
 
 def full_job_name(value: str) -> str:

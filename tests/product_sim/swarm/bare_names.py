@@ -15,8 +15,6 @@ from tocsin import Calendar, Job, Worker
 from tocsin.access import AccessPolicy, Principal
 from tocsin.errors import NotAllowed
 
-TAKE_A_PARENT = ("retry_matching",)  # in which a name without a slash is a namespace
-
 
 class BareNames(Variation):
     def __init__(self, rng, *, is_varied):
@@ -64,9 +62,12 @@ class _Client:
 
     def __getattr__(self, method):
         call = getattr(self._own, method)
-        if method in TAKE_A_PARENT:
-            return call
         return lambda *args, **kwargs: call(*map(self._bare, args), **kwargs)
+
+    def retry_matching(self, terms, job, **options):
+        """A parent without a slash is a namespace, so the job's name goes into the filter."""
+        terms = f"job={self._bare(job)} {terms.removeprefix('*')}"
+        return self._own.retry_matching(terms, self._team, **options)
 
     def _bare(self, value):
         if isinstance(value, str):

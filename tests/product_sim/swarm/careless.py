@@ -217,7 +217,7 @@ class Play:
 
     async def follow_the_list(self, team):
         for _ in range(REPAIRS_MAX):
-            rows = await self.client.list_undone(team.name)
+            rows = await self.client.list_undone(f"{team.name}/")
             if not rows:
                 return
             self.note(f"{team.name} repairs {len(rows)} rows")

@@ -175,7 +175,7 @@ class Simulation(simulation.Simulation):
     # What is under test
 
     def read_list(self, team):
-        return self.terminals[team].client.list_undone(team)
+        return self.terminals[team].client.list_undone(f"{team}/")
 
     def read_undone_page(self, team):
         self.terminals[team].run(f"job list {team}/ --undone")

@@ -12,6 +12,7 @@ from tocsin import AsyncClient, Calendar, Cron, Job, Trigger, Worker
 from tocsin._team import own_namespace, own_queue
 from tocsin.access import AccessPolicy, Principal
 from tocsin.errors import NotAllowed, NotFound, SyncError
+from tocsin_node.service import _filters
 from tocsin_node.service.access import bare_names
 from tocsin_node.service.methods import METHODS
 
@@ -83,7 +84,7 @@ def test_only_one_scope_other_than_default_is_implied(roles, namespace, queue):
 
 
 def test_every_request_that_names_a_job_or_run_has_a_rule():
-    named = {"name", "names", "job", "jobs", "triggers", "run", "calendar"}
+    named = {"name", "names", "job", "jobs", "triggers", "run", "calendar", "filter"}
     found = {
         method.name
         for method in METHODS.values()
@@ -248,3 +249,92 @@ async def test_a_sync_with_a_second_namespace_changes_nothing(site, role, reason
     assert await site.names() == ["red/bill", "red/remind", "red/report"]
     with pytest.raises(NotFound):
         await site.admin.get_job("bill")
+
+
+async def test_as_job_stores_a_job_for_the_team(site):
+    worker, bill = await application(site)
+    client = await site.client("red", "editor:red")
+    await client.apply_job(bill.as_job("bill-7"))
+    await client.apply_job(bill.as_job("bill-8", after=[bill]))
+    assert [each.job for each in (await client.get_job("bill-8")).after] == ["red/bill"]
+    await site.serve(worker)
+    await client.trigger("bill-7")
+    await site.called(("red", "red/bill-7"), ("red", "red/remind"))
+    worker._use_client(None)
+
+
+@pytest.mark.parametrize(
+    ("given", "completed"),
+    [
+        ("job=a state=FAILED", "job=red/a state=FAILED"),
+        ('job="a" AND calendar=b', "job=red/a AND calendar=red/b"),
+        ("parent=a/manual-1", "parent=red/a/manual-1"),
+        ("job=default/a parent=blue/a/manual-1 namespace=a queue=a", None),
+        ('key="x job=a" label.job=a text=job=a param.job=a', None),
+        ('job= job=* job=A job<a job="a b"', None),
+        ("*", None),
+    ],
+)
+def test_a_filter_gets_the_namespace_only_where_it_names_one_thing(given, completed):
+    assert _filters.in_namespace(given, "red") == (completed or given)
+
+
+async def test_a_filter_reaches_only_the_teams_job_of_that_name(site):
+    red = await site.client("red", "editor:red")
+    for name in "red/news", "red/other", "blue/news":
+        await site.admin.apply_job(name, handler="h", queue=name.partition("/")[0])
+        await site.admin.trigger(name)
+    assert [job.name async for job in red.list_jobs(filter="job=news")] == ["red/news"]
+    assert [run.job async for run in red.list_runs(filter="job=news")] == ["red/news"]
+    async with contextlib.aclosing(red.watch_runs(filter="job=news")) as changes:
+        assert [run.job for run in (await anext(changes)).runs] == ["red/news"]
+
+    assert (await red.cancel_matching("job=news")).changed_count == 1
+    await site.work("red")
+    await site.work("blue")
+    await site.called(("red", "red/other"), ("blue", "blue/news"))
+    assert (await red.retry_matching("job=news")).changed_count == 1
+    await site.called(("red", "red/other"), ("blue", "blue/news"), ("red", "red/news"))
+
+
+async def test_a_filter_that_can_match_nothing_says_why(site, caplog):
+    red = await site.client("red", "editor:red")
+    for name in "news", "other":
+        await red.apply_job(name, handler="h")
+    for client, terms, parent, reason in [
+        (red, "job=nwes", "", "red/nwes"),
+        (red, "job=blue/news", "", "viewer:blue"),
+        (red, "job=news", "red/other", "red/news is not in red/other"),
+        (red, "namespace=news", "", "viewer:news"),
+        (site.admin, "job=news", "", "default/news"),
+        (site.admin, "namespace=news", "", "the namespace news has no jobs"),
+    ]:
+        (warning,) = (await client.cancel_matching(terms, parent)).warnings
+        assert reason in warning
+    caplog.clear()
+    assert not (await red.cancel_matching("job=news namespace=red")).warnings
+    assert not [job async for job in red.list_jobs(filter="job=nwes")]
+    (logged,) = (each.message for each in caplog.records if each.name == "tocsin.client")
+    assert "red/nwes" in logged
+
+
+async def test_list_undone_takes_a_bare_name_and_refuses_an_unknown_one(site):
+    red = await site.client("red", "editor:red")
+    worker = Worker(credentials=await site.credential("red-worker", "worker:red"))
+
+    @worker.handler("h")
+    async def fail(ctx):
+        raise ConnectionError
+
+    await site.serve(worker)
+    for name in "bill", "other":
+        await red.apply_job(name, handler="h", max_attempts=1)
+        await (await red.trigger(name)).wait(timeout=30)
+    assert [row.job for row in await red.list_undone("bill")] == ["red/bill"]
+    assert len(await red.list_undone("red")) == 2
+    for name in "blil", "bill/":
+        with pytest.raises(NotAllowed):
+            await red.list_undone(name)
+    with pytest.raises(NotFound):
+        await site.admin.list_undone("bill")
+    assert await site.admin.list_undone("bill/") == []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import click
 
@@ -23,6 +24,9 @@ from tocsin.cli._output import Column
 from tocsin.cli.job import undone
 from tocsin.cli.job._summary import shown_labels, shown_next, shown_starts
 from tocsin.types import Job
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 WATCH_EVERY_S = 2.0
 
@@ -50,8 +54,10 @@ def list_(
 ) -> None:
     """List the jobs in NAMESPACE (billing or billing/), or in all namespaces, sorted by name.
 
+    NAMESPACE may also be one job, as billing/report, or as report if you see no such namespace.
+
     With --undone, it lists the runs and times that failed, are stuck, or were cancelled or skipped,
-    until they succeed or are dismissed. NAMESPACE may then also be a job, as billing/report.
+    until they succeed or are dismissed.
 
     \b
     Examples:
@@ -62,28 +68,38 @@ def list_(
       tocsin job list -o name | xargs -n1 tocsin job pause
       tocsin job list -o wide --local --watch
     """
-    parent = namespace.removesuffix("/")
     if is_undone and filter_:
         raise click.UsageError("--undone and --filter cannot be used together")
     with settings.client() as client:
+        parent = namespace.removesuffix("/")
+        if namespace and "/" not in namespace:
+            parent = client._namespace_or_job(namespace, stale_ok=stale)
 
         def show_undone() -> None:
-            rows = client.list_undone(parent, stale_ok=stale)
+            rows = client.list_undone(parent if "/" in parent else f"{parent}/", stale_ok=stale)
             if parent and "/" not in parent and not rows:
                 check_namespace(client, parent, stale=stale)
             undone.show(settings, rows)
 
         def show_jobs() -> None:
-            jobs = list(client.list_jobs(parent=parent, filter=filter_, stale_ok=stale))
-            if parent and not jobs:
-                check_namespace(client, parent, stale=stale)
-            _show_jobs(settings, jobs)
+            _show_jobs(settings, _jobs(client, parent, filter_, stale=stale))
 
         show = show_undone if is_undone else show_jobs
         if watch:
             _output.again(show, every_s=WATCH_EVERY_S)
         else:
             show()
+
+
+def _jobs(client: Client, parent: str, terms: str, *, stale: bool) -> list[Job]:
+    namespace, _, name = parent.partition("/")
+    if name:
+        client.get_job(parent, stale_ok=stale)
+        terms = f"job={parent} {'' if terms.strip() == '*' else terms}"
+    jobs = list(client.list_jobs(parent=namespace, filter=terms, stale_ok=stale))
+    if namespace and not jobs:
+        check_namespace(client, namespace, stale=stale)
+    return jobs
 
 
 def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:

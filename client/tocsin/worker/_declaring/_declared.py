@@ -111,7 +111,8 @@ class JobFunction(Protocol[_P, _R_co]):
         A sync checks such a job, but never changes or deletes it.
 
         Args:
-            name: By default in the namespace of the declared job.
+            name: A bare name is in the namespace of the declared job. If the credential decides
+                that, the name stays bare.
             options: Keys of a job file, as for `Worker.job`, such as `cron`, `tz` and `args`. They
                 replace the declared ones, but `args` and `labels` are merged. None drops an option.
                 An argument that is one of the job's `params` becomes its default.
@@ -382,6 +383,11 @@ def _beyond_limits(request: Mapping[str, Any]) -> str:
         if len(payload) > _PAYLOAD_BYTES_MAX:
             return f"the arguments take {len(payload)} bytes, more than any cluster allows"
     return ""
+
+
+def declared_name(function: _Function) -> str:
+    """The name of a declared function's job, which is bare if the credential completes it."""
+    return cast("Triggering", vars(function)["_tocsin_triggering"]).declared_name
 
 
 def job_params(function: _Function) -> Sequence[Param]:

@@ -4,8 +4,8 @@ The node that receives a request does this before it routes or authorizes it. Sh
 the log therefore see only full names. Without it, each of these requests would mean `default`,
 which the team may not use.
 
-Parents and filters are never changed, so a list or a bulk change selects the same jobs as it does
-for any other caller.
+A parent is never changed, because without a slash it is a namespace. In a filter, only the terms
+that name one job, calendar or run are, so a bulk change reaches nothing that it has not named.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node.admission.fields import RUN_PART
 from tocsin_node.admission.jobs import AFTER_MAX
 from tocsin_node.core.store.access import Access
+from tocsin_node.service import _filters
 from tocsin_node.service.access import permission
 from tocsin_node.service.access.caller import Role
 from tocsin_node.service.context import CallContext
@@ -95,6 +96,12 @@ def _run(team: Team, request: Any) -> None:
 
 def _runs(team: Team, request: Any) -> None:
     _each(request.names, team.full_run)
+    _filter(team, request)
+
+
+def _filter(team: Team, request: Any) -> None:
+    if request.filter:
+        request.filter = _filters.in_namespace(request.filter, team.namespace)
 
 
 def _undone(team: Team, request: Any) -> None:
@@ -206,4 +213,9 @@ _RULES: Mapping[str, _Rule] = {
     "JobService/DismissFailures": _dismissal,
     "CalendarService/PreviewCalendar": _calendar_preview,
     "LogService/LocateLog": _log,
+    "JobService/ListJobs": _filter,
+    "OverviewService/SearchJobs": _filter,
+    "RunService/ListRuns": _filter,
+    "RunService/ExportRuns": _filter,
+    "RunService/WatchRuns": _filter,
 }

@@ -82,7 +82,7 @@ class Undoing:
             sim.until(hour)
             self._finish_parents()
             self._repair()
-        for row in self._rows(TEAM):
+        for row in self._rows(f"{TEAM}/"):
             if not self._plan.removes:  # All the work of a job that has returned can be done.
                 self.left.update((row.job, label) for label in _row_labels(row))
             if row.kind == "dropped":
@@ -139,7 +139,7 @@ class Undoing:
         done = {label for call in calls if call.has_succeeded for label in call.labels}
         for time in sorted(label for label in done if isinstance(label, datetime)):
             self._run(f"job dismiss {JOB} --from {time:%FT%TZ} --to {time:%FT%TZ}")
-        if not (rows := [row for row in self._rows(TEAM) if row.job == RENAMED]):
+        if not (rows := [row for row in self._rows(f"{TEAM}/") if row.job == RENAMED]):
             return
         for row in rows:
             if row.kind == "dropped":
