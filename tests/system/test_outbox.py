@@ -4,14 +4,17 @@ Kills use real nodes and workers. The other tests use virtual time, and call the
 """
 
 import asyncio
+import enum
 import functools
 import importlib
+import itertools
 import re
 import shlex
 import sys
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date
 
 import psycopg
 import pytest
@@ -20,7 +23,7 @@ from tests.docs.pages import ROOT, block, blocks
 from tests.support import waiting
 from tests.support.cluster import running
 from tests.support.postgres import running_pgbouncer, running_postgres
-from tocsin import ApiError, Client, Permanent
+from tocsin import ApiError, Client, Permanent, Worker
 from tocsin.testing import Cluster
 
 EXAMPLES = ROOT / "examples"
@@ -327,6 +330,8 @@ async def test_the_relay_works_behind_pgbouncer(shop, outbox, server, monkeypatc
 def test_a_trigger_that_can_never_work_fails_its_transaction(outbox):
     with outbox.connect() as db, pytest.raises(TypeError, match="order"):
         outbox.enqueue(db, outbox.confirm, order=1)
+    with outbox.connect() as db, pytest.raises(TypeError, match="delay"):
+        outbox.enqueue(db, outbox.confirm.using(delay="1h"), order_id=1)
     with pytest.raises(psycopg.errors.CheckViolation):
         query(outbox, "INSERT INTO outbox (job, payload) VALUES ('a', repeat('x', 5000000))")
     assert rows(outbox) == []
@@ -353,3 +358,91 @@ async def test_a_request_id_protects_a_row_for_a_day_or_while_its_run_is_kept(
     await shop.relay()
     assert (len(shop.keys), len(set(shop.keys))) == (calls, 1)
     assert (confirmations(outbox), rows(outbox)) == ([1], [])
+
+
+class Currency(enum.Enum):
+    EURO = "EUR"
+    POUND = "GBP"
+
+
+class Ledger:
+    """Two jobs that share each account's order, and one that has only parameters."""
+
+    def __init__(self):
+        self.steps, self.settled = {}, []
+        self.worker = Worker(app="ledger", namespace="bank")
+        key = {"concurrency_key": "account-{{param.account}}"}
+
+        @self.worker.job(params=["account"], overlap="in_order", **key)
+        async def post(account: str, step: int):
+            self.steps.setdefault(account, []).append(step)
+
+        @self.worker.job(params=["account", "step"], **key)
+        async def refund(step: int, account: str = "acme"):
+            self.steps.setdefault(account, []).append(step)
+
+        @self.worker.job(params=["day", "currency", "rate", "is_final"])
+        async def settle(day: date, currency: Currency, rate: float, is_final: bool):
+            self.settled.append((day, currency, rate, is_final))
+
+        self.post, self.refund, self.settle = post, refund, settle
+
+
+@pytest.fixture
+async def ledger(shop):
+    ledger = Ledger()
+    await shop.cluster.serve(ledger.worker)
+    await ledger.worker.sync_async()
+    return ledger
+
+
+async def test_parameters_arrive_with_their_types(shop, outbox, ledger):
+    values = {"day": date(2027, 1, 5), "currency": Currency.POUND, "rate": 1.5, "is_final": False}
+    with outbox.connect() as db:
+        outbox.enqueue(db, ledger.settle, **values)
+    assert query(outbox, "SELECT coalesce(payload, order_key) FROM outbox") == [None]
+    await shop.relay()
+    assert ledger.settled == [tuple(values.values())]
+
+
+async def test_a_key_runs_in_the_order_of_its_lock(shop, outbox, ledger):
+    with outbox.connect() as first, outbox.connect() as second:
+        second.execute("SELECT 1")  # It begins first, but gets the lock last.
+        for step, db in enumerate((first, second)):
+            db.execute("SELECT pg_advisory_xact_lock(7)")
+            outbox.enqueue(db, ledger.post, account="acme", step=step)
+            db.commit()
+    await shop.relay()
+    assert ledger.steps == {"acme": [0, 1]}
+
+
+async def test_two_relays_keep_the_order_of_rows_that_have_moved_on_disk(shop, outbox, ledger):
+    accounts, steps = ("acme", "globex", "initech"), list(range(12))
+    with outbox.connect() as db:
+        for step, account in itertools.product(steps, accounts):
+            job = ledger.post if step % 3 else ledger.refund
+            outbox.enqueue(db, job, account=account, step=step)
+        db.execute("UPDATE outbox SET error = NULL WHERE mod(position, 2) = 1")
+    with ThreadPoolExecutor(2) as pool:
+        while rows(outbox):
+            relays = [asyncio.wrap_future(pool.submit(outbox.relay)) for _ in range(2)]
+            await asyncio.gather(*relays)
+    await shop.cluster.advance(1)
+    assert ledger.steps == dict.fromkeys(accounts, steps)
+
+
+async def test_a_refused_row_holds_up_its_key_and_no_other(shop, outbox, ledger):
+    await shop.cluster.client.delete_job(ledger.refund.name)
+    with outbox.connect() as db:
+        outbox.enqueue(db, ledger.post, account="acme", step=0)
+        outbox.enqueue(db, ledger.refund, step=1)  # The account is the parameter's default.
+        for account in "acme", "globex":
+            outbox.enqueue(db, ledger.post, account=account, step=2)
+    for _ in range(2):
+        await shop.relay()
+        assert ledger.steps == {"acme": [0], "globex": [2]}
+
+    await ledger.worker.sync_async()
+    query(outbox, "UPDATE outbox SET send_time = now()")
+    await shop.relay()
+    assert (ledger.steps, rows(outbox)) == ({"acme": [0, 1, 2], "globex": [2]}, [])

@@ -347,6 +347,7 @@ class Application:
             known.handler,
             document.job.payload,
             document.job.params,
+            _declared.ordered_by(document.job),
             self._client,
             job_copies.Template(declaration, options, self._namespace, self._tz).job,
         ).function()

@@ -23,7 +23,7 @@ from tocsin.client._later import later_request
 from tocsin.client._triggered import AsyncTriggeredRun, TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
 from tocsin.params import Param, allowed, default_on, text_of
-from tocsin.types import Job, Run, Trigger
+from tocsin.types import Job, OverlapPolicy, Run, Trigger
 from tocsin.v1 import job_pb2
 from tocsin.worker._attempts._arguments import ARGUMENTS_INVALID, DECODE
 
@@ -100,6 +100,12 @@ class JobFunction(Protocol[_P, _R_co]):
     def payload(self, /, *args: Any, **kwargs: Any) -> bytes:
         """Checks and encodes the arguments of a run, for `Client.trigger` or `Trigger`."""
 
+    def order_key(self, /, *args: Any, **kwargs: Any) -> str:
+        """Returns the concurrency key of a run with these arguments, if the job is `in_order`.
+
+        Otherwise it is empty. Code that forwards triggers must send those of one key in order.
+        """
+
     def using(
         self, client: Client | AsyncClient | None = None, **options: Any
     ) -> JobFunction[_P, _R_co]:
@@ -133,6 +139,7 @@ class Triggering:
 
     Attributes:
         declared_name: The name for requests. If it is bare, the credential decides its namespace.
+        ordered_by: The job's concurrency key if it is `in_order`, and otherwise empty.
     """
 
     name: str
@@ -141,6 +148,7 @@ class Triggering:
     handler: _Function
     job_payload: bytes
     job_params: Sequence[Param]
+    ordered_by: str
     default_client: Callable[[], Client]
     build_job: Callable[[str, Mapping[str, Any]], Job]
     client: Client | AsyncClient | None = None
@@ -163,7 +171,7 @@ class Triggering:
         made = functools.wraps(original)(
             awaited if inspect.iscoroutinefunction(original) else plain
         )
-        for attribute in ("name", "as_job", *_METHODS):
+        for attribute in ("name", "as_job", "order_key", *_METHODS):
             setattr(made, attribute, getattr(self, attribute))
         for attribute in _TIMER_METHODS:
             # Another decorator may have given the function an attribute with such a common name.
@@ -184,6 +192,16 @@ class Triggering:
         if params:
             raise TypeError(f"{self.name}: pass {', '.join(params)} to the trigger as params")
         return payload or _values.encode(json.loads(self.job_payload or b"{}"))
+
+    def order_key(self, /, *args: Any, **kwargs: Any) -> str:
+        if not self.ordered_by:
+            return ""
+        values = param_values(self.job_params, self._request(args, kwargs).get("params") or {})
+        key = self.ordered_by
+        for name, value in values.items():
+            if key.endswith(placeholder := f"{{{{param.{name}}}}}"):
+                return key.removesuffix(placeholder) + text_of(value)
+        return key
 
     def _input(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], *, needs_params: bool = True
@@ -383,6 +401,13 @@ def _beyond_limits(request: Mapping[str, Any]) -> str:
         if len(payload) > _PAYLOAD_BYTES_MAX:
             return f"the arguments take {len(payload)} bytes, more than any cluster allows"
     return ""
+
+
+def ordered_by(job: Job) -> str:
+    """A job's concurrency key, if its policy is `in_order` or the key implies that."""
+    is_implied = job.overlap_policy is OverlapPolicy.DEFAULT and job.max_concurrent_per_key <= 1
+    is_ordered = is_implied or job.overlap_policy is OverlapPolicy.IN_ORDER
+    return job.concurrency_key if is_ordered and "{{param." in job.concurrency_key else ""
 
 
 def declared_name(function: _Function) -> str:
