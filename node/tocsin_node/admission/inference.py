@@ -32,7 +32,13 @@ from tocsin_node.config import Config
 from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
 
-REASONS = {"": "", **every_time.REASONS, **in_order.REASONS, **subscriptions.REASONS, **tasks.REASONS}
+REASONS = {
+    "": "",
+    **every_time.REASONS,
+    **in_order.REASONS,
+    **subscriptions.REASONS,
+    **tasks.REASONS,
+}
 
 
 class _Setting(NamedTuple):
