@@ -108,6 +108,8 @@ async def test_a_retry_does_not_wait_for_ever_nor_hold_up_a_handler_that_others_
         await shop.cluster.client.trigger("label")
         await shop.cluster.advance("1s")
         assert (shop.calls[1], printed) == (["broken"], [True])
+        reasons = [run.state_reason for run in await shop.cluster.runs("receipt")]
+        assert sum("the free ones keep failing" in reason for reason in reasons) == 6
         await shop.cluster.advance("90s")
         assert shop.calls[1] == ["broken", "broken"]
 

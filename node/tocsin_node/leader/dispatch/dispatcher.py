@@ -191,6 +191,8 @@ class Dispatcher(LeaderLoop):
             return "a success waits for the subscription's other deliveries"
         if (engine := self._replica.engine).disk_low:
             return f"the leader, {engine.node_id}, is low on disk space (see raft.disk_min_free)"
+        if self._placement.awaits_better_worker(run.name, self.sessions):
+            return "it waits for a busy worker, because the free ones keep failing its handler"
         offering = self.sessions.serving(spec.queue, spec.handler)
         required = features.required_by(run, state.payload_of(run))
         is_early = self.sessions.returns.awaits_fleet()
