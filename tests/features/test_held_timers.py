@@ -86,7 +86,8 @@ def test_replacing_a_held_timer_leaves_a_bounded_number_of_tickets(site, monkeyp
 
     def counting(self, ticket, scope):
         block(self, ticket, scope)
-        sizes.append(sum(map(len, self._blocked[scope].values())))
+        lines = self._blocked[scope].values()
+        sizes.append(sum(len(heap) for heaps in lines for heap in heaps.values()))
 
     monkeypatch.setattr(placement.Placement, "_block", counting)
     site.client.trigger("remind", key="first", delay="1s")
