@@ -110,5 +110,5 @@ async def test_the_grid_leads_to_a_failed_part_and_its_parent(served, page, insp
     await expect(page.locator("main tbody .badge")).to_have_text(["Failed", *["Succeeded"] * 2])
     await page.wait_for_load_state()
     await inspect("parts-parent")
-    await click("All children", "link")
+    await click("All parts", "link")
     await expect(page.locator("main tbody tr")).to_have_count(3)

@@ -152,12 +152,10 @@ def test_failed_times_of_a_pipeline_are_listed_until_repaired_or_dismissed(tocsi
     assert tocsin("job dismiss p/load --from 2027-03-30").exit_code == 0
     assert [row.nominal_time for row in client.list_undone("p/load")] == [day(29)]
     assert client.repair("p/load", day(31), day(31)).run_count == 0
-    (newest,) = client.list_runs("p/load", "state=FAILED")
-    client.retry_runs([newest.name], even_if_dismissed=True)  # It fails, and is listed again.
     tocsin.advance("1m")
     client.update_job("p/load", payload=Job.json(broken=[]))
     tocsin.advance("40d")
-    assert undone(client, "p") == {"p/extract": 1, "p/load": 2}
+    assert undone(client, "p") == {"p/extract": 1, "p/load": 1}
     for group in client.list_problems("p"):
         tocsin(str(group.problem.advice).removeprefix("tocsin ") + " --yes")
     assert undone(client, "p") == {}

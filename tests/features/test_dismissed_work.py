@@ -1,5 +1,6 @@
 """Dismissed work does not run, unless a request names that one run. Handler calls decide."""
 
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -10,6 +11,7 @@ from tocsin.cli import _plan
 from tocsin_node.core.rules.by_request import dismissing
 from tocsin_node.core.rules.pipelines import repairs
 from tocsin_node.core.rules.undone_work import undone_runs
+from tocsin_node.embedded import cluster as embedded
 from tocsin_node.service.jobs._dismissals import Dismissals
 
 # ruff: noqa: F811
@@ -68,6 +70,35 @@ async def test_a_repair_that_begins_during_a_dismissal_is_stopped(billing, monke
     )
     billing.assert_charged_once([1], but=[(1, "globex")])
     assert "it was waiting, and will not start" in output
+
+
+@pytest.mark.parametrize("billing", [3], indirect=True)
+async def test_a_dismissal_outlasts_its_leader(billing):
+    await fail_once(billing)
+    await while_nothing_starts(
+        billing, f"job repair {BILL} --yes --no-wait", f"job dismiss {BILL} --note 'paid by hand'"
+    )
+    await billing.cluster.kill_leader()
+    billing.tocsin("run retry --filter '*' --yes")
+    await billing.repair(f"{BILL} --from 2027-01-01")
+    billing.assert_charged_once([1], but=[(1, "globex")])
+    assert "paid by hand" in billing.tocsin(f"run get {run_of(1)}")
+
+
+@pytest.fixture
+def held_schema(monkeypatch):
+    config = embedded._config
+    monkeypatch.setattr(embedded, "_config", lambda nodes: replace(config(nodes), held_schema=12))
+
+
+async def test_a_dismissal_stops_a_repair_before_the_upgrade_is_finished(held_schema, billing):
+    await fail_once(billing)
+    assert "schema 13" in billing.tocsin(f"job dismiss {BILL} --dry-run", code=4)
+    output = await while_nothing_starts(
+        billing, f"job repair {BILL} --yes --no-wait", f"job dismiss {BILL}"
+    )
+    assert "it was waiting, and will not start" in output
+    billing.assert_charged_once([1], but=[(1, "globex")])
 
 
 async def test_a_stopped_repair_starts_no_job_that_follows_every_end(billing):

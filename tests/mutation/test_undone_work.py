@@ -7,7 +7,7 @@ from tests.product_sim.undone import sizes
 from tests.product_sim.undone.simulation import play
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.core import endings
-from tocsin_node.core.rules.by_request import recreating
+from tocsin_node.core.rules.by_request import cancel_retry, dismissing, recreating
 from tocsin_node.core.rules.events import reminders
 from tocsin_node.core.rules.undone_work import dismissals, folding, same_work, undone
 from tocsin_node.core.store import runs
@@ -67,6 +67,20 @@ MUTATIONS = (
         "if not (period.from_ms or command.keeps_earlier):",
         "if True:",
         noticed_by=_by_sizes("Dismissed"),
+    ),
+    Mutation(
+        "a retry by filter starts dismissed runs",
+        cancel_retry.is_dismissed,
+        "return state.schema >=",
+        "return False and state.schema >=",
+        noticed_by=_by("Dismissed"),
+    ),
+    Mutation(
+        "a dismissal leaves its repairs waiting",
+        dismissing.repairs_in,
+        "for name in sorted(names):",
+        "for name in ():",
+        noticed_by=_by("Dismissed"),
     ),
     Mutation(
         "the next timer settles a failed one",

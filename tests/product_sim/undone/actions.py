@@ -207,12 +207,20 @@ def repair(sim, job):
 
 
 def dismiss(sim, job):
-    name = job.spec.name
     if any(work.entry or job.counts for work in job.work.values()):
         for work in job.work.values():
             sim.model.dismissed(work, stops=False)
         job.counts = {}
-        sim.terminals[job.spec.team].run(f"job dismiss {name} --note 'not needed'")
+        rows = [row for row in sim.rows_of(job) if row.kind not in ("stuck", "retrying")]
+        sim.dismiss(job, "--note 'not needed'", rows)
+
+
+def repair_and_dismiss(sim, job):
+    """A person changes their mind while the repair waits for its turn, or hangs."""
+    if any(work.entry for work in job.work.values()):
+        repair(sim, job)
+        sim.review()
+        sim.rng.choice((dismiss, dismiss_run))(sim, job)
 
 
 def dismiss_run(sim, job):
@@ -222,7 +230,7 @@ def dismiss_run(sim, job):
         for work in job.work.values():
             if work.run == run:
                 sim.model.dismissed(work, stops=True)
-        sim.terminals[job.spec.team].run(f"job dismiss {job.spec.name} --run {run}")
+        sim.dismiss(job, f"--run {run}", [row for row in sim.rows_of(job) if row.run == run])
 
 
 def dismiss_part(sim, job):
@@ -232,7 +240,8 @@ def dismiss_part(sim, job):
     if parts and all(age < NAMES_KEPT for age in ages):
         part = sim.rng.choice(sorted(parts))
         sim.model.part_dismissed(job.spec.name, part, sim.rows_of(job))
-        sim.terminals[job.spec.team].run(f"job dismiss {job.spec.name} --part {part}")
+        rows = [row for row in sim.rows_of(job) if part in row.parts and not row.before_upgrade]
+        sim.dismiss(job, f"--part {part}", rows, part)
 
 
 def _listed(job):
@@ -249,5 +258,5 @@ def read(sim, job):
 
 
 BEFORE_UPGRADE = (trigger, cancel, fail_over, read)
-VERBS = (repair, repair, dismiss, dismiss_run, dismiss_part, dismiss_part)
+VERBS = (repair, repair, repair_and_dismiss, dismiss, dismiss_run, dismiss_part, dismiss_part)
 OTHERS = (edit, prune, rename, pause_or_resume, outage, fail_over, move, trigger, cancel_key, read)

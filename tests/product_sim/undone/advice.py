@@ -85,6 +85,10 @@ def _follow(sim, team, command, source):
     sim.following = f"`{command}` from `{source}`"
     asks = command.startswith(("tocsin job repair", "tocsin job reconcile"))
     asks |= " --filter " in command
+    if command.startswith("tocsin run retry") and sim.dismissed.has(command.split()[3]):
+        sim.terminals[team].run(command, codes=range(1, 131))  # It asks, and nobody confirms.
+        sim.following = ""
+        return
     if command.startswith("tocsin run cancel"):
         sim.note_cancellation(command.split()[3])
     sim.terminals[team].run(command + " --yes" * asks, codes=EXIT_CODES)

@@ -343,14 +343,13 @@ class Model:
             self._enter(job, work, "cancelled")
 
     def dismissed(self, work, *, stops):
-        """`stops`: the request names the run, and so stops it if it is stuck."""
+        """`stops`: the request names the run, and so stops it even if it is no repair."""
+        is_repair = work.entry is not None and (work.is_active or work.is_retried)
         work.is_written_off |= work.entry is not None
         work.entry = work.hidden = None
-        if stops and work.is_stuck:
+        if is_repair or (stops and (work.is_stuck or work.is_active)):
             work.request, work.is_due, work.is_written_off = "dismiss", False, True
-        elif work.is_retried and self.lacks_input(self.jobs[work.job], work):
-            # Its retry still waits, and is listed again if it gives up.
-            work.is_due, work.may_await_repair, work.is_written_off = True, True, False
+            self._cancel_interrupted(work)
 
     def part_dismissed(self, name, part, rows):
         """`rows` show which runs have lost the names of their parts, and which await a retry."""

@@ -18,6 +18,7 @@ from tests.product_sim.undone import (
     actions,
     advice,
     agreed,
+    dismissed,
     jobs,
     listed,
     paged,
@@ -43,7 +44,7 @@ HOUR_MS = 60 * MINUTE_MS
 QUIET = 0.03  # seconds without a log entry, after which time may jump
 IDLE = 0.3  # the same before a review; a leader retries a rejected command in that time
 MOVE_WITHIN = 5  # seconds
-ORACLES = ("Listed", "Advice", "Paged", "Reminded", "Agreed")
+ORACLES = ("Listed", "Advice", "Paged", "Reminded", "Agreed", "Dismissed")
 EVENTS = ("DEAD_LETTER", "RECOVERED", "BLOCKED", "UNBLOCKED")
 ENTRIES_BOUND = "rules.undone_work.undone.ENTRIES_MAX"
 FORGETTING = {"store.ledger.RANGES_MAX", "store.retention.RESULTS_MAX"}
@@ -139,6 +140,7 @@ class Simulation(simulation.Simulation):
         if self.schedule is NIGHTLY and self.model.is_upgraded:
             self.reminders = {team: reminded.Reminders(self.model, team) for team in self.teams}
         self._running_since = self.now()
+        self.dismissed = dismissed.Dismissed(self)
         self._oracles = oracles
         self._effects = advice.Effects(self)
         self._running = set()  # the runs whose handlers have not ended
@@ -156,6 +158,7 @@ class Simulation(simulation.Simulation):
         self.history.starts.append(call)
         self._running.add(run)
         self._effects.started(call)
+        self.dismissed.started(call)
         self.model.started(call)
 
     def ended(self, call, run):
@@ -258,8 +261,15 @@ class Simulation(simulation.Simulation):
         for time in self.model.times(first, last):
             self.model.dismissed(job.at(time), stops=False)
         period = f"--from {first:%FT%TZ} --to {last:%FT%TZ}"
-        self.terminals[job.spec.team].run(f"job dismiss {job.spec.name} {period}")
+        rows = [row for row in self.rows_of(job) if (row.from_time, row.to_time) == (first, last)]
+        self.dismiss(job, period, rows)
         self.review()
+
+    def dismiss(self, job, options, rows, part=""):
+        """`rows` are those that the options select."""
+        command = f"job dismiss {job.spec.name} {options}"
+        self.terminals[job.spec.team].run(command)
+        self.dismissed.note(command, rows, part)
 
     def repair_gap(self, name):
         command = f"job repair {name} --gap --yes"
@@ -328,6 +338,9 @@ class Simulation(simulation.Simulation):
         self.faulty = False
         self.note("healed")
         advice.finish_the_work(self)
+        self._oracles = {"Dismissed"}.intersection(self._oracles)
+        if self._oracles:
+            self.dismissed.try_to_start_it()
 
     def _steps(self, choices, count):
         rng, period_ms = self.rng, self.schedule.period_ms

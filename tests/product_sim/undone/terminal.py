@@ -56,7 +56,7 @@ class Terminal:
         self.advice = {key: source for key, source in self.advice.items() if "--gap" not in key}
 
     def forget_periods(self):
-        """Such advice holds only until work in the pipeline is dismissed, or loses its names."""
+        """Such advice holds only until work in the pipeline loses its names."""
         self.advice = {key: source for key, source in self.advice.items() if "--from" not in key}
 
     def run(self, line, stdin=None, *, codes=(0,)):

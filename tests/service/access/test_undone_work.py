@@ -27,6 +27,9 @@ async def test_an_operator_acts_on_the_list_of_its_namespace(teams):
     assert (await red.call("RepairUndone", parent="red")).plan.run_count == 1
     assert await fail(session) == run
     await red.call("DismissFailures", name="red/a", run=run, note="account closed")
+    (seen,) = (await outsiders[0].call("GetRun", name=run)).run.dismissals
+    assert (seen.author, seen.note) == ("ann", "account closed")
+    assert list((await outsiders[0].call("GetJob", name="red/a")).dismissals) == [seen]
     await red.call("DismissFailures", name="red/a", note="all of it")
     assert (await red.call("RepairUndone", parent="red")).plan.complete
 
@@ -36,3 +39,13 @@ async def test_an_operator_acts_on_the_list_of_its_namespace(teams):
         ("DismissFailures", run, "account closed"),
         ("DismissFailures", "red/a", "all of it"),
     ]
+
+
+async def test_only_operators_see_the_key_of_a_row(teams):
+    await teams.root.create("red/a", retry_policy={"max_attempts": 1})
+    session = await teams.root.work("red")
+    await teams.root.trigger("red/a", key="trial-7")
+    await fail(session)
+    for role, key in ("operator", "trial-7"), ("viewer", ""):
+        user = await teams.user(f"{role}:red")
+        assert [row.key for row in (await user.call("ListUndone", parent="red")).work] == [key]
