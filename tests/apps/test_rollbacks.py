@@ -1,4 +1,4 @@
-"""A rollback in a paused namespace is not refused, and the bad definition does not run again."""
+"""A rollback is not refused, and nothing starts under the definition that it replaced."""
 
 from datetime import datetime
 
@@ -96,3 +96,29 @@ async def test_the_checkpoint_of_a_held_part_does_not_bring_the_bad_definition_b
     await shop.deploy(bonus={"parts": 2, "args": {"order": 2}})
     await shop.cluster.advance("1m")
     assert shop.labels("bonus") == [2, 2]
+
+
+async def test_no_part_starts_beside_one_that_began_while_runs_could_overlap(shop):
+    running, seen = [], []
+
+    async def work(ctx, order: int = 0):
+        running.append(order)
+        seen.append(set(running))
+        await shop.cluster.sleep(600)
+        running.remove(order)
+
+    async def serve(slots):
+        worker = Worker(slots=slots)
+        worker.add_handler("bonus", work)
+        await shop.cluster.serve(worker)
+        await shop.cluster.advance("1m")
+
+    await shop.deploy(bonus={"parts": 2, "overlap": "allow"})
+    await shop.client.trigger("shop/bonus", args={"order": 1})
+    await serve(1)
+    await shop.client.trigger("shop/bonus", args={"order": 2})
+    await shop.cluster.advance("1m")
+    await shop.deploy(bonus={"parts": 2, "overlap": "queue_all"})
+    await serve(4)
+    await shop.cluster.advance("35m")
+    assert (seen, running) == ([{1}, {2}, {2}, {1}], [])

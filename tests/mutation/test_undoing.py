@@ -9,6 +9,7 @@ from tests.product_sim.swarm.bad_deploys import twins
 from tests.scheduler_sim.simulation import Violation
 from tocsin_node.admission import params
 from tocsin_node.core.rules.by_request import following, reconciling, relisting, updating
+from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.planning import outdated
 
@@ -106,6 +107,20 @@ MUTATIONS = (
         " if name not in finished",
         "",
         noticed_by=_by_twins("repeated_work", "payload", "params"),
+    ),
+    Mutation(
+        "a deploy deletes a removed job with its failed triggers",
+        retiring.owed_count,
+        " + triggered_count",
+        "",
+        noticed_by=_by_twins("lost_work", "rename", "removal", "staging"),
+    ),
+    Mutation(
+        "a job that a rollback removes is not held",
+        retiring.retire,
+        "if is_shut(state, job.name, job.template.queue):",
+        "if False:",
+        noticed_by=_by_twins("extra_calls", "rename"),
     ),
 )
 

@@ -337,6 +337,16 @@ def passed_by(state: State, parent: Run) -> str | None:
             return other.name
         if state.schema >= schemas.PARENTS_TAKE_TURNS and share_turn(parent, other):
             return other.name
+    return _still_running(state, parent) if state.schema >= schemas.RUNS_FOLLOW_EDITS else None
+
+
+def _still_running(state: State, parent: Run) -> str | None:
+    """A parent behind this one, whose child began before an edit forbade them to overlap."""
+    for name in sorted(state.run_indexes[parent.job].active):
+        other = state.runs[name]
+        is_rival = name != parent.name and not may_run_together(state, parent, other)
+        if is_rival and has_running_child(state, other):
+            return name
     return None
 
 
