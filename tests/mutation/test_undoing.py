@@ -82,8 +82,8 @@ MUTATIONS = (
     ),
     Mutation(
         "every run that follows a changed `after` is cancelled",
-        outdated._of_after,
-        "if possible <= followed:",
+        outdated._of_updated_follower,
+        "if end is None or end in followed or run.covers_count > 1:",
         "if False:",
         noticed_by=_by_twins("lost_work", "after"),
     ),
