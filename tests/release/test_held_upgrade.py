@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import pytest
 
+from tests.support.async_waiting import until
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import python
 from tests.support.upgrades import (
@@ -92,8 +93,14 @@ async def use_schema_11(client, number):
     for each in range(number + 1):
         assert (await client.get_job(f"listed-{each}")).is_listed
     await client.apply_job("edited", handler="h", args={"version": number}, overlap="allow")
-    changed = (await client.reconcile_runs("default/edited")).jobs
-    assert sum(job.changed_count for job in changed) == number
+    await client.reconcile_runs("default/edited")  # From schema 13, the edit alone does this.
+    timers = [run.name async for run in client.list_runs("default/edited")]
+
+    async def are_updated():
+        payloads = [(await client.get_run(name)).payload for name in timers]
+        return payloads == [Job.json(version=number)] * number
+
+    await until(are_updated)
     await client.trigger("edited", delay="1d")
 
 
