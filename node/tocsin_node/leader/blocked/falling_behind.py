@@ -5,6 +5,7 @@ No clock shows this, because the job keeps succeeding.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
 
 from tocsin.diagnostics import Advice
@@ -17,7 +18,9 @@ from tocsin_node.leader.blocked.kinds import BLOCKED, Stall
 
 RUNS_READ = 20  # the newest finished runs
 SUCCESSES_MIN = 3  # among those, to show a trend
-FIX = Advice(
+# A few slow runs also delay the next times of a job that keeps up, but not this many in a row.
+BUSY_TIMES_MIN = 12
+FIX = (
     "if one run can cover several times, set latest_only: true; otherwise make its runs faster, or "
     "set overlap: allow and add workers"
 )
@@ -33,8 +36,10 @@ def of(state: State, job: Job) -> Stall | None:
     if job.paused or is_awaiting or is_shut(state, job.name, job.template.queue):
         return None
     newest = map(state.runs.__getitem__, islice(reversed(own.done), RUNS_READ))
-    delays = [_delay_ms(run) for run in newest if _is_scheduled_success(run)]
+    delays = [_delay_ms(run) for run in _without_rest(filter(_is_scheduled_success, newest))]
     if len(delays) < SUCCESSES_MIN:
+        return None
+    if len(delays) + len(own.scheduled) < BUSY_TIMES_MIN:
         return None
     if delays[0] <= max(allowances.FLOOR_MS, job.template.finish_within_ms):
         return None
@@ -44,6 +49,16 @@ def of(state: State, job: Job) -> Stall | None:
         return None
     message = f"job {job.name} falls further behind its schedule with each run"
     return Stall(BLOCKED, job.name, message, fix=FIX, fixes_subject=True)
+
+
+def _without_rest(newest_first: Iterable[Run]) -> Iterator[Run]:
+    """The runs since the job last had nothing due."""
+    later: Run | None = None
+    for run in newest_first:
+        if later is not None and (run.end_time_ms or 0) <= later.due_time_ms:
+            return
+        yield run
+        later = run
 
 
 def _is_scheduled_success(run: Run) -> bool:
