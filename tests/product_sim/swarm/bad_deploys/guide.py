@@ -15,6 +15,7 @@ INCOMPLETE = (0, 10)  # the exit codes of a repair
 RECONCILE = f"tocsin job reconcile {TEAM}/"
 CANCEL_BACKFILL = f"tocsin job backfill {JOB} --cancel"
 UNATTENDED = "--yes --no-wait"
+_OTHER_UPSTREAM = re.compile(r"no longer follows.*: tocsin run cancel (.*)")
 _UNKNOWN_NEED = re.compile(r"retry (\S+/(\w+Z)) with --ignore-needs")
 
 
@@ -54,6 +55,8 @@ class Undoing:
         sim.disturb("go back")
         printed = sim.deploy_good()
         is_advised = RECONCILE in printed
+        if (found := _OTHER_UPSTREAM.search(printed)) and self._plan.edit.field != edits.RENAME:
+            self._cancel(dict.fromkeys(found[1].split(), "another job started it"))
         if CANCEL_BACKFILL in printed:
             self._run(CANCEL_BACKFILL)
         sim.disturb("reconcile")
