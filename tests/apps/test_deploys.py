@@ -85,6 +85,62 @@ async def test_a_rollback_lists_the_runs_that_its_function_cannot_take(cluster, 
     assert client.get_run(run.name).payload == b'{"order_id": 7}'
 
 
+async def test_a_function_that_cannot_take_a_failed_run_is_refused(cluster, client):
+    def remind(order_id: int):
+        raise ConnectionError
+
+    worker, job = declaring(remind, max_attempts=1)
+    worker.sync(client)
+    await cluster.serve(worker)
+    job.using(client, request_id="a").trigger(7)
+    await cluster.advance(1)
+    changed, _ = declaring(with_another_name, name="remind", handler="shop.remind")
+    with pytest.raises(SyncError, match=r"1 undone run \(manual-a\)"):
+        changed.sync(client)
+
+
+async def test_an_old_workers_refusal_does_not_excuse_a_new_required_argument(cluster, client):
+    def remind(order_id: int): ...
+    def with_a_language(order_id: int, language: str, channel: str = "mail"): ...
+
+    old, _ = declaring(remind)
+    old.sync(client)
+    await cluster.serve(old)
+    same = {"name": "remind", "handler": "shop.remind"}
+    worker, job = declaring(with_a_default, **same)
+    worker.sync(client)
+    run = job.using(client).trigger(7, channel="post")
+    await cluster.advance(0.2)
+    assert client.get_run(run.name).attempts[-1].error.kind == "arguments-invalid"
+    with pytest.raises(SyncError, match="language"):
+        declaring(with_a_language, **same)[0].sync(client)
+
+
+async def test_the_advice_for_a_replaced_parameter_works(cluster, client):
+    def post(account: str, book: str):
+        return book
+
+    def keyed(key, *params):
+        options = {"concurrency_key": f"k-{{{{param.{key}}}}}", "overlap": "in_order"}
+        return declaring(post, params=list(params), **options)
+
+    worker, job = keyed("account", "account")
+    worker.sync(client)
+    run = job.using(client).trigger("acme", "sales")
+    with pytest.raises(SyncError, match="'account'; keep it in params, beside any new parameter"):
+        keyed("book", "book")[0].sync(client)
+    worker, _ = keyed("book", "account", "book")
+    worker.sync(client)
+    await cluster.serve(worker)
+    await cluster.advance(5)
+    assert client.get_run(run.name).result_json == "sales"
+
+
+def test_jobs_that_take_other_arguments_are_no_rename(client):
+    declaring(with_a_default)[0].sync(client)
+    assert declaring(with_another_name)[0].sync(client).renames == ()
+
+
 def test_a_sync_says_when_it_has_not_checked_every_run(client, monkeypatch):
     monkeypatch.setattr(job_waiting, "RUNS_MAX", 6)
     delayed_call(client, count=7)

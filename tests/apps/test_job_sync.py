@@ -90,7 +90,7 @@ def test_other_jobs_are_never_taken_over_or_pruned(client):
     with pytest.raises(SyncError) as raised:
         app(manual={}, theirs={}).sync(client)
     assert "was not created by a sync" in raised.value.refusals[0]
-    assert "belongs to the application shop2" in raised.value.refusals[1]
+    assert "belongs to the application shop2; if that is another env" in raised.value.refusals[1]
     assert app().sync(client, allow_empty=True).deleted == ()
     assert list(client.list_jobs()) == before
     assert tocsin(client, "job update manual --label tocsin.app=shop").exit_code == 0
@@ -304,7 +304,7 @@ def test_a_worker_without_jobs_removes_nothing_unless_allowed(deploy, client):
 
 def test_a_sync_warns_about_a_queue_that_the_worker_does_not_serve(client):
     (warning,) = app(plain={}, send={"queue": "mail"}).sync(client).warnings
-    assert "default/send" in warning
+    assert warning.startswith("send uses queue mail")
     assert "--queue mail" in warning
     worker = Worker(app="shop", queues=["default", "mail"])
     worker.job(queue="mail")(work)

@@ -208,7 +208,7 @@ async def test_a_failed_run_also_holds_the_new_key(bank):
     bank.deploy("good", post=in_order("customer", handler="post"))
     await bank.cluster.advance("5m")
     assert [call.who for call in bank.calls] == ["fails"]
-    bank.tocsin("job repair shop/post --yes --no-wait")
+    assert "already run" not in bank.tocsin("job repair shop/post --yes --no-wait")
     await bank.cluster.advance("1m")
     assert [call.who for call in bank.calls] == ["fails", *names]
 

@@ -24,7 +24,8 @@ _GUESSES = {
 def read(value: Any, faults: list[Fault]) -> tuple[Param, ...]:
     """Reads a mapping from names to defaults, or to mappings of attributes."""
     if not isinstance(value, Mapping):
-        faults.append(Fault("params", f"got {shown(value)}, expected parameter names as keys"))
+        expected = "parameter names as keys, as in {customer: {type: string}, region: eu}"
+        faults.append(Fault("params", f"got {shown(value)}, expected {expected}"))
         return ()
     params = []
     for name, given in value.items():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 
+from tocsin._owner_labels import SIGNATURE_LABEL
 from tocsin._specs.job_owners import is_paused_by_a_person
 from tocsin.types import Applied, Job
 
@@ -42,7 +43,11 @@ def _hint(old: Job, new: Job, *, has_returned: bool) -> str:
 
 def _is_alike(old: Job, new: Job) -> bool:
     fields = ("schedules", "payload", "queue", "params")
-    return old.handler == new.handler or all(getattr(old, f) == getattr(new, f) for f in fields)
+    if old.handler == new.handler:
+        return True
+    signatures = {each.labels.get(SIGNATURE_LABEL) for each in (old, new)}
+    is_called_alike = len(signatures) == 1 and bool(old.after) == bool(new.after)
+    return is_called_alike and all(getattr(old, f) == getattr(new, f) for f in fields)
 
 
 def _likeness(old: Job, new: Job) -> tuple[bool, float]:

@@ -33,7 +33,7 @@ from tocsin._specs.job_owners import (
 from tocsin._specs.job_renames import rename_hints
 from tocsin._specs.job_signatures import with_signature
 from tocsin._specs.job_stranded import review_edits
-from tocsin._specs.job_team import displaced, duplicates, in_own_namespace
+from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, with_queues_kept
 from tocsin._specs.job_undo import removal_warnings
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_waiting import WaitingRuns
@@ -158,6 +158,7 @@ def _plan(
     if faults := [*duplicates(documents), *cycles(documents)]:
         raise SyncError([*errors, *map(str, faults)])
     owned = _stored_jobs(client, app)
+    documents = with_queues_kept(client, documents, owned)
     declared = {document.name for document in documents}
     obsolete = [job for name, job in owned.items() if prune and name not in declared]
     if not allow_empty:
@@ -173,10 +174,9 @@ def _plan(
         errors += _rename_errors(client, obsolete, answers, lost)
     waiting = WaitingRuns(client, declarations, ())
     for document in documents:
-        if document.name in owned and owned[document.name].active_run_count:
-            unfit, warnings = waiting.of_declared(
-                replace(document.job, name=document.name), force=force
-            )
+        stored, job = owned.get(document.name), replace(document.job, name=document.name)
+        if stored is not None:
+            unfit, warnings = waiting.of_declared(stored, job, force=force)
             errors += unfit
             doubts += warnings
     if errors:
@@ -385,10 +385,12 @@ def _taken(client: Client, document: Document, app: str) -> Iterator[str]:
     if owner == app:
         return  # Another sync of this application has just created it.
     whose = f"belongs to the application {owner}" if owner else "was not created by a sync"
-    yield (
-        f"{document.where}: job {document.name} exists and {whose}; choose another name, or hand "
-        f"it over with `tocsin job update {document.name} --label {APP_LABEL}={app}`"
-    )
+    advice = f"choose another name, or hand it over with `tocsin job update {document.name} "
+    advice += f"--label {APP_LABEL}={app}`"
+    if owner:
+        check = "if that is another environment, deploy with this one's credential and namespace"
+        advice = f"{check}; otherwise {advice}"
+    yield f"{document.where}: job {document.name} exists and {whose}; {advice}"
 
 
 def _needed(

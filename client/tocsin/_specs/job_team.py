@@ -14,12 +14,15 @@ from typing import TYPE_CHECKING, TypeVar
 from tocsin._input.tree import Fault
 from tocsin._owner_labels import BARE_LABEL, LABELS_MAX
 from tocsin._specs.job_data import in_namespace
+from tocsin._specs.job_diff import stored_job
 from tocsin._specs.job_documents import Document
+from tocsin.errors import NotAllowed
 from tocsin.types import After, Job, Need
 
 if TYPE_CHECKING:
     from tocsin.client import Client
 
+_DEFAULT_QUEUE = "default"
 _Link = TypeVar("_Link", After, Need)
 
 
@@ -36,6 +39,34 @@ def in_own_namespace(client: Client, documents: Sequence[Document]) -> list[Docu
     # In code, `after=[function]` refers to a job with a bare name as `default/NAME`.
     moved = {each.name: f"{namespace}/{each.job.name}" for each in bare}
     return [_placed(each, namespace, moved) for each in documents]
+
+
+def with_queues_kept(
+    client: Client, documents: Sequence[Document], stored: Mapping[str, Job]
+) -> list[Document]:
+    """Leaves jobs that name no queue on the one that their team's only grant once implied.
+
+    After a further grant, they would otherwise move to `default`, or be refused.
+    """
+    unnamed = [each for each in documents if not each.job.queue and each.name in stored]
+    queues = {stored[each.name].queue for each in unnamed}
+    if len(queues) != 1 or queues == {_DEFAULT_QUEUE} or not client._own_namespace():
+        return list(documents)
+    if _implies_queue(client, stored_job(client, unnamed[0].name) or stored[unnamed[0].name]):
+        return list(documents)
+    queue, names = queues.pop(), {each.name for each in unnamed}
+    return [
+        replace(each, job=replace(each.job, queue=queue)) if each.name in names else each
+        for each in documents
+    ]
+
+
+def _implies_queue(client: Client, job: Job) -> bool:
+    probe = replace(job, queue="", etag=0)
+    try:
+        return client.apply_job(probe, validate_only=True).job.queue != _DEFAULT_QUEUE
+    except NotAllowed:
+        return False
 
 
 def duplicates(documents: Sequence[Document]) -> Iterator[Fault]:

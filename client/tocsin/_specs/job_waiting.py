@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
-from itertools import chain, islice
+from itertools import chain, islice, starmap
 from typing import TYPE_CHECKING, Any
 
 from tocsin._advice import counted
@@ -16,7 +16,7 @@ from tocsin._specs.job_diff import stored_job
 from tocsin._specs.job_undo import is_stopped
 from tocsin.errors import NotFound
 from tocsin.params import Param
-from tocsin.types import Job, Run
+from tocsin.types import Job, Run, RunState
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -25,6 +25,9 @@ RUNS_MAX = 1_000  # checked for each job; reading the arguments of a run takes o
 NAMES_MAX = 5  # in one warning
 
 _FIX = "change the function so that it accepts them, with a default or the old field"
+_DROPPED = "the job no longer has the parameter"
+_KEEP_PARAM = "keep it in params, beside any new parameter, until those runs are done"
+_WAITING = RunState.PENDING, RunState.RETRY_WAIT
 _Problems = dict[str, list[Run]]
 
 
@@ -42,35 +45,37 @@ class WaitingRuns:
         self._is_stopped = cache(partial(is_stopped, client))
         self._functions = {each.document.job.handler: each.parameters for each in declarations}
 
-    def of_declared(self, job: Job, *, force: bool) -> tuple[list[str], list[str]]:
+    def of_declared(self, stored: Job, job: Job, *, force: bool) -> tuple[list[str], list[str]]:
         """The errors and the warnings for a declared job. Call it before storing the job.
 
         Only a deploy that changes what the job takes is refused, and never during a rollback.
         """
-        if (stored := stored_job(self._client, job.name)) is None:
-            return [], []
-        runs, warnings = self._waiting(job.name)
+        is_changed = _takes_other_input(stored, job)
+        runs, warnings = self._waiting(job.name) if stored.active_run_count else ([], [])
+        names = [run.name for run in runs]
+        if is_changed:
+            names += self._listed(job.name)
+        if names:  # A job in a listing may lack its payload.
+            stored = stored_job(self._client, job.name) or stored
         problems: _Problems = {}
-        for run in self._with_payloads(runs):
+        for run in self._with_payloads(dict.fromkeys(names)):
             if problem := _misfit_after_edit(self._functions[job.handler], run, stored, job):
                 problems.setdefault(problem, []).append(run)
-        is_new = _takes_other_input(stored, job) and not all(map(_was_refused, problems.values()))
+        is_new = is_changed and not all(starmap(_was_refused, problems.items()))
         if is_new and not (force or self._is_stopped(job.name.partition("/")[0], stored.queue)):
-            fix = f"{_FIX}, or pass --force (in Python, force=True) to list them as undone instead"
-            return list(_lines(job.name, problems, fix)), warnings
-        fix = f"they will be listed as undone, with their input; to run them, {_FIX}"
-        return [], [*warnings, *_lines(job.name, problems, fix)]
+            return list(_lines(job.name, problems, _refusal)), warnings
+        return [], [*warnings, *_lines(job.name, problems, _consequence)]
 
     def warnings(self, job: str) -> Iterator[str]:
         """For a job that the code does not declare, so that its runs stay as they are."""
         runs, warnings = self._waiting(job)
         yield from warnings
         unfit: _Problems = {}
-        for run in self._with_payloads([run for run in runs if run.handler in self._functions]):
+        for run in self._with_payloads(run.name for run in runs if run.handler in self._functions):
             function = self._functions[run.handler]
             if problem := _misfit(function, run.payload, dict.fromkeys(run.params)):
                 unfit.setdefault(problem, []).append(run)
-        yield from _lines(job, unfit, _FIX)
+        yield from _lines(job, unfit, _fix)
         unserved: _Problems = {}
         for run in runs:
             is_served = run.handler in self._functions or run.handler in self._handlers
@@ -78,7 +83,9 @@ class WaitingRuns:
             if not (is_served or self._is_stopped(job.partition("/")[0], run.queue)):
                 unserved.setdefault(f"it has no handler {run.handler}", []).append(run)
         fix = "they run while an old worker has it, and are otherwise listed as undone"
-        yield from _lines(job, unserved, fix)
+        if unserved and (stored := stored_job(self._client, job)) is not None and stored.held:
+            fix = "the job is held, so they wait with their input"
+        yield from _lines(job, unserved, lambda _: fix)
 
     def _waiting(self, job: str) -> tuple[list[Run], list[str]]:
         """The runs to check, and a warning if there are more."""
@@ -87,22 +94,50 @@ class WaitingRuns:
         warning = f"{job}: only {RUNS_MAX} of its waiting runs were checked against the new code"
         return runs[:RUNS_MAX], [warning] * (len(runs) > RUNS_MAX)
 
-    def _with_payloads(self, runs: Sequence[Run]) -> Iterator[Run]:
-        for run in runs:
+    def _listed(self, job: str) -> list[str]:
+        """The triggered runs that a repair would start again, with the input that they have."""
+        try:
+            rows = self._client.list_undone(job, skip_quiet=True, rows_per_job=RUNS_MAX)
+        except NotFound:
+            return []
+        ended = (row for row in rows if row.kind in ("failed", "cancelled"))
+        return [row.run for row in ended if row.run and row.nominal_time is None]
+
+    def _with_payloads(self, names: Iterable[str]) -> Iterator[Run]:
+        for name in names:
             try:
-                yield self._client.get_run(run.name)
+                yield self._client.get_run(name)
             except NotFound:
                 continue
 
 
-def _lines(job: str, problems: _Problems, fix: str) -> Iterator[str]:
+def _fix(problem: str) -> str:
+    return _KEEP_PARAM if problem.startswith(_DROPPED) else _FIX
+
+
+def _refusal(problem: str) -> str:
+    return f"{_fix(problem)}, or pass --force (in Python, force=True) to leave them undone instead"
+
+
+def _consequence(problem: str) -> str:
+    outcome = "they will be listed as undone, with their input"
+    if not problem.startswith(_DROPPED):
+        outcome = (
+            "until an hour after the edit, those that are due keep retrying, which holds up a job "
+            "that forbids overlap; then they fail, and are listed as undone with their input"
+        )
+    return f"{outcome}; to run them, {_fix(problem)}"
+
+
+def _lines(job: str, problems: _Problems, fix: Callable[[str], str]) -> Iterator[str]:
     for problem, runs in islice(problems.items(), NAMES_MAX):
         names = [run.name.rpartition("/")[2] for run in runs[:NAMES_MAX]]
         shown = ", ".join(names) + ", ..." * (len(runs) > NAMES_MAX)
-        count = counted(len(runs), "waiting run")
-        yield f"{job}: the new code cannot take {count} ({shown}): {problem}; {fix}"
+        is_waiting = all(run.state in _WAITING for run in runs)
+        count = counted(len(runs), "waiting run" if is_waiting else "undone run")
+        yield f"{job}: the new code cannot take {count} ({shown}): {problem}; {fix(problem)}"
     if others := sum(map(len, list(problems.values())[NAMES_MAX:])):
-        yield f"{job}: the new code cannot take {others} more waiting runs, for other reasons"
+        yield f"{job}: the new code cannot take {others} more runs, for other reasons"
 
 
 def _takes_other_input(old: Job, new: Job) -> bool:
@@ -111,10 +146,18 @@ def _takes_other_input(old: Job, new: Job) -> bool:
     return {each.name for each in old.params} != {each.name for each in new.params}
 
 
-def _was_refused(runs: Sequence[Run]) -> bool:
-    """Whether the old code could not take these runs either."""
-    errors = (run.attempts[-1].error if run.attempts else None for run in runs)
-    return all(error is not None and error.kind == "arguments-invalid" for error in errors)
+def _was_refused(problem: str, runs: Sequence[Run]) -> bool:
+    """Whether the old code could not take these runs either.
+
+    A run that still waits may only have met a worker from before that code, with another complaint.
+    """
+    for run in runs:
+        error = run.attempts[-1].error if run.attempts else None
+        if error is None or error.kind != "arguments-invalid":
+            return False
+        if run.state in _WAITING and problem not in error.message:
+            return False
+    return True
 
 
 def _misfit_after_edit(function: Parameters, run: Run, old: Job, new: Job) -> str:
@@ -129,7 +172,7 @@ def _misfit_after_edit(function: Parameters, run: Run, old: Job, new: Job) -> st
         if param.name in run.params and _is_given(param, run.params[param.name])
     }
     if dropped := sorted(values.keys() - {param.name for param in new.params}):
-        return f"the job no longer has the parameter {dropped[0]!r}"
+        return f"{_DROPPED} {dropped[0]!r}"
     params = {
         param.name: _plain(values.get(param.name))
         for param in new.params

@@ -33,7 +33,7 @@ class Overtaken:
             if last != name:
                 later = f"later runs of its concurrency key have already run, such as {last}"
                 return (f"{name}: {later}; {self._advice}",)
-            if self._knows_all_since(run):
+            if run.stage.holds_key or self._knows_all_since(run):
                 return ()
         return (f"{name}: later runs of its concurrency key may have already run; {self._advice}",)
 

@@ -156,7 +156,7 @@ async def test_a_credential_that_allows_default_is_unchanged(site, roles):
 async def test_a_second_queue_must_be_chosen(site, teams):
     await teams.policy("red", ["red", "big"])
     client = await site.client("red", "editor:red")
-    with pytest.raises(NotAllowed, match="granted: big, red"):
+    with pytest.raises(NotAllowed, match=r'granted: big, red.*Worker\(queue="red"\)'):
         await client.apply_job("bill", handler="h")
 
 
@@ -221,6 +221,14 @@ async def application(site):
     assert sorted(synced.created) == ["red/bill", "red/remind", "red/report"]
     assert not synced.warnings
     return worker, bill
+
+
+@pytest.mark.parametrize("further", ["big", "default"])
+async def test_a_further_queue_moves_no_job_of_an_unchanged_application(site, teams, further):
+    worker, _ = await application(site)
+    await teams.policy("red", ["red", further])
+    assert len((await worker.sync_async()).unchanged) == 3
+    assert (await site.admin.get_job("red/bill")).queue == "red"
 
 
 async def test_an_application_syncs_triggers_and_prunes_in_its_namespace(site):

@@ -262,7 +262,8 @@ class Application:
         return replace(declaration, document=with_bypassed_decorator(declaration.document, problem))
 
     def _queue_warnings(self) -> Iterator[str]:
-        for name, declaration in self._declarations.items():
+        for declaration in self._declarations.values():
+            name = declaration.document.job.name  # The credential may imply its namespace.
             queue = declaration.document.job.queue or DEFAULT_QUEUE
             if queue not in (self.queues or (DEFAULT_QUEUE,)):
                 yield (

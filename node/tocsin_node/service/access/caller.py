@@ -208,7 +208,8 @@ def _ungranted(
         advice = f"did you mean {meant[0]}? Choose a granted queue"
     elif granted:
         usual = namespace if namespace in granted else granted[0]
-        advice += f" with --queue {usual} (queue: {usual} in a job file)"
+        elsewhere = f'queue: {usual} in a job file, or Worker(queue="{usual}") in code'
+        advice += f" with --queue {usual} ({elsewhere})"
     if is_reserved:
         advice += ", because this one is reserved for a subscription to all namespaces"
     elif not (granted and spec.notify and queue == NOTIFY_QUEUE):
