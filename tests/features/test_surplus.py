@@ -1,5 +1,7 @@
 """`job reconcile` cancels the times that only a bad schedule had, and no others."""
 
+import json
+
 import pytest
 
 from tests.support.deploys import HOURLY, shop  # noqa: F401
@@ -86,24 +88,79 @@ async def test_the_runs_beyond_the_good_limit_are_cancelled(shop):
 async def test_each_night_runs_once_although_the_job_has_no_date(shop, bad_hour, pause, expected):
     nightly = {"overlap": "queue_all", "cron": "0 2 * * *"}
     shop.deploy("good", bill=nightly)
+    await shop.cluster.advance(1)
     shop.deploy("bad", bill=nightly | {"cron": f"0 {bad_hour} * * *"})
     shop.stop()
     await shop.cluster.advance(pause)
-    assert "never ran" not in shop.deploy("good", bill=nightly)
+    assert "lacked times" not in shop.deploy("good", bill=nightly)
     shop.tocsin("job reconcile shop/")
-    await shop.resume()
+    await repair_and_finish(shop)
     await shop.cluster.advance("25h")
     assert [f"{call.context.nominal_time:%-d %H}" for call in shop.calls] == expected
 
 
-async def test_a_rollback_names_the_times_that_the_bad_schedule_lacked(shop):
+@pytest.mark.parametrize(
+    "bad",
+    ["45 * * * *", "0 2 * * *", "0,45 2 * * *", "1-59 * * * *", "15 1 * * *"],
+    ids=["shifted", "shared", "mixed", "backlog", "daily"],
+)
+async def test_a_repair_runs_the_times_that_the_bad_schedule_lacked(shop, bad):
     shop.deploy("good", report=GOOD)
-    shop.deploy("bad", report=EVERY_TIME | {"cron": "45 * * * *"})
+    await shop.cluster.advance(1)
+    shop.deploy("bad", report=EVERY_TIME | {"cron": bad})
     shop.stop()
-    await shop.cluster.advance("2h")
-    output = shop.deploy("good", report=GOOD)
-    first, last = "2027-01-01T01:00:00Z", "2027-01-01T02:00:00Z"
-    assert f"2 times of this schedule from {first} to {last} never ran" in output
-    shop.follow(output, "job reconcile")
-    shop.tocsin(f"job backfill shop/report --from {first} --to {last} --again --yes")
-    assert await repair_and_finish(shop) == ["01:00", "02:00"]
+    await shop.cluster.advance("4h")
+    assert "listed" in shop.follow(shop.deploy("good", report=GOOD), "job reconcile")
+    assert "listed" not in shop.tocsin("job reconcile shop/")
+    assert await repair_and_finish(shop) == ["01:00", "02:00", "03:00", "04:00"]
+
+
+async def test_a_time_that_ran_under_both_schedules_is_not_repeated(shop):
+    good = EVERY_TIME | {"every": "10m"}
+    shop.deploy("good", report=good, mail={"after": "shop/report"})
+    await shop.cluster.advance(1)
+    shop.deploy("bad", report=good | {"every": "3m"}, mail={"after": "shop/report"})
+    await shop.cluster.advance("41m")
+    assert sum(f"{call.context.nominal_time:%H:%M}" == "01:00" for call in shop.calls) == 2
+    shop.stop()
+    shop.follow(shop.deploy("good", report=good, mail={"after": "shop/report"}), "job reconcile")
+    await repair_and_finish(shop)
+    reports = (call.context.nominal_time for call in shop.calls if call.job == "report")
+    assert sorted(f"{each:%H:%M}" for each in reports) == ["00:40", "00:50", "01:10"]
+    assert any(call.job == "mail" for call in shop.calls)
+
+
+async def test_a_time_that_passes_during_the_rollback_is_listed(shop):
+    shop.deploy("good", report=GOOD)
+    await shop.cluster.advance(1)
+    shop.deploy("bad", report=EVERY_TIME | {"cron": "15 * * * *"})
+    shop.stop()
+    await shop.cluster.advance(30 * 60 - 2)
+    good = json.dumps({"job": "shop/report", "handler": "work", **GOOD})
+    review = shop.tocsin("job apply -f - --dry-run", good)
+    await shop.cluster.advance(1.5)
+    shop.deploy("good", report=GOOD)
+    shop.follow(review, "job reconcile")
+    assert await repair_and_finish(shop) == ["01:00"]
+
+
+async def test_a_new_schedule_owes_no_time_from_before_the_pause(shop):
+    shop.deploy("old", report=EVERY_TIME | {"cron": "45 * * * *"})
+    await shop.cluster.advance("3h")
+    shop.stop()
+    await shop.cluster.advance("1h")
+    shop.follow(shop.deploy("new", report=GOOD), "job reconcile")
+    assert await repair_and_finish(shop) == ["04:00"]
+
+
+@pytest.mark.parametrize("dated", [{"params": {"who": {"default": "today"}}}, EVERY_TIME])
+@pytest.mark.parametrize("bad", ["0 3 * * *", "0 3,15 * * *"])
+async def test_a_night_that_ran_at_the_wrong_hour_is_not_listed(shop, dated, bad):
+    shop.deploy("good", report=dated | {"cron": "0 2 * * *"})
+    await shop.cluster.advance(1)
+    shop.deploy("bad", report=dated | {"cron": bad})
+    await shop.cluster.advance("3h")
+    shop.stop()
+    shop.deploy("good", report=dated | {"cron": "0 2 * * *"})
+    shop.tocsin("job reconcile shop/")
+    assert await repair_and_finish(shop) == []

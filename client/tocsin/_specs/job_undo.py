@@ -89,6 +89,8 @@ def _of_namespace(namespace: str, found: Reconciliation) -> list[str]:
 
 
 def _starting(job: ReconciledJob) -> str:
+    if not (job.changed_count or job.held_count or job.row_count):
+        return "the times that its earlier schedule lacked are not listed, and will not run"
     if not (job.changed_count or job.held_count):
         return "its undone work has times that its schedule lacks, and a repair will run them"
     how = "although the job was removed" if job.removed else "as an earlier deploy left them"

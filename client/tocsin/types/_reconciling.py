@@ -25,6 +25,7 @@ class ReconciledJob:
         listed: Those of `held` that have listed their parts. Once cancelled, they need a repair
             with `relist`.
         row_count: The rows of undone work that lost times which the current schedule lacks.
+        displaced_count: The times that were listed as undone, because a bad schedule lacked them.
     """
 
     job: str
@@ -39,6 +40,7 @@ class ReconciledJob:
     unwanted: Mapping[str, str] = field(default_factory=dict)
     listed: tuple[str, ...] = ()
     row_count: int = 0
+    displaced_count: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1967,6 +1967,7 @@ class ReconciledJob(_message.Message):
     UNWANTED_FIELD_NUMBER: _builtins.int
     LISTED_FIELD_NUMBER: _builtins.int
     ROW_COUNT_FIELD_NUMBER: _builtins.int
+    DISPLACED_COUNT_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job's full name."""
     removed: _builtins.bool
@@ -1985,6 +1986,8 @@ class ReconciledJob(_message.Message):
     """
     row_count: _builtins.int
     """The rows of undone work that lost times which the job's current schedule lacks."""
+    displaced_count: _builtins.int
+    """The times that were listed as undone, because a bad schedule lacked them."""
     @_builtins.property
     def changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of up to 20 of them. A repeated request leaves out those of its earlier tries."""
@@ -2016,10 +2019,11 @@ class ReconciledJob(_message.Message):
         unwanted: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         listed: _abc.Iterable[_builtins.str] | None = ...,
         row_count: _builtins.int = ...,
+        displaced_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "changed_count", b"changed_count", "held", b"held", "held_count", b"held_count", "job", b"job", "job_held", b"job_held", "listed", b"listed", "removed", b"removed", "row_count", b"row_count", "running_count", b"running_count", "unwanted", b"unwanted", "unwanted_count", b"unwanted_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "changed_count", b"changed_count", "displaced_count", b"displaced_count", "held", b"held", "held_count", b"held_count", "job", b"job", "job_held", b"job_held", "listed", b"listed", "removed", b"removed", "row_count", b"row_count", "running_count", b"running_count", "unwanted", b"unwanted", "unwanted_count", b"unwanted_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

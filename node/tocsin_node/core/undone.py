@@ -110,6 +110,8 @@ class Entry(Record, frozen=True):
     repeats: Annotated[tuple[int, ...], Since(13)] = ()
     # As in `Origin`, but without their time, which is that of `period`. So entries can be folded.
     upstream_dates: Annotated[tuple[RunDate, ...], Since(13)] = ()
+    # Its one time is not in the ledger, because a bad schedule lacked it; see planning/surplus.py.
+    is_displaced: Annotated[bool, Since(13)] = False
 
     @property
     def is_triggered(self) -> bool:

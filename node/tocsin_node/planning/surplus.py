@@ -2,16 +2,23 @@
 
 Cancelling that work leaves no row, so the search is narrow. A definition counts as bad only if it
 was replaced during the pause that is still in force, and only the times that it decided count.
+
+It also finds the "displaced" times: those that the current schedule has, and a bad one lacked.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from datetime import date
 from functools import cached_property
 from itertools import chain, islice, repeat, takewhile
+from math import inf
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
+from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import (
     SECOND_MS,
     Cause,
@@ -19,16 +26,22 @@ from tocsin_node.core.model import (
     JobSpec,
     Period,
     Run,
+    RunState,
+    ScheduleKind,
     ScopeKind,
     namespace_of,
 )
 from tocsin_node.core.model.periods import single, span
+from tocsin_node.core.rules.by_request.finishing import Busy
 from tocsin_node.core.rules.pauses import holds
+from tocsin_node.core.rules.pipelines import unrepaired
 from tocsin_node.core.rules.undone_work import folding, undone
+from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, Remainder
-from tocsin_node.planning import windows
-from tocsin_node.planning.outdated import OFF_SCHEDULE
+from tocsin_node.planning import days, windows
+from tocsin_node.planning.exclusions import is_excluded
+from tocsin_node.planning.outdated import OFF_SCHEDULE, unfinished
 from tocsin_node.schedule import BadSchedule
 
 TOO_MANY = "the job has had more runs than max_runs now allows"
@@ -61,11 +74,18 @@ class Surplus:
     def __init__(self, state: State, job: Job, spec: JobSpec, *, now_ms: int = 0) -> None:
         self._state, self._job, self._spec = state, job, spec
         self._bad: list[_Version] = []
+        self._is_return = False  # to a schedule from before the bad ones
         self._excess_count = 0  # of the job's times, beyond `max_runs`
         if (since_index := pause_index(state, job)) is None:
             return
         if spec is not job.template or job.version > since_index:
-            self._bad = _bad_versions(list(_versions(state, job, now_ms)), spec, since_index)
+            versions = list(_versions(state, job, now_ms))
+            self._bad = _bad_versions(versions, spec, since_index)
+            self._is_return = bool(self._bad) and any(
+                each.end_index < self._bad[-1].end_index
+                and each.spec.written_schedules == spec.written_schedules
+                for each in versions
+            )
             if spec.max_runs and not self._bad:  # Bad times would have counted too.
                 self._excess_count = max(0, job.run_count - spec.max_runs)
 
@@ -96,10 +116,97 @@ class Surplus:
             elif entry.lacks_run and (pieces := self._wanted_pieces(entry, period, room)):
                 room -= len(pieces) - 1
                 yield Remainder(period, pieces)
+            elif entry.lacks_run and self._is_replaced(period):
+                yield Remainder(period, ())
 
-    def lost_times(self) -> list[int]:
-        """The first times that the bad schedules lacked, unless runs that stay stand in."""
-        return [] if self._stand_ins else self._lacked
+    def displaced_times(self) -> list[int]:
+        """The displaced times that have no run, row or dismissal yet, if the list has room."""
+        return self._unlisted[: self._room()]
+
+    def unlisted_after_ms(self) -> int | None:
+        """The time after which displaced times may get no row, because of a bound."""
+        room = self._room()
+        if len(self._unlisted) > room:
+            return self._unlisted[room] - SECOND_MS
+        if not (self._is_return and self._spec.needs_every_time):
+            return None
+        with suppress(BadSchedule):
+            times = chain.from_iterable(
+                self._times(self._spec, bad.after_ms + 1, bad.until_ms) for bad in self._bad[::-1]
+            )
+            beyond_ms = next(islice(times, COMPARED_MAX, None), None)
+            return None if beyond_ms is None else beyond_ms - SECOND_MS
+        return None
+
+    def _room(self) -> int:
+        return max(0, undone.ENTRIES_MAX - len(undone.entries(self._state, self._job.name)))
+
+    @cached_property
+    def _unlisted(self) -> list[int]:
+        state, name = self._state, self._job.name
+        if not self._displaced:
+            return []
+        busy, results = Busy(state, self._job), state.retention.of(name)
+        entries = folding.opened(undone.entries(state, name), span(0, self._displaced[-1], 1))
+        periods = (entry.period for entry in entries if entry.period and not entry.is_count)
+        listed = {period.from_ms for period in periods if period.from_ms == period.to_ms}
+        return [
+            each
+            for each in self._displaced
+            if not (each in listed or busy.has(each) or unrepaired.is_dismissed(state, name, each))
+            and results.get(each) is not RunState.SUCCEEDED
+        ]
+
+    @cached_property
+    def _displaced(self) -> list[int]:
+        """The first times that the bad schedules lacked, unless one of theirs stands in."""
+        state, spec = self._state, self._spec
+        if state.schema < schemas.RUNS_FOLLOW_EDITS or not self._lacked:
+            return []
+        after_ms = self._needed_after_ms()
+        # An edit prints how to run an `at` time that has passed.
+        repeating = tuple(each for each in spec.schedules if each.kind is not ScheduleKind.AT)
+        times = [
+            each
+            for each in self._lacked
+            if each > after_ms
+            and not (self._has_stand_in(each) or is_excluded(state, spec, each))
+            and any(self._times(replace(spec, schedules=repeating), each, each))
+        ]
+        return times[: max(0, spec.max_runs - self._job.run_count)] if spec.max_runs else times
+
+    def _needed_after_ms(self) -> float:
+        """A schedule that the job never had owes only the times since its work began to wait."""
+        if self._is_return:
+            return 0
+        runs = (self._state.runs[name] for name in unfinished(self._state, self._job.name))
+        return min((run.covers_from_ms or 0 for run in runs if self.reason(run)), default=inf)
+
+    def _has_stand_in(self, time_ms: int) -> bool:
+        """Whether a time is the only one of its day, and another time does that day's work."""
+        if time_ms not in self._daily_lacked:
+            return False
+        day = days.of_scheduled(self._spec, time_ms)
+        if not dates.day_params(self._spec):
+            return day in self._covered_days or self._daily_lacked[time_ms] < len(self._stand_ins)
+        others = (each for each in self._within_a_day(self._spec, time_ms) if each != time_ms)
+        return day in {*self._covered_days, *(days.of_scheduled(self._spec, ms) for ms in others)}
+
+    @cached_property
+    def _covered_days(self) -> set[date]:
+        """The days that the bad schedules' runs have done, or will do. Not for `_stand_ins`."""
+        results, found = ResultReader(self._state, self._job), set[date]()
+        for bad in self._bad:
+            is_daily = self._is_daily(bad)
+            if is_daily and not dates.day_params(self._spec):
+                continue
+            with suppress(BadSchedule):
+                times = self._times(bad.spec, bad.after_ms + 1, bad.until_ms)
+                for each in islice(times, COMPARED_MAX):
+                    is_kept = is_daily and self._has_only_moved(bad.spec, each)
+                    if is_kept or results.at(each) in (RunState.SUCCEEDED, RunState.LEASED):
+                        found.add(days.of_scheduled(bad.spec, each))
+        return found
 
     @cached_property
     def _lacked(self) -> list[int]:
@@ -110,11 +217,18 @@ class Surplus:
         return self._unshared(pairs)
 
     @cached_property
+    def _daily_lacked(self) -> dict[int, int]:
+        """Numbers those of `_lacked` that are the only time of their day."""
+        written = replace(self._spec, schedules=self._spec.written_schedules)
+        daily = (each for each in self._lacked if self._is_alone(written, each))
+        return {time_ms: place for place, time_ms in enumerate(daily)}
+
+    @cached_property
     def _stand_ins(self) -> set[int]:
-        """One time of a bad daily schedule for each time that it lacked, the earliest first."""
+        """One time of a bad daily schedule for each daily time that it lacked, earliest first."""
         daily = [bad for bad in reversed(self._bad) if self._is_daily(bad)]
         extra = self._unshared((bad, bad.spec, self._spec) for bad in daily)
-        return set(extra[: len(self._lacked)])
+        return set(extra[: len(self._daily_lacked)])
 
     def _unshared(self, pairs: Iterable[tuple[_Version, JobSpec, JobSpec]]) -> list[int]:
         """The first times that one definition has and another lacks, while each version lasted."""
@@ -163,10 +277,23 @@ class Surplus:
         return self._is_alone(bad, time_ms) and any(self._within_a_day(self._spec, time_ms))
 
     def _is_alone(self, spec: JobSpec, time_ms: int) -> bool:
-        return len(list(islice(self._within_a_day(spec, time_ms), 2))) == 1
+        return len(list(islice(self._within_a_day(spec, time_ms), 2))) <= 1
 
     def _within_a_day(self, spec: JobSpec, time_ms: int) -> Iterator[int]:
         return self._times(spec, time_ms - _SAME_DAY_MS, time_ms + _SAME_DAY_MS)
+
+    @cached_property
+    def _own_rows(self) -> set[int]:
+        """The displaced times that have a row of their own, or are about to get one."""
+        entries = undone.entries(self._state, self._job.name)
+        return {*self.displaced_times(), *(each.place_ms for each in entries if each.is_displaced)}
+
+    def _is_replaced(self, period: Period) -> bool:
+        """Whether all the current schedule's times in a longer period have rows of their own."""
+        with suppress(BadSchedule):
+            wanted = self._times(self._spec, period.from_ms, period.to_ms)
+            return period.from_ms < period.to_ms and all(ms in self._own_rows for ms in wanted)
+        return False
 
     def _wanted_pieces(self, entry: Entry, period: Period, room: int) -> tuple[Period, ...]:
         """The times of an entry that both schedules have. Empty if the entry stays as it is."""
@@ -180,7 +307,7 @@ class Surplus:
             shared = [each for each in wanted if any(table.between(each - 1, each))]
         except BadSchedule:
             return ()
-        if len(wanted) > room or len(shared) < len(wanted):
+        if len(wanted) > room or not self._own_rows.issuperset(set(wanted) - set(shared)):
             return ()  # The list has no room for them, or its times stand in for others.
         if entry.is_exact and len(shared) == period.count:
             return ()

@@ -24,7 +24,8 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
 
     Run it when a rollback tells you to, before you resume. It cancels the runs that the current
     schedule or `after` would not have created, and the scheduled runs of removed jobs. Those times
-    leave no undone work. It cancels no triggered run, and is safe to repeat.
+    leave no undone work. It lists the times that the bad schedule lacked, for a repair. It cancels
+    no triggered run, and is safe to repeat.
 
     It also updates the waiting runs that have kept an earlier definition, as all do during an
     upgrade. If it cannot, it names the run and exits with 1. During a pause, it then holds the job.
@@ -105,6 +106,9 @@ def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
     if job.row_count:
         rows = counted(job.row_count, "row")
         parts.append(f"{remove} times that its schedule lacks from {rows} of undone work")
+    if job.displaced_count:
+        times = counted(job.displaced_count, "time")
+        parts.append(f"{'would list' if dry_run else 'listed'} {times} that a bad schedule lacked")
     if job.held_count and job.job_held and not dry_run:
         parts.append(f"held the job, for {_runs(job.held_count)}")
     elif job.held_count:
@@ -120,6 +124,8 @@ def _advice(job: ReconciledJob) -> Iterator[str]:
                 f"tocsin run cancel --job {job.job} --filter '*' --yes"
             )
         return
+    if job.displaced_count:
+        yield f"to run those times, after you resume: tocsin job repair {job.job}"
     if job.held_count and job.job_held:
         wait = "let the running attempts end, or " if job.running_count else ""
         yield f"{wait}cancel those that you do not need: tocsin run cancel {' '.join(job.held)}"

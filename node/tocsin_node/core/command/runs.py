@@ -193,6 +193,8 @@ class ReconcileRuns(Command, frozen=True, tag=248):
     version: Annotated[int, Since(12)] = 0
     # What stays of each entry of undone work that has times which the job at `version` lacks.
     rows: Annotated[tuple[Remainder, ...], Since(13)] = ()
+    # The times to list as undone, which the job at `version` has and a bad schedule lacked.
+    displaced: Annotated[tuple[int, ...], Since(13)] = ()
 
 
 class FollowEdit(Command, frozen=True, tag=252):

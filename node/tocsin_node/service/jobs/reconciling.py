@@ -99,7 +99,7 @@ class Reconciling(ServiceBase):
                 response.kept_list_count += 1
                 if len(response.kept_lists) < LISTS_NAMED:
                     response.kept_lists.append(run)
-            if found.changed_count or found.held_count or found.row_count:
+            if _has_findings(found):
                 response.job_count += 1
                 named = held if found.held_count else others
                 if len(named) < JOBS_NAMED:
@@ -142,11 +142,13 @@ class _JobPass:
             if run.is_parent:
                 (cancelled_parents if unwanted else updated_parents).add(run.name)
         found.row_count = len(await self._surplus_rows())
+        found.displaced_count = len(self._displaced_times())
         return found
 
     async def apply(self) -> job_pb2.ReconciledJob:
         state, found = self.replica.state, self._result()
         if not updating.progress(state, self.key).is_done:
+            await self._list_displaced(found)  # first, so that an interruption loses no time
             await self._change(found, children=False)
             await self._change(found, children=True)
             await self._withdraw_rows(found)
@@ -157,7 +159,7 @@ class _JobPass:
         found.changed_count = updating.progress(state, self.key).total
         found.unwanted_count = updating.unwanted_count(state, self.key)
         is_loose = found.removed and not (found.job_held or holds.is_retired(state, self.job))
-        if found.changed_count or found.held_count or found.row_count or is_loose:
+        if _has_findings(found) or is_loose:
             pause = holds.pause_of(state, self.job)
             # A repair, a backfill or a new timer could otherwise start a removed job.
             needs_hold = found.removed or (found.held_count > 0 and self._is_stopped())
@@ -189,6 +191,20 @@ class _JobPass:
         """Whether the job's runs cannot start, as during a rollback."""
         job = self.replica.state.job(self.job)
         return job is not None and surplus.pause_index(self.replica.state, job) is not None
+
+    def _displaced_times(self) -> list[int]:
+        state = self.replica.state
+        job = state.job(self.job)
+        if job is None or holds.is_removed(state, self.job):
+            return []
+        return surplus.Surplus(state, job, job.template).displaced_times()
+
+    async def _list_displaced(self, found: job_pb2.ReconciledJob) -> None:
+        if times := tuple(self._displaced_times()):
+            found.displaced_count = len(times)
+            command = commands.ReconcileRuns(self.key, self.job, (), last=False, hold=False)
+            version = self.replica.state.jobs[self.job].version
+            await self._execute(replace(command, version=version, displaced=times))
 
     async def _surplus_rows(self) -> list[Remainder]:
         state = self.replica.state
@@ -318,6 +334,10 @@ class _JobPass:
         state = self.replica.state
         if relisting.has_list(state.jobs[run.job], run, None) and not found.removed:
             found.listed.append(run.name)
+
+
+def _has_findings(found: job_pb2.ReconciledJob) -> bool:
+    return any((found.changed_count, found.held_count, found.row_count, found.displaced_count))
 
 
 def _is_finishing(state: State, job: str) -> bool:

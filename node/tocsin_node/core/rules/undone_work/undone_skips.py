@@ -14,7 +14,7 @@ from tocsin_node.core.model import (
     Outcome,
     Period,
 )
-from tocsin_node.core.model.periods import span
+from tocsin_node.core.model.periods import single, span
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.ledger import BACKLOG, EXCLUDED
@@ -24,6 +24,7 @@ from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, outside
 _EDIT = "edit"  # The ledger has "pause" for these times, as for those of `resume --skip`.
 _REPLANNED = "replanned"  # The ledger has `BACKLOG` for these.
 _RETIRED = "retired"  # The ledger has either of those.
+_DISPLACED = "a schedule that was rolled back lacked this time"
 # The reasons of skipped times, by the ledger's reason. The ledger's other reasons add no entry.
 _SKIPS = {
     "misfire": "missed, and dropped by the misfire policy",
@@ -83,6 +84,15 @@ def time_skipped(state: State, job: Job, time_ms: int, reason: str) -> None:
         add_times(state, job, Behind(time_ms, time_ms, 1), reason)
     else:
         _close_last(state, job.name, reason)
+
+
+def times_displaced(state: State, job: Job, times: Iterable[int]) -> None:
+    """Lists times that a bad schedule lacked. Each gets an entry, as other times lie between."""
+    stored = undone.all_entries(state, job.name)
+    listed = {entry.place_ms for entry in stored if entry.is_displaced}
+    entry = Entry(Kind.SKIPPED, None, state.time_ms, _DISPLACED, uid=job.uid, is_displaced=True)
+    new = (replace(entry, period=single(each)) for each in times if each not in listed)
+    undone.put(state, job.name, [*stored, *new])
 
 
 def _close_last(state: State, job: str, reason: str) -> None:
