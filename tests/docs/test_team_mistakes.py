@@ -77,7 +77,8 @@ async def test_a_gap_names_no_job_that_was_deployed_with_the_deleted_one(team):
     await team.cluster.advance("3m")
     await deploy(team, RENAMED)
     await team.cluster.advance("1d")
-    (warning,) = sync(team, GOOD).warnings
+    warning, removal = sync(team, GOOD).warnings
+    assert removal.startswith("pay/charge is a scheduled job that is no longer defined")
     assert " created pay/charge, which may have done that work" in warning
     (gap,) = team.client().list_undone("pay")
     assert gap.created_jobs == ("pay/charge",)

@@ -46,17 +46,18 @@ def with_queues_kept(
 ) -> list[Document]:
     """Leaves jobs that name no queue on the one that their team's only grant once implied.
 
-    After a further grant, they would otherwise move to `default`, or be refused.
+    After a further grant, they would move to `default`, or be refused. New ones join them.
     """
-    unnamed = [each for each in documents if not each.job.queue and each.name in stored]
-    queues = {stored[each.name].queue for each in unnamed}
-    if len(queues) != 1 or queues == {_DEFAULT_QUEUE} or not client._own_namespace():
+    unnamed = (each.name for each in documents if not each.job.queue)
+    queues = {name: stored[name].queue for name in unnamed if name in stored}
+    if not queues or _DEFAULT_QUEUE in queues.values() or not client._own_namespace():
         return list(documents)
-    if _implies_queue(client, stored_job(client, unnamed[0].name) or stored[unnamed[0].name]):
+    sample = stored_job(client, min(queues))
+    if sample is None or _implies_queue(client, sample):
         return list(documents)
-    queue, names = queues.pop(), {each.name for each in unnamed}
+    ((usual, _),) = Counter(queues.values()).most_common(1)
     return [
-        replace(each, job=replace(each.job, queue=queue)) if each.name in names else each
+        replace(each, job=replace(each.job, queue=each.job.queue or queues.get(each.name, usual)))
         for each in documents
     ]
 

@@ -228,7 +228,11 @@ async def test_a_further_queue_moves_no_job_of_an_unchanged_application(site, te
     worker, _ = await application(site)
     await teams.policy("red", ["red", further])
     assert len((await worker.sync_async()).unchanged) == 3
-    assert (await site.admin.get_job("red/bill")).queue == "red"
+    worker.job(name="new", handler="new")(lambda: None)
+    await worker.sync_async()
+    assert len((await worker.sync_async()).unchanged) == 4
+    for name in "red/bill", "red/new":
+        assert (await site.admin.get_job(name)).queue == "red"
 
 
 async def test_an_application_syncs_triggers_and_prunes_in_its_namespace(site):
