@@ -110,7 +110,7 @@ def test_a_first_time_that_has_just_passed(team):
 def test_a_first_run_without_its_input(team):
     team.deploy(every="24h", start=from_now(-3600))
     printed = team.deploy("b", every="24h", start=from_now(3600), needs=["a"])
-    team.follow(printed, "job update")
+    assert "give it a later start" in printed
     team.follow(printed, "job backfill")
     team.runs()
     assert "warning" not in team.deploy("c", every="24h", start=from_now(3600), needs=["a"])
@@ -179,11 +179,10 @@ def test_a_resume_after_a_rollback_needs_no_advice(team):
     team.runs(version="new")
 
 
-def test_a_pause_that_leaves_a_run_to_start(team):
+def test_a_pause_that_holds_a_timer(team):
     team.deploy()
     run = team.trigger(options="--delay 1h")
-    pause = f"job pause {team.name}/a"
-    team.tocsin(pause + re.search(r"Add( --\w+)", team.tocsin(pause).stderr)[1])
+    team.tocsin(f"job pause {team.name}/a")
     team.tocsin(f"run reschedule {run} --now")
     fix = team.fix_of("held")
     assert not team.calls
@@ -220,10 +219,10 @@ def test_the_first_worker_of_a_team(team):
 
 
 def test_the_options_that_a_refused_worker_names(team, tmp_path):
-    second = f"token create {team.name}-worker --role worker:unused --file {tmp_path}/cred"
-    team.site.tocsin(second, who="admin")  # With one queue, the worker would not be refused.
+    credential = tmp_path / "cred"
+    roles = f"--role worker:{team.name} --role worker:unused"  # With one, it would not be refused.
+    team.site.tocsin(f"token create {team.name}-both {roles} --file {credential}", who="admin")
     command = "tocsin worker all http notify --allow-commands"
-    credential = team.site.credential("worker")
     refused = subprocess.run(
         [sys.executable, "-m", *command.split(), "--credentials", credential],
         capture_output=True,
