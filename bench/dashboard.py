@@ -23,7 +23,7 @@ from bench import _cluster, mixed
 from bench._cluster import Cluster
 from tocsin_node.runtime.ports import free_ports
 
-PAGES = ("/", "/jobs", "/jobs?show=failing", "/jobs?q=absent", "/runs", "/forecast", "/queues")
+PAGES = ("/", "/jobs", "/jobs?show=undone", "/jobs?q=absent", "/runs", "/forecast", "/queues")
 SAMPLES = 9
 
 

@@ -190,7 +190,8 @@ async def test_a_run_that_holds_up_its_job_is_named_with_its_fix(web, monkeypatc
         text = await page(web, path)
         assert f'href="/runs/{run.name}"' in text
         assert "Holds up the job\u2019s later runs" in text
-        assert text.count(">Repair</button>") == 1
+    assert text.count(">Repair</button>") == text.count('<li class="entry">') == 1
+    assert '<p class="notice warning' not in text
     assert f"run {run.name} has held up" in await page(web, "/jobs")
     assert fix in await tocsin(web, "doctor")
 

@@ -11,6 +11,7 @@ from grpc import StatusCode
 
 from tests.support.access import RPCS, teams  # noqa: F401
 from tests.support.api import until
+from tests.support.problems import blocking
 from tocsin.cli import cli
 from tocsin.v1 import run_pb2
 from tocsin_node.core.model import RunState
@@ -91,8 +92,11 @@ async def mentions(user):
 async def test_no_read_mentions_an_earlier_run_except_to_an_admin(kept):
     assert await mentions(kept.root) >= {
         *("GetJob", "ListJobs", "ListRuns", "ExportRuns", "WatchRuns", "ListProblems"),
-        *("GetOverview", "SearchJobs", "GetDurations", "GetJobGraph"),
+        *("SearchJobs", "GetDurations", "GetJobGraph"),
     }
+    problems = [group.problem for group in (await kept.root.call("ListProblems")).groups]
+    (earlier,) = (each for each in problems if each.cause == "earlier_team")
+    assert (FAILED in earlier.message, earlier.urgent) == (True, False)
     assert await mentions(kept.new) == set()
     assert await mentions(await kept.teams.user("viewer:*")) == set()
     job = (await kept.new.call("GetJob", name=JOB)).job
@@ -144,14 +148,14 @@ async def test_an_earlier_run_starts_only_after_the_advised_release(kept):
     own = await kept.new.trigger(JOB)
     assert await fail(session) == own
     assert "offboarded" in (await kept.root.run(WAITING)).state_reason
-    (problem,) = (await kept.root.call("GetJob", name=JOB)).job.problems
+    (problem,) = blocking((await kept.root.call("GetJob", name=JOB)).job)
     assert (problem.cause, list(problem.runs)) == ("withheld", [WAITING])
     release = {"namespaces": [{"name": "red"}], "merge": True, "release_runs": True}
     owner = await kept.teams.user("owner:red")
     assert (await owner.error("ApplyAccess", **release)).reason == "PERMISSION_DENIED"
     await command(kept.teams, str(problem.advice).partition("run: tocsin ")[2])
     assert (await session.lease()).run == WAITING
-    assert not (await kept.root.call("GetJob", name=JOB)).job.problems
+    assert not blocking((await kept.root.call("GetJob", name=JOB)).job)
     assert (await kept.new.error("GetRun", name=WAITING)).reason == "RUN_NOT_FOUND"
 
 
@@ -162,6 +166,9 @@ async def test_a_watch_does_not_name_the_earlier_run_that_a_run_waits_for(kept):
     await kept.new.trigger(JOB)
     (run,) = (await kept.new.call("WatchRuns", parent=JOB)).runs
     assert run.state_reason.startswith("waits for run (an earlier team's run)")
+    problems = [group.problem for group in (await kept.root.call("ListProblems")).groups]
+    (earlier,) = (each for each in problems if each.cause == "earlier_team")
+    assert (FAILED in earlier.message, earlier.urgent) == (True, False)
     assert await mentions(kept.new) == set()
 
 

@@ -36,7 +36,9 @@ async def test_a_root_cause_is_named_only_to_its_viewers(teams, monkeypatch):
     assert "secret" not in str(job)
     assert "blue" not in str(job.problems) + str(graph) + str(await red.call("ListProblems"))
     counted = await (await teams.user("monitor")).call("ListProblems")
-    assert counted.job_count == 4  # The root lacks only a worker.
+    assert counted.job_counts == {
+        "blocked": 3
+    }  # The root lacks only a worker, which is not urgent.
     assert (
         sum(each.job_count for each in counted.groups if each.problem.cause == "needs_unmet") == 3
     )
@@ -51,8 +53,8 @@ async def test_a_viewer_gets_no_message_of_a_childs_error(teams):
     item = {"lease": lease, "error": {"kind": "Locked", "message": "hunter2"}}
     await session.report(items=[item])
     assert (await teams.root.run(parent)).children.error.message == "0: hunter2"
-    assert (await teams.root.call("GetOverview")).failures[0].error_message == "hunter2"
+    assert (await teams.root.call("ListUndone")).work[0].error == "hunter2"
     viewer = await teams.user("viewer:red")
     assert (await viewer.run(parent)).children.error.kind == "Locked"
-    for method in ("ListRuns", "ExportRuns", "GetOverview"):
+    for method in ("ListRuns", "ExportRuns", "GetOverview", "ListUndone", "ListProblems"):
         assert "hunter2" not in str(await viewer.call(method))
