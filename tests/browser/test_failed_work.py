@@ -102,7 +102,7 @@ async def test_failed_times_and_triggers_are_repaired_together(site, page, inspe
     await click("All entries of default/ingest", "link")
     await expect(page.locator("#undone .entry")).to_have_count(7)
     site.started.clear()
-    await click("Repair all")
+    await page.locator("#heading").get_by_role("button", name="Repair").click()
     await click("Confirm")
     await expect(page.get_by_text("Repairing default/ingest")).to_be_visible()
     await site.cluster.advance(30)

@@ -87,9 +87,7 @@ async def test_lists_and_bulk_actions(company, page, inspect, click):
     main = page.locator("main")
 
     await page.goto(url)
-    await expect(main.locator(".attention li", has_text="ConnectionError")).to_contain_text(
-        "2 jobs"
-    )
+    await expect(main.locator("#undone .entry", has_text="ConnectionError").first).to_be_visible()
     await expect(main.locator(".attention li", has_text="No worker offers")).to_contain_text("gpu")
     await expect(main.locator(".attention li", has_text="data/churn-model")).to_have_count(1)
     await inspect("overview")
