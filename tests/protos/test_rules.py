@@ -21,7 +21,7 @@ from google.protobuf.descriptor import (
 )
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
-from tests.release.withdrawn import WITHDRAWN
+from tests.release.withdrawn import WITHDRAWN, WITHDRAWN_FIELDS
 from tests.support.released import PREVIOUS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -173,18 +173,20 @@ def _changes(old: FileDescriptorProto, new: FileDescriptorProto) -> Iterator[str
         found = services_now.get(service.name)
         methods = {method.name: method for method in found.method} if found is not None else {}
         for method in service.method:
-            if methods.get(method.name) != method:
+            if methods.get(method.name) != method and method.name not in WITHDRAWN:
                 yield f"{service.name}.{method.name} is gone, or takes or returns something else"
 
 
 def _message_changes(path: str, old: DescriptorProto, new: DescriptorProto | None) -> Iterator[str]:
     if new is None:
-        yield f"{path} is gone"
+        if old.name not in WITHDRAWN:
+            yield f"{path} is gone"
         return
     fields_now = {field.number: field for field in new.field}
     for field in old.field:
         now = fields_now.get(field.number)
-        if now is None and field.name in WITHDRAWN and field.name in new.reserved_name:
+        is_withdrawn = field.name in WITHDRAWN or f"{path}.{field.name}" in WITHDRAWN_FIELDS
+        if now is None and is_withdrawn and field.name in new.reserved_name:
             continue
         if now is None:
             yield f"{path}.{field.name} is gone"

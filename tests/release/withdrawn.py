@@ -14,6 +14,10 @@ WITHDRAWN |= {"unrepaired_count", "first_unrepaired_time", "last_unrepaired_time
 WITHDRAWN |= {"failed_run_count", "first_failed_run_time", "failed_runs_outdated"}
 WITHDRAWN |= {"dropped_run_count", "last_dropped_run_time", "failing_count", "alert_jobs"}
 WITHDRAWN |= {"unserved"}
+# Proto fields whose names other messages still use.
+WITHDRAWN_FIELDS = {"GetJobResponse.failures", "GetOverviewResponse.failures"}
+WITHDRAWN_FIELDS |= {"GetOverviewResponse.alert_count", "SearchJobsResponse.Match.failing"}
+WITHDRAWN_FIELDS |= {"SearchJobsRequest.failing", "SearchJobsRequest.blocked"}
 # The new defaults of Python parameters, by method and parameter.
 NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
 NEW_DEFAULTS |= {(job, "min_parts"): "None" for job in ("tocsin:Job", "types:Job")}

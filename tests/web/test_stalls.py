@@ -61,7 +61,9 @@ async def test_the_editor_strands_no_run_and_names_dependants(web):
     review = await page(web, "/editor/review", form)
     assert "stranded" not in review
     await web.client.update_job("red/digest", handler="new", after=["red/extract"])
-    assert "red/digest would no longer be triggered" in await page(web, "/jobs/red/extract/edit")
+    assert "red/digest would no longer be triggered" in await page(
+        web, "/jobs/red/extract/deletion", {}
+    )
 
 
 async def test_blocked_work_appears_in_every_command_and_page(web):

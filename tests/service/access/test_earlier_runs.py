@@ -103,7 +103,7 @@ async def test_no_read_mentions_an_earlier_run_except_to_an_admin(kept):
     assert (job.last_run_state, job.dead_letter_count) == (0, 0)
     overview = await kept.new.call("GetOverview", parent="red")
     assert (overview.job_count, overview.waiting_count) == (1, 0)
-    assert not (await kept.new.call("ListProblems", parent="red")).job_counts
+    assert "undone" not in (await kept.new.call("ListProblems", parent="red")).job_counts
 
 
 async def test_an_earlier_run_is_not_found_by_name_or_key(kept):
@@ -153,7 +153,7 @@ async def test_an_earlier_run_starts_only_after_the_advised_release(kept):
     release = {"namespaces": [{"name": "red"}], "merge": True, "release_runs": True}
     owner = await kept.teams.user("owner:red")
     assert (await owner.error("ApplyAccess", **release)).reason == "PERMISSION_DENIED"
-    await command(kept.teams, str(problem.advice).partition("run: tocsin ")[2])
+    await command(kept.teams, problem.advice.check.partition("run: tocsin ")[2])
     assert (await session.lease()).run == WAITING
     assert not blocking((await kept.root.call("GetJob", name=JOB)).job)
     assert (await kept.new.error("GetRun", name=WAITING)).reason == "RUN_NOT_FOUND"

@@ -36,9 +36,7 @@ async def test_a_root_cause_is_named_only_to_its_viewers(teams, monkeypatch):
     assert "secret" not in str(job)
     assert "blue" not in str(job.problems) + str(graph) + str(await red.call("ListProblems"))
     counted = await (await teams.user("monitor")).call("ListProblems")
-    assert counted.job_counts == {
-        "blocked": 3
-    }  # The root lacks only a worker, which is not urgent.
+    assert counted.job_counts == {"undone": 1, "blocked": 3}
     assert (
         sum(each.job_count for each in counted.groups if each.problem.cause == "needs_unmet") == 3
     )

@@ -69,7 +69,7 @@ async def doctor(teams, tmp_path):
 async def add_team(teams, name):
     """Gives a team a doubtful script, a waiting run, a failure, a pipeline and a subscription."""
     await teams.policy(name, [name])
-    script = Job.json(command=f"[[ -e {name} ]]")
+    script = Job.json(command=f"[[ -e {name} ]]", shell="/bin/sh")
     jobs = {
         "script": {"handler": "shell", "payload": script},
         "yearly": {"handler": "absent", "schedules": [Cron("0 0 29 2 *")]},
