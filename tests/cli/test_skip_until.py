@@ -209,7 +209,10 @@ def test_after_safe_mode_no_advice_skips_work_or_restarts_the_job_at_fault(site)
     assert "Do not skip after tocsin backup extract" in plan.stderr
     site("cluster resume --yes")
     (held,) = (each.problem for each in site.client.list_problems() if each.problem.cause == "held")
-    assert held.fix == "once the reason for the pause is gone, run: tocsin job resume default/odd"
+    assert (
+        str(held.advice)
+        == "once the reason for the pause is gone, run: tocsin job resume default/odd"
+    )
 
 
 STOPS = {

@@ -306,7 +306,9 @@ async def test_a_team_lists_its_namespaces_while_another_shard_is_down(tmp_path,
             assert sorted(await names(team, "ListUsage", "namespaces", page_size=1)) == own
             assert len(await names(team, "ListRuns", "runs")) == len(own)
             assert (await team.call("GetOverview")).job_count == len(own)
-            for method in "ListCalendars", "ListProblems", "AuditJobs", "SearchJobs", "GetForecast":
+            for method in "ListCalendars", "AuditJobs", "SearchJobs", "GetForecast":
+                await team.call(method)
+            for method in "ListProblems", "ListWarnings":
                 await team.call(method)
             call = team.open("ListJobs", metadata=PARTIAL)
             await call

@@ -89,7 +89,7 @@ _CALENDARS = Listing("calendars", _by_name, lambda r: ("ListCalendars", r.parent
 _MATCHES = Listing(
     "matches",
     lambda match: (0, match.job.name),
-    lambda r: ("SearchJobs", r.parent, r.query, r.filter, str(r.failing), *["blocked"] * r.blocked),
+    lambda r: ("SearchJobs", r.parent, r.query, r.filter),
     size_default=50,
     fills=False,
 )
@@ -140,7 +140,8 @@ BY_NAMESPACE = frozenset(
     {
         "JobService/ListJobs",
         "JobService/AuditJobs",
-        "JobService/ListStalls",
+        "JobService/ListProblems",
+        "JobService/ListWarnings",
         "JobService/ListUndone",
         "RunService/ListRuns",
         "CalendarService/ListCalendars",
