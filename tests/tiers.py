@@ -165,6 +165,7 @@ BROAD_FILES = (
     "features/test_losses.py",
     "features/test_needs.py",
     "features/test_per_key.py",
+    "features/test_problems.py",
     "features/test_repair.py",
     "features/test_tasks.py",
     "imports/test_kubernetes.py",

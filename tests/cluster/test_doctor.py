@@ -55,13 +55,13 @@ async def test_faults_of_a_running_cluster(tmp_path):
             await client.create_job(Job(name="j", handler="h"))
             await expect("warning queues default")
             await client.trigger("j")
-            await expect("failed queues default", "warning stalls cluster")
+            await expect("failed queues default")
             scratch.start_worker("w", slots=1)
-            await expect("warning stalls default")  # The shell worker does not offer the handler.
+            await expect("warning blocked default")  # The shell worker does not offer the handler.
             await client.delete_job("j", cancel_active_runs=True)
             await expect()
             await client.pause_queue("default")
-            await expect("warning stalls default")
+            await expect("warning blocked default")
             await client.resume_queue("default")
 
             # A file with both the certificate and the key must not reveal the key.

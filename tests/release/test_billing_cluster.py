@@ -115,7 +115,7 @@ async def test_the_work_opens_whole_and_is_finished_once(cluster):
         team.assert_keys_are_kept()
 
 
-async def test_failures_from_before_the_upgrade_are_quiet_and_page_nobody(cluster):
+async def test_failures_from_before_the_upgrade_page_only_if_they_did(cluster):
     scratch = cluster.scratch
     start(cluster)
     async with scratch.client("fixture/admin.cred") as admin:
@@ -124,6 +124,7 @@ async def test_failures_from_before_the_upgrade_are_quiet_and_page_nobody(cluste
         await team.continue_work()  # Its only event ends the incident that was open.
         rows = await admin.list_undone("pay")
         assert [(row.run, row.parts) for row in rows] == [
+            ("pay/backup/20270203T010000Z", ()),
             ("pay/bill/20270201T010000Z", ("globex",)),
             ("pay/export/20270202T010000Z", ()),
             ("pay/payout/20270201T010000Z", ()),
