@@ -143,10 +143,9 @@ async def test_failures_from_before_the_upgrade_page_only_if_they_did(cluster):
         await admin.trigger("pay/new")
         await team.assert_calls("event DEAD_LETTER pay/new")
 
-        def new_series():
-            found = set(billing.paging_series(scratch.folder / "fixture"))
-            return found ^ billing.in_three_kinds(scratch.expected["paging"])
+        def series():
+            return set(billing.paging_series(scratch.folder / "fixture"))
 
-        until(lambda: "pay/new undone" in new_series())
-        assert new_series() == {"pay/new undone"}
+        until(lambda: "pay/new undone" in series())
+        assert series() == {f"{job} undone" for job in (*paged, "pay/new")}
         await team.assert_calls()
