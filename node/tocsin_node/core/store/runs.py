@@ -158,6 +158,10 @@ def count_dropped(state: State, run: Run) -> None:
     before = state.dropped_runs.get(job) or Dropped(job, 0, 0, 0)
     is_undone_work = is_listed(run, state.runs_dismissed_until_ms(job))
     is_settled = run.stage.disposal is not Disposal.USUAL and not is_undone_work
+    if state.schema >= schemas.FINAL_DISMISSALS and not is_undone_work:
+        # A run that failed before the list existed has no mark, even after it has left the list.
+        is_dismissed = (run.end_time_ms or 0) < state.runs_dismissed_until_ms(job)
+        is_settled |= is_dismissed or run.origin.is_obsolete(False)
     state.dropped_runs[job] = Dropped(
         job,
         before.count + 1,
