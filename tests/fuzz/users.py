@@ -279,7 +279,8 @@ def change_runs(s):
     """Cancels, retries or moves many runs of one job, in any state and order."""
     if job := s.some_job():
         names = s.some((name for name, run in s.state.runs.items() if run.job == job.name), 12)
-        retry = c.RetryRuns(s.key(), names, s.chance(0.5), s.chance(0.3))
+        is_forced = s.state.schema >= schemas.FINAL_DISMISSALS and s.state.index % 2 == 0
+        retry = c.RetryRuns(s.key(), names, s.chance(0.5), s.chance(0.3), (), is_forced)
         stuck = names[::2] if s.state.schema >= schemas.UNDONE_WORK else ()
         s.apply(
             s.pick(

@@ -216,11 +216,20 @@ def dismiss(sim, job):
 
 
 def repair_and_dismiss(sim, job):
-    """A person changes their mind while the repair waits for its turn, or hangs."""
-    if any(work.entry for work in job.work.values()):
+    """A person changes their mind while the repair waits for a paused queue, or hangs."""
+    listed = [each for each in sim.model.present(job.spec.team) if each.entered]
+    if not listed:
+        return
+    job = job if job.entered else sim.rng.choice(listed)
+    if job.is_busy or sim.rng.random() < 0.4:
         repair(sim, job)
         sim.review()
         sim.rng.choice((dismiss, dismiss_run))(sim, job)
+        return
+    with sim.queue_paused(job.spec.team):
+        command = f"job repair {job.spec.name} --yes --no-wait"
+        sim.terminals[job.spec.team].run(command, codes=REPAIRED)
+        dismiss(sim, job)
 
 
 def dismiss_run(sim, job):

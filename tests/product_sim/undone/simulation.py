@@ -7,7 +7,7 @@ Only this harness looks into the nodes, to find that instant. The oracles never 
 import json
 import math
 import random
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import NamedTuple
@@ -270,6 +270,12 @@ class Simulation(simulation.Simulation):
         command = f"job dismiss {job.spec.name} {options}"
         self.terminals[job.spec.team].run(command)
         self.dismissed.note(command, rows, part)
+
+    @contextmanager
+    def queue_paused(self, queue):
+        self.complete(self._admin.pause_queue(queue))
+        yield
+        self.complete(self._admin.resume_queue(queue))
 
     def repair_gap(self, name):
         command = f"job repair {name} --gap --yes"
