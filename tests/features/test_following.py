@@ -124,6 +124,19 @@ async def test_a_new_start_deadline_counts_from_the_edit(shop, earlier, pause, v
         assert shop.hours("report") == [1]
 
 
+async def test_a_backoff_can_be_ended_after_an_edit_of_the_overlap(shop):
+    failing = {"args": {"version": "bad", "who": "fails"}, "retry_initial": "1h"}
+    shop.deploy("bad", report=ALLOW | failing)
+    run = await shop.client.trigger("shop/report")
+    await shop.cluster.advance(5)
+    shop.deploy("good", report={"overlap": "queue_all"})
+    await shop.cluster.advance(5)
+    assert [call.version for call in shop.calls] == ["bad"]
+    shop.tocsin(f"run reschedule {run.name} --now")
+    await shop.cluster.advance(5)
+    assert [call.version for call in shop.calls] == ["bad", "good"]
+
+
 async def test_a_run_waits_for_new_needs_and_not_for_removed_ones(shop):
     load = {"cron": HOURLY, "handler": "unserved"}
     shop.deploy("old", load=load, report={"cron": HOURLY})
@@ -135,6 +148,23 @@ async def test_a_run_waits_for_new_needs_and_not_for_removed_ones(shop):
     shop.deploy("free", load=load, report={"cron": HOURLY})
     await shop.cluster.advance(1)
     assert shop.seen() == [("report", "free", "")]
+
+
+async def test_a_retry_that_waits_for_its_needs_is_not_released_by_an_edit_of_them(shop):
+    load = {"cron": HOURLY, "handler": "unserved"}
+    report = {"cron": HOURLY, "max_attempts": 1}
+    shop.deploy("bad", load=load, report=report | {"args": {"version": "bad", "who": "fails"}})
+    await shop.cluster.advance("31m")
+    shop.calls.clear()
+    shop.deploy("needy", load=load, report=report | {"needs": ["shop/load"]})
+    shop.tocsin("run retry shop/report/20270101T010000Z --current")
+    needs = [{"job": "shop/load", "if_skipped": "ignore"}]
+    shop.deploy("edited", load=load, report=report | {"needs": needs})
+    await shop.cluster.advance(60)
+    assert shop.seen() == []
+    shop.deploy("served", load={"cron": HOURLY}, report=report | {"needs": needs})
+    await shop.cluster.advance(60)
+    assert [call.job for call in shop.calls] == ["load", "report"]
 
 
 async def test_an_edit_keeps_a_time_that_the_new_schedule_lacks(shop):

@@ -164,3 +164,40 @@ async def test_a_night_that_ran_at_the_wrong_hour_is_not_listed(shop, dated, bad
     shop.deploy("good", report=dated | {"cron": "0 2 * * *"})
     shop.tocsin("job reconcile shop/")
     assert await repair_and_finish(shop) == []
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_the_deliveries_that_only_the_bad_deploy_subscribed_to_are_cancelled(
+    shop, is_running
+):
+    jobs = {
+        "report": {"cron": HOURLY},
+        "bill": {"cron": HOURLY, "args": {"version": "bad", "who": "fails"}, "max_attempts": 1},
+    }
+    good = {"notify_on": ["dead_letter"], "overlap": "allow"}
+    bad = good | {"notify_on": ["dead_letter", "succeeded"]}
+    bad |= {"args": {"version": "bad", "who": "lingers"}} if is_running else {"handler": "unserved"}
+    shop.deploy("bad", ops=bad, **jobs)
+    await shop.cluster.advance("30m5s")
+    shop.stop()
+    output = shop.deploy("good", ops=good, **jobs)
+    await shop.cluster.advance(60)
+    shop.follow(output, "job reconcile")
+    await shop.resume()
+    await shop.cluster.advance("10m")
+    assert [(call.version, call.context.event.kind) for call in shop.calls] == [
+        ("good", "DEAD_LETTER")
+    ]
+
+
+async def test_a_rollback_names_the_started_runs_that_cancelling_a_backfill_leaves(shop):
+    parts = {"parts": ["acme", "globex"]}
+    shop.deploy("good", report=GOOD | parts)
+    shop.deploy("bad", report=GOOD | parts | {"cron": "15 * * * *", "handler": "unserved"})
+    period = "--from 2026-12-31T22:00Z --to 2026-12-31T23:59Z"
+    shop.tocsin(f"job backfill shop/report {period} --again --yes")
+    await shop.cluster.advance(5)
+    shop.stop()
+    shop.follow(shop.deploy("good", report=GOOD | parts))
+    shop.tocsin(f"job dismiss shop/report {period}")
+    assert await repair_and_finish(shop) == []

@@ -180,7 +180,7 @@ class Origin(Record, frozen=True):
     # For a trigger of a job with parameters, its place in the log; see store/lines.py.
     position: Annotated[int, Since(12)] = 0
     upstream_dates: Annotated[tuple[RunDate, ...], Since(13)] = ()  # see core/dates.py
-    # An edit has changed the `after` that created the run, so `job reconcile` judges it.
+    # An edit has changed the `after` or `notify` that created the run; `job reconcile` judges it.
     has_lost_source: Annotated[bool, Since(13)] = False
 
     @property

@@ -23,6 +23,7 @@ from tocsin_node.core.model import (
     CONCURRENT,
     SCHEDULED_CAUSES,
     Cause,
+    EventKind,
     Job,
     JobSpec,
     Misfit,
@@ -35,12 +36,13 @@ from tocsin_node.core.model import (
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import params, updating
+from tocsin_node.core.rules.events import notifications
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.policies import start_deadlines
 from tocsin_node.core.rules.resources import capacity
 from tocsin_node.core.store.counters import key_of
-from tocsin_node.core.store.runs import put_quietly, put_run, reindex_active, release_version
+from tocsin_node.core.store.runs import put_quietly, put_run, reindex_active
 from tocsin_node.core.store.state import State
 from tocsin_node.core.store.updates import is_stale
 from tocsin_node.core.undone import listing_of
@@ -112,11 +114,8 @@ def _decide_child(state: State, job: Job, update: Update, run: Run) -> None:
     if parent is None or parent.version < update.version or (is_bound and not is_rollback):
         _keep(state, job, update, run, Misfit.NONE)
         return
-    release_version(state, run)
-    origin = replace(run.origin, params=parent.origin.params)
-    run = replace(run, version=job.version, template=job.template, origin=origin)
-    reindex_active(state, run)
-    put_run(state, changed(run, revision=state.index))
+    reindex_active(state, replace(run, template=job.template))
+    updating.update_child(state, run, job, parent)
 
 
 # -- which runs cannot follow
@@ -210,7 +209,7 @@ def _take(state: State, job: Job, update: Update, run: Run) -> None:
         start_deadlines.close_ranges(state, run)
     if old.needs != new.needs and run.cause in SCHEDULED_CAUSES:
         run = _with_new_needs(state, run)
-    if run.cause is Cause.AFTER and has_lost_source(old, new):
+    if (run.cause is Cause.AFTER and has_lost_source(old, new)) or loses_event(run, new):
         run = replace(run, origin=replace(run.origin, has_lost_source=True))
     if run.stage.family is not None:
         run = _as_parent(state, run, new)
@@ -227,14 +226,14 @@ def _turns(spec: JobSpec) -> object:
 
 
 def _with_new_needs(state: State, run: Run) -> Run:
-    """A run that has not started waits for its new needs, from now on. Any other continues."""
+    """A run waits for its new needs if it has not started, or was waiting for its old ones."""
     run = changed(run, timeout_stop_time_ms=0, timeout_stopped_ms=0)
-    if not run.is_unassigned or run.state is not RunState.PENDING:
+    if run.is_unassigned and run.state is RunState.PENDING:
+        run = changed(run, released_to_ms=0)
+    elif not run.awaits_needs:
         return changed(run, released_to_ms=run.covers_to_ms or 0)
     ready_time_ms = max(run.ready_time_ms, state.time_ms)
-    return changed(
-        run, released_to_ms=0, ready_time_ms=ready_time_ms, deadline_from_ms=state.time_ms
-    )
+    return changed(run, ready_time_ms=ready_time_ms, deadline_from_ms=state.time_ms)
 
 
 def has_lost_source(old: JobSpec, new: JobSpec) -> bool:
@@ -243,6 +242,15 @@ def has_lost_source(old: JobSpec, new: JobSpec) -> bool:
     if old.after == new.after or added:
         return False
     return _starts_itself(old) or not _starts_itself(new)
+
+
+def loses_event(run: Run, new: JobSpec) -> bool:
+    """Whether a run delivers a kind of event that its subscription had, and `new` lacks."""
+    old, event = run.template.notify, run.event
+    if event is None or old is None or new.notify is None or event.kind is EventKind.SUMMARY:
+        return False
+    was_received = run.origin.has_lost_source or notifications.receives(old, event.kind)
+    return was_received and not notifications.receives(new.notify, event.kind)
 
 
 def _starts_itself(spec: JobSpec) -> bool:
