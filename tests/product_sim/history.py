@@ -280,7 +280,7 @@ class History:
         run.life.unfinished[run.name], run.queue_index = run, self.index
         if run.parent and before.end_index:
             run.definition = run.parent.definition
-        elif run.lapsed and run.times and not run.is_again:
+        elif run.lapsed and run.times and not (run.is_again or before.cancel_requested):
             self._backfill(run)
         else:
             previous = run.definition
@@ -294,7 +294,7 @@ class History:
         if run.state != "SUCCEEDED" and "coalesced" not in run.shown.reason:
             run.lost_index = run.shown.end_index
         run.lapsed = run.shown.reason == "start deadline passed"
-        if run.lapsed and not run.is_again:
+        if run.lapsed and not (run.is_again or run.shown.cancel_requested):
             life.times.update(dict.fromkeys(run.times))
         elif not (run.is_again and run.state == "CANCELLED" and not run.was_assigned):
             life.results.update(dict.fromkeys(run.times, run.state))

@@ -133,6 +133,10 @@ class Cancellations(Check):
     def cancelled(self, run, before):
         if run.root.is_superseded and not run.is_running:
             return
+        if run.shown.end_index and run.shown.reason == "start deadline passed":
+            # jobs.md: its time was recorded without a deadline. `ended` judges the lapse.
+            assert not all(job.start_deadline for job in run.life.definitions), f"{run} is no skip"
+            return
         reasons = self._is_asked, self._is_skipped, self._is_backfill_over, self._is_replaced
         reasons += (self._is_redone, self._is_reconciled, self._is_stopped_as_stuck)
         reasons += (self._is_unwanted,)

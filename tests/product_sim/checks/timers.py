@@ -89,6 +89,8 @@ class Timers(Check):
 
     def retried(self, run, before, previous_definition):
         is_superseded = (place := _place(run)) and self._newest.get(place) is not run
+        if run.shown.end_index and self.history.asked(run.name, "dismiss"):
+            return  # The dismissal of a part ends the run again, and starts nothing.
         if before.end_index and (is_superseded or run in self._withdrawn):
             asked = self.history.asked(run.name, "retry_runs")
             why = "was superseded" if is_superseded else "has a cancelled key"

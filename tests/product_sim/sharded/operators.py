@@ -82,7 +82,8 @@ class Operator:
             if self._sim.may_refuse_move(error.message):
                 return False
             raise
-        if abort_after is not None:
+        # If a failover has lost the reply, the repeated request may find nothing left to move.
+        if abort_after is not None and move.state == "RUNNING":
             await asyncio.sleep(abort_after)
             await self._client.abort_move(move.id)
         move = await self._client.wait_for_move(move)

@@ -83,6 +83,9 @@ class Episode:
         await self.call("trigger", self.name, payload=payload, **options)
         return label
 
+    def called_runs(self):
+        return list(self._pieces)
+
     async def fire(self, jobs, count):
         """Gives jobs `count` times on even seconds, and waits until those have passed."""
         now = self.sim.now().replace(microsecond=0)
@@ -171,14 +174,17 @@ async def changed_timers(episode, rng):
 
 
 async def correction(episode, rng):
-    """A job with waiting retries is held, edited and tried out."""
+    """A job with waiting retries is held, edited and tried out. Then their backoffs are ended."""
     await episode.call("apply_job", episode.job(overlap_policy="ALLOW", backoff=3_600))
     for label in [await episode.trigger("fail once") for _ in range(rng.randint(1, 5))]:
         await episode.await_outcome(label, "failed")
+    failed = episode.called_runs()
     await episode.call("pause_job", episode.name, hold=True)
     await episode.call("apply_job", episode.job(overlap_policy=rng.choice(LOSSLESS)))
     await episode.await_outcome(await episode.trigger(), "succeeded")
     await episode.call("resume_job", episode.name, skip=True)
+    for run in failed:
+        await episode.call("reschedule_run", run, delay=0)
 
 
 async def outage(episode, rng):

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from tests.product_sim import definitions, site
 from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.schedules import needs_every_time
 from tests.product_sim.history import History
 from tests.product_sim.model import ms
 from tests.product_sim.swarm.handlers import never_end, succeed, wait_for_the_export
@@ -91,7 +92,7 @@ class NoSilence(Check):
                 continue  # An `each_host` run fails if its only host stays away.
             if kind in ("blocked", "held_up") and now_ms in self.expiring.pop(job, ()):
                 continue  # The allowance is shortened, but the wait for a paced worker is not.
-            if kind == "blocked" and self._is_always_replaced(job):
+            if kind == "blocked" and (self._is_always_replaced(job) or self._falls_behind(job)):
                 self.expect(job, kind, 0)
             if kind == "blocked" and self.sim.fates[job] in ("hung", "snoozing"):
                 self.expect(job, kind, 0)  # No work waits for the run.
@@ -120,6 +121,18 @@ class NoSilence(Check):
             and life.definition.overlap_policy == OverlapPolicy.CANCEL_RUNNING
             and self.history.now_ms - max(ends, default=0) >= FLOOR_MS
         )
+
+    def _falls_behind(self, job):
+        """schedules.md, "A backlog": a slow job that needs every time gets ever later."""
+        life = self.history.jobs[job]
+        if self.sim.fates[job] not in ("slow", "limited") or not needs_every_time(life.definition):
+            return False
+        delays = [
+            run.shown.end_time_ms - run.shown.due_time_ms
+            for run in life.runs
+            if run.state == "SUCCEEDED" and not run.parent
+        ]
+        return len(delays) >= 3 and delays[-1] > max(FLOOR_MS, delays[0])
 
     def tick(self):
         now_ms = self.history.now_ms - self.sim.failover_count * FAILOVER_MS

@@ -256,26 +256,17 @@ class Model:
 
     def deployed(self, team, specs):
         now, names = self._now(), {spec.name for spec in specs}
-        earlier_rules = {job: self._skip_rule(job) for job in self.present(team)}
         for job in self.present(team):
             if job.spec.name not in names:
                 job.deleted_at = now
-        returned, skipped = [], []
+        returned = []
         for spec in specs:
             job = self.jobs.setdefault(spec.name, JobModel(spec, now))
-            is_edited, job.spec = job.spec != spec, spec
+            job.spec = spec  # No edit changes the schedule, so a paused job keeps its due times.
             self._show_or_hide_replaced(job)
             if job.deleted_at:
                 returned.append((job, job.deleted_at))
                 job.deleted_at = None
-            elif is_edited and job.is_paused:
-                skipped += [(job, work) for work in self._come_due(job)]
-        for job, work in skipped:
-            if earlier_rules[job] == self._skip_rule(job):
-                self._skip(job, work)
-            else:  # The manual does not say which of the two definitions decides.
-                work.is_due = False
-                work.entry = Entry("skipped", now, quiet=None, is_certain=False)
         for job, deleted_at in returned:
             self._return(job, deleted_at)
 
@@ -438,9 +429,6 @@ class Model:
         work.is_due = False
         if not self.is_latest_only(job):
             self._enter(job, work, "skipped", quiet=self._is_skip_quiet(job))
-
-    def _skip_rule(self, job):
-        return self.is_latest_only(job), self._is_skip_quiet(job)
 
     def _is_skip_quiet(self, job):
         needing = [each for each in self.with_rows() if each.spec.needs == job.spec.name]

@@ -16,6 +16,7 @@ RECONCILE = f"tocsin job reconcile {TEAM}/"
 CANCEL_BACKFILL = f"tocsin job backfill {JOB} --cancel"
 UNATTENDED = "--yes --no-wait"
 _OTHER_UPSTREAM = re.compile(r"no longer follows.*: tocsin run cancel (.*)")
+_STARTED_BACKFILL = re.compile(r"cancelling the backfill leaves.*: (tocsin run cancel .*)")
 _UNKNOWN_NEED = re.compile(r"retry (\S+/(\w+Z)) with --ignore-needs")
 
 
@@ -59,6 +60,8 @@ class Undoing:
             self._cancel(dict.fromkeys(found[1].split(), "another job started it"))
         if CANCEL_BACKFILL in printed:
             self._run(CANCEL_BACKFILL)
+        if found := _STARTED_BACKFILL.search(printed):
+            self._run(found[1], codes=(0, 4))
         sim.disturb("reconcile")
         if is_advised:
             self._client.reconcile_runs(TEAM)
