@@ -19,7 +19,7 @@ MUTATIONS = (
     ),
     Mutation(
         "an update makes a timer ready",
-        updating.update,
+        updating._store,
         "revision=state.index",
         "revision=state.index, ready_time_ms=0",
     ),
