@@ -228,7 +228,8 @@ def _turns(spec: JobSpec) -> object:
 def _with_new_needs(state: State, run: Run) -> Run:
     """A run waits for its new needs if it has not started, or was waiting for its old ones."""
     run = changed(run, timeout_stop_time_ms=0, timeout_stopped_ms=0)
-    if run.is_unassigned and run.state is RunState.PENDING:
+    has_started = run.attempt_count or run.stage.snoozes or run.state is RunState.LEASED
+    if not has_started:  # A worker may have been given the run, and have handed it back.
         run = changed(run, released_to_ms=0)
     elif not run.awaits_needs:
         return changed(run, released_to_ms=run.covers_to_ms or 0)
