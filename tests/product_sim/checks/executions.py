@@ -89,6 +89,8 @@ def _defaults(job):
 
 def _may_overlap(one, other):
     """fan-out.md: except between hosts' children, a moved child's parent gives the policy."""
+    if one.root.definition.overlap_policy == other.definition.overlap_policy == "ALLOW":
+        return True  # jobs.md: one run keeps its definition, and the other's attempt continues.
     by_host = one.definition.each_host and other.definition.each_host
     jobs = [(run if by_host else run.root).definition for run in (one, other)]
     if all(job.each_host for job in jobs) and one.shown.part_name != other.shown.part_name:

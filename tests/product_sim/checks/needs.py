@@ -71,6 +71,14 @@ class Needs(Check):
         if not run.shown.awaits_needs and self._is_overridden(run):
             self.released(run)
 
+    def updated(self, run, before):
+        """jobs.md: a run that has started continues without the needs that an edit adds."""
+        has_started = before.attempt_count or before.stage.snoozes or str(before.state) == "LEASED"
+        if has_started and not before.awaits_needs:
+            self._released.add(run)
+        elif before.template.needs != run.shown.template.needs:
+            self._released.discard(run)
+
     def assigned(self, run):
         if run.times and run.definition.needs:
             assert run in self._released, f"{run} started without waiting for its needs"

@@ -7,6 +7,7 @@ early and not after a cancellation, and `Progress` that the run ends.
 from collections import Counter
 
 from tests.product_sim.checks.check import Check
+from tests.product_sim.checks.repairs import verbs_for
 
 
 def cancels(request, run):
@@ -61,7 +62,10 @@ class Timers(Check):
         assert self._replaceable.get(_place(run)) is run, f"{run} was not replaceable"
         assert not request.keep_existing, f"{run} was not kept"
         set_ms = run.shown.due_time_ms - (request.delay or 0) * 1_000
-        assert abs(set_ms - self.history.time_ms) <= 1, f"{run} has a wrong due time"
+        # After a restart, a delay counts from the time to which cluster time is about to step.
+        last_ms = self.history.time_ms if self.sim.is_calm else self.history.now_ms
+        last_ms = max(last_ms, self.history.time_ms)
+        assert self.history.time_ms - 1 <= set_ms <= last_ms + 1, f"{run} has a wrong due time"
         assert run.shown.template.description == run.definition.description, f"{run} is outdated"
         self._counts["replaced"] += 1
         self._took_effect(run, is_replaced=True)
@@ -91,6 +95,9 @@ class Timers(Check):
         is_superseded = (place := _place(run)) and self._newest.get(place) is not run
         if run.shown.end_index and self.history.asked(run.name, "dismiss"):
             return  # The dismissal of a part ends the run again, and starts nothing.
+        is_repaired = any(each.method == "repair_undone" for each in verbs_for(self.history, run))
+        if is_repaired and not (run.is_superseded or run in self._withdrawn):
+            return  # Without `per_key`, a newer run of its key leaves a failed run undone.
         if before.end_index and (is_superseded or run in self._withdrawn):
             asked = self.history.asked(run.name, "retry_runs")
             why = "was superseded" if is_superseded else "has a cancelled key"

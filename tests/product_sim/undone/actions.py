@@ -152,7 +152,7 @@ def trigger(sim, job):
 
 def _needs_again(sim, job):
     """undone.md, "Triggers of a job with undone times". The review has judged these rows."""
-    if not job.spec.parts or sim.model.is_latest_only(job):
+    if not (job.spec.parts and sim.model.is_upgraded) or sim.model.is_latest_only(job):
         return False
     rows = sim.terminals[job.spec.team].client.list_undone(job.spec.name)
     return any(not row.quiet and "/manual-" not in row.run for row in rows)

@@ -26,7 +26,7 @@ class Undoing:
     Attributes:
         undone: the labels of the job's work that was listed as undone at the stop.
         unfinished: those, and the labels of its runs that had not ended then.
-        held: the labels of the runs that the team cancelled, as held or for their wrong lists.
+        held: the labels of the runs that the team cancelled, as held or wrong.
         left: the jobs and labels of the work that the team knows to be undone in the end.
     """
 
@@ -59,6 +59,8 @@ class Undoing:
         if (found := _OTHER_UPSTREAM.search(printed)) and self._plan.edit.field != edits.RENAME:
             self._cancel(dict.fromkeys(found[1].split(), "another job started it"))
         if CANCEL_BACKFILL in printed:
+            runs = (run for run in self._client.list_runs(JOB) if not run.end_time)
+            self.held.update(*(_labels(run) for run in runs if run.cause == "BACKFILL"))
             self._run(CANCEL_BACKFILL)
         if found := _STARTED_BACKFILL.search(printed):
             self._run(found[1], codes=(0, 4))
