@@ -15,6 +15,7 @@ from tocsin_node.core.model import (
     FanOut,
     Need,
     Notify,
+    Overlap,
     RunState,
     idempotency_key,
 )
@@ -289,3 +290,16 @@ def test_overlap_is_per_host_and_jitter_is_a_hash_of_job_and_host(m):
     assert m.refused(c.Grant(second[0].name, "w", "w")) is Reason.BLOCKED
     m.succeed(first[1].name, m.grant(first[1].name))
     m.grant(second[1].name)
+
+
+def test_no_host_starts_beside_an_earlier_part_after_an_edit_forbids_overlap(m):
+    m.join("web1")
+    m.create(every_s=0, fan_out=FanOut(1, ("eu",)), overlap=Overlap.ALLOW)
+    (part,) = m.children(m.start(m.trigger().name))
+    m.edit(fan_out=HOSTS)
+    (host,) = m.children(m.start(m.trigger().name))
+    token = m.grant(part.name)
+    m.edit(overlap=Overlap.QUEUE_ALL)
+    assert m.refused(c.Grant(host.name, "w", "w")) is Reason.BLOCKED
+    m.succeed(part.name, token)
+    m.grant(host.name)

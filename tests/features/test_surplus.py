@@ -201,3 +201,15 @@ async def test_a_rollback_names_the_started_runs_that_cancelling_a_backfill_leav
     shop.follow(shop.deploy("good", report=GOOD | parts))
     shop.tocsin(f"job dismiss shop/report {period}")
     assert await repair_and_finish(shop) == []
+
+
+async def test_a_started_run_of_a_fixed_delay_that_only_the_bad_deploy_had_is_cancelled(shop):
+    shop.deploy("good", report={})
+    shop.deploy("bad", report={"fixed_delay": "20m", "args": {"version": "bad", "who": "snoozes"}})
+    await shop.cluster.advance(5)
+    assert len(shop.calls) == 1
+    shop.stop()
+    output = shop.deploy("good", report={})
+    await shop.cluster.advance("1h")
+    shop.follow(output, "job reconcile")
+    assert await repair_and_finish(shop) == []

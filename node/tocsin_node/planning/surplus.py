@@ -44,6 +44,7 @@ from tocsin_node.planning.exclusions import is_excluded
 from tocsin_node.planning.outdated import OFF_SCHEDULE, unfinished
 from tocsin_node.schedule import BadSchedule
 
+NO_DELAY = "the job no longer has a fixed delay"
 TOO_MANY = "the job has had more runs than max_runs now allows"
 # A job's times that are this close stand for one day. A change of the clocks leaves 23 hours.
 _SAME_DAY_MS = (23 * 3_600 - 1) * SECOND_MS
@@ -76,9 +77,11 @@ class Surplus:
         self._bad: list[_Version] = []
         self._is_return = False  # to a schedule from before the bad ones
         self._excess_count = 0  # of the job's times, beyond `max_runs`
+        self._lacks_delay = False  # after an edit during the pause
         if (since_index := pause_index(state, job)) is None:
             return
         if spec is not job.template or job.version > since_index:
+            self._lacks_delay = not spec.fixed_delay_ms
             versions = list(_versions(state, job, now_ms))
             self._bad = _bad_versions(versions, spec, since_index)
             self._is_return = bool(self._bad) and any(
@@ -91,6 +94,8 @@ class Surplus:
 
     def reason(self, run: Run) -> str:
         """Why the definition would not have created a scheduled run; "" if it would have."""
+        if run.cause is Cause.FIXED_DELAY and self._lacks_delay and not run.hand_retry_count:
+            return NO_DELAY
         period = run.origin.period
         if period is None or run.cause not in _ON_SCHEDULE or run.hand_retry_count:
             return ""
@@ -180,7 +185,8 @@ class Surplus:
         if self._is_return:
             return 0
         runs = (self._state.runs[name] for name in unfinished(self._state, self._job.name))
-        return min((run.covers_from_ms or 0 for run in runs if self.reason(run)), default=inf)
+        times = (run.covers_from_ms for run in runs if self.reason(run))
+        return min(filter(None, times), default=inf)
 
     def _has_stand_in(self, time_ms: int) -> bool:
         """Whether a time is the only one of its day, and another time does that day's work."""

@@ -264,7 +264,13 @@ def _as_parent(state: State, run: Run, new: JobSpec) -> Run:
     assert family is not None, f"{run.name} has not started"
     if family.has_list and not family.listed_by:
         family = replace(family, listed_by=listing_of(state.spec_of(run)))
-    is_stricter = new.overlap not in (run.template.overlap, Overlap.ALLOW) and not new.is_each_host
-    if is_stricter and run.state is RunState.LEASED and len(state.run_indexes[run.job].active) > 1:
+    is_stricter = new.overlap not in (run.template.overlap, Overlap.ALLOW)
+    if is_stricter and run.state is RunState.LEASED and _has_rival(state, run, new):
         family = replace(family, is_passed=True)
     return changed(run, family=family)
+
+
+def _has_rival(state: State, run: Run, new: JobSpec) -> bool:
+    """Whether another run is active. Two `each_host` runs take turns on each host instead."""
+    others = (state.runs[name] for name in state.run_indexes[run.job].active if name != run.name)
+    return any(not (new.is_each_host and other.template.is_each_host) for other in others)
