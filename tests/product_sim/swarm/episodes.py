@@ -183,8 +183,8 @@ async def correction(episode, rng):
     await episode.call("apply_job", episode.job(overlap_policy=rng.choice(LOSSLESS)))
     await episode.await_outcome(await episode.trigger(), "succeeded")
     await episode.call("resume_job", episode.name, skip=True)
-    for run in failed:
-        await episode.call("reschedule_run", run, delay=0)
+    for run in failed:  # A variation may have hidden the run from its team.
+        await episode.sim.clients["admin"].reschedule_run(run, delay=0)
 
 
 async def outage(episode, rng):
