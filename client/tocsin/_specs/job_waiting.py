@@ -149,13 +149,13 @@ def _takes_other_input(old: Job, new: Job) -> bool:
 def _was_refused(problem: str, runs: Sequence[Run]) -> bool:
     """Whether the old code could not take these runs either.
 
-    A run that still waits may only have met a worker from before that code, with another complaint.
+    A refusal that used no attempt may have come from an even older worker, with another complaint.
     """
     for run in runs:
         error = run.attempts[-1].error if run.attempts else None
         if error is None or error.kind != "arguments-invalid":
             return False
-        if run.state in _WAITING and problem not in error.message:
+        if run.attempts[-1].number > run.attempt_count and problem not in error.message:
             return False
     return True
 

@@ -80,10 +80,11 @@ class Reminders(LeaderLoop):
         self._look_ms = now_ms + SETTLE_MS  # in case the scan must wait, or fails
         if self._dispatcher.sessions.returns.awaits_fleet():
             return
-        self._scanned_ms = now_ms
-        self._scanned_index = state.index
+        index = state.index
+        self._scanned_index = 0  # A virtual clock must not skip ahead during the scan.
         if state.schema >= ReportProblems.schema:
             await self._report(state, now_ms)
+        self._scanned_ms, self._scanned_index = now_ms, index
         self._look_ms = now_ms + LOOK_MS
         if (reminder_ms := _next_reminder_ms(state, now_ms)) is not None:
             self._look_ms = min(self._look_ms, max(reminder_ms, now_ms + SETTLE_MS))
