@@ -13,6 +13,7 @@ import pytest
 from click.testing import Result
 
 from tests.support.cli import NOON, FakeClient, make_job, make_run
+from tocsin.diagnostics import Problem
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every
 from tocsin.types import (
     After,
@@ -327,7 +328,14 @@ def test_an_alert_is_shown(tocsin: Tocsin, client: FakeClient) -> None:
     assert client.jobs["default/x"].must_succeed_within == timedelta(hours=26)
     assert "within 1d2h, last never" in tocsin("job", "get", "x").stdout
     late = JobAlert(raise_time=NOON, log_index=7, message="no run has succeeded within 93600 s")
-    client.jobs["default/x"] = replace(client.jobs["default/x"], alert=late)
+    overdue = Problem(
+        kind="overdue",
+        cause="must_succeed_within",
+        subject="default/x",
+        message=late.message,
+        since_time=NOON,
+    )
+    client.jobs["default/x"] = replace(client.jobs["default/x"], alert=late, problems=(overdue,))
     assert "no run has succeeded within 93600 s, since" in tocsin("job", "get", "x").stdout
     shown = json.loads(tocsin("job", "get", "x", "-o", "json").stdout)
     assert shown["alert"]["logIndex"] == "7"

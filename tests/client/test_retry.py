@@ -105,7 +105,7 @@ def test_an_overloaded_node_is_given_the_time_it_asks_for() -> None:
         ("RESOURCE_EXHAUSTED", "QUOTA_EXCEEDED", errors.Overloaded),
         ("OUT_OF_RANGE", "REVISION_COMPACTED", errors.RevisionCompacted),
         ("PERMISSION_DENIED", "NAMESPACE_FORBIDDEN", errors.NotAllowed),
-        ("UNIMPLEMENTED", "", errors.ApiError),
+        ("UNIMPLEMENTED", "", errors.Unimplemented),
         ("INTERNAL", "INTERNAL", errors.ApiError),
         ("INVALID_ARGUMENT", "NEWER_THAN_THIS_LIBRARY", errors.InvalidArgument),
     ],

@@ -203,14 +203,15 @@ def test_the_list_survives_a_snapshot_and_a_move(m, how):
     assert m.rows()[0].parts == ()
 
 
-def test_an_upgrade_seeds_nothing_and_reads_earlier_failures_as_quiet():
+def test_an_upgrade_seeds_nothing_and_reads_earlier_failed_times_as_quiet():
     m = at_schema(11)
     m.create(overlap=Overlap.QUEUE_ALL)
     earlier = m.fails()
     m.fails_trigger()
     m.done(c.UseSchema(12))
     assert (m.state.undone, undone.count(m.state, NAME)) == ({}, 0)
-    assert [(row.quiet, row.is_earlier) for row in m.rows()] == [(True, True)] * 2
+    # A failed triggered run paged before the upgrade, and still does.
+    assert [(row.quiet, row.is_earlier) for row in m.rows()] == [(True, True), (False, True)]
     later = m.fails()
     m.fails_trigger()
     assert reader.counts(m.state, m.state.jobs[NAME])[:2] == (2, 2)

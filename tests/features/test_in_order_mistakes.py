@@ -45,7 +45,7 @@ async def test_a_retry_with_another_key_joins_its_line_there(bank):
     await bank.define(concurrency_key=NEW_KEY)
     await bank.c.advance(SECOND)
     await bank.client.retry_runs([second.name], current_definition=True)
-    await bank.c.advance(MINUTE)
+    await bank.c.advance(2 * MINUTE)  # The backoff is a minute, with jitter.
     assert bank.numbers("acme") == [0, 0, 1]
 
 

@@ -86,7 +86,7 @@ async def test_an_alert_names_an_edit_since_the_last_success(team):
 
 async def test_advice_follows_the_labels(team):
     async def unheard():
-        groups = await team.client.list_warnings(kinds=unheard.KINDS)
+        groups = await team.client.list_warnings(kinds=["unwatched", "blocked_unwatched"])
         return {each.kind for each in groups}
 
     create = "notification create ops --update --destination chat --include-labels --label"

@@ -18,6 +18,7 @@ from tocsin_node.core.snapshot import restore, snapshot
 # The commands that no action names, because it takes them from the leader's own code.
 PLANNED = {
     "leader.advance_operations": "BackfillRuns RepairTimes RerunTimes ReplanJob ReplanZones",
+    "leader.follow_edits": "FollowEdit",
     "leader._next_times": "ContinueRepair",
 }
 

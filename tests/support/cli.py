@@ -353,6 +353,7 @@ class FakeClient:
         current_definition: bool = False,
         ignore_needs: bool = False,
         downstream: bool = False,
+        even_if_dismissed: bool = False,
         check: bool = True,
     ) -> list[ItemResult]:
         assert not check, "the command shows each result"

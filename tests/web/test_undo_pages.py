@@ -29,7 +29,7 @@ async def test_the_grid_and_its_repair_name_a_gap(web):
         name="red/tick", handler="new", queue="red", schedules=every_second, latest_only=False
     )
     await web.client.create_job(job)
-    assert 'name="erase"' in await page(web, "/jobs/red/tick/edit")
+    assert 'name="erase"' in await page(web, "/jobs/red/tick")
     await web.client.delete_job(job.name, cancel_active_runs=True)
     await asyncio.sleep(1.1)  # One of its times passes.
     await web.client.create_job(job)
