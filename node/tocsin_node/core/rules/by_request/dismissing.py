@@ -73,7 +73,7 @@ def dismiss_period(state: State, command: DismissFailures) -> Result:
         state, job.name, command.request, command.note, from_ms=period.from_ms, to_ms=to_ms
     )
     checks.remember(state, command.request, job.name)
-    return Applied(tuple(done))
+    return Applied(tuple(done) or None)
 
 
 def repairs_in(state: State, job: str, period: Period) -> Iterator[Run | None]:
@@ -168,7 +168,15 @@ def _stop(state: State, run: Run, entry: Entry | None) -> Effect:
     if (period := run.origin.period) is not None:
         unrepaired.mark(state, run.job, period.from_ms, period.to_ms, is_dismissed=True)
     runs.cancel(state, undone_runs.marked(state, run, disposal), REASON)
-    return effect
+    return _reported(state, run.name, effect)
+
+
+def _reported(state: State, name: str, effect: Effect) -> Effect:
+    """Earlier schemas tell only whether a cancelled run or part has ended yet."""
+    if state.schema >= schemas.FINAL_DISMISSALS:
+        return effect
+    run = state.runs.get(name)
+    return Effect.DISMISSED if run is None or checks.ended(run) else Effect.STOPPING
 
 
 def _stop_other_runs(state: State, job: str, entry: Entry) -> Effect:
@@ -232,7 +240,7 @@ def _of_unfinished(state: State, parent: Run, part: str) -> Effect | None:
     after = state.runs.get(parent.name)
     if after is not None and after.state is RunState.SUCCEEDED and not family.had_succeeded:
         return Effect.SUCCEEDED
-    return effect
+    return _reported(state, parent.name + CHILD_MARK + part, effect)
 
 
 def _of_gone(state: State, job: Job, entry: Entry, part: str) -> Effect:
