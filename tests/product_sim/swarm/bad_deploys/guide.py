@@ -8,7 +8,7 @@ from tests.product_sim.definitions import LISTING
 from tests.product_sim.swarm.bad_deploys import edits
 from tests.product_sim.swarm.bad_deploys.edits import Undo
 from tests.product_sim.swarm.bad_deploys.handlers import AGAIN, REPEATING, labels_of, listed_names
-from tests.product_sim.swarm.bad_deploys.plan import JOB, LAST_HOUR, RENAMED, TEAM, at
+from tests.product_sim.swarm.bad_deploys.plan import FOLLOWER, JOB, LAST_HOUR, RENAMED, TEAM, at
 
 ROUNDS_MAX = 8  # of `reconcile`, which names only some of the held runs
 INCOMPLETE = (0, 10)  # the exit codes of a repair
@@ -34,6 +34,7 @@ class Undoing:
         self.undone, self.unfinished, self.held, self.left = set(), set(), set(), set()
         self._sim, self._plan = sim, sim.plan
         self._cancelled = {}  # by name: the held run, and why it was held
+        self._renamed_times = set()  # those that the job has done under another name
         self._listed = set()  # the names of those that had listed their parts
 
     @property
@@ -145,7 +146,8 @@ class Undoing:
         """Dismisses the times that the other name has done, and triggers its listed runs again."""
         calls = [call for call in self._sim.calls if call.run.startswith(RENAMED)]
         done = {label for call in calls if call.has_succeeded for label in call.labels}
-        for time in sorted(label for label in done if isinstance(label, datetime)):
+        self._renamed_times = {label for label in done if isinstance(label, datetime)}
+        for time in sorted(self._renamed_times):
             self._run(f"job dismiss {JOB} --from {time:%FT%TZ} --to {time:%FT%TZ}")
         if not (rows := [row for row in self._rows(f"{TEAM}/") if row.job == RENAMED]):
             return
@@ -224,6 +226,7 @@ class Undoing:
             self._dismiss_extra_times()
         is_refused = self._run(f"job repair {TEAM}/ --relist {UNATTENDED}", INCOMPLETE)
         self._ignore_unknown_needs()
+        self._ignore_needs_that_the_other_name_met()
         self._sim.rest()
         if is_refused and _names(self._plan.good) == _names(self._plan.bad):
             self._run(f"job repair {TEAM}/ {UNATTENDED}", INCOMPLETE)
@@ -236,6 +239,13 @@ class Undoing:
             calls = (call for call in self._sim.calls if call.has_succeeded)
             if any(each[:2] == work for call in calls for each in call.work):
                 self._run(f"run retry {run} --ignore-needs")
+
+    def _ignore_needs_that_the_other_name_met(self):
+        if not self._renamed_times or "needs" not in (self._plan.follower or {}):
+            return
+        for run in list(self._client.list_runs(FOLLOWER, "state=PENDING")):
+            if run.nominal_time in self._renamed_times:
+                self._run(f"run retry {run.name} --ignore-needs")
 
     def _dismiss_extra_times(self):
         for row in self._rows(JOB):
