@@ -214,7 +214,7 @@ def test_an_upgrade_seeds_nothing_and_reads_earlier_failed_times_as_quiet():
     assert [(row.quiet, row.is_earlier) for row in m.rows()] == [(True, True), (False, True)]
     later = m.fails()
     m.fails_trigger()
-    assert reader.counts(m.state, m.state.jobs[NAME])[:2] == (2, 2)
+    assert reader.counts(m.state, m.state.jobs[NAME])[:2] == (3, 1)
     assert {row.run: row.quiet for row in m.rows() if row.period} == {earlier: True, later: False}
     assert sum(map(len, unrepaired.listed(m.state, m.state.jobs[NAME]))) == 2
 

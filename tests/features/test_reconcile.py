@@ -123,18 +123,18 @@ async def test_the_timers_of_a_removed_job_wait_for_its_corrected_definition(sho
 
 
 @pytest.mark.parametrize(
-    ("who", "bad", "good", "reason"),
+    ("who", "good", "reason"),
     [
-        ("lingers", {}, {}, "it is running"),
-        ("fails", {}, {"max_attempts": 1}, "all the attempts"),
-        ("fails", {}, {"parts": 2}, "parts or hosts"),
-        ("fails", {}, {"params": {"who": {"choices": ["a"], "default": "a"}}}, "does not fit"),
+        ("lingers", {}, "it is running"),
+        ("fails", {"max_attempts": 1}, "all the attempts"),
+        ("fails", {"parts": 2}, "parts or hosts"),
+        ("fails", {"params": {"who": {"choices": ["a"], "default": "a"}}}, "does not fit"),
     ],
 )
 async def test_a_run_that_cannot_be_updated_is_held_and_named(
-    during_upgrade, shop, who, bad, good, reason
+    during_upgrade, shop, who, good, reason
 ):
-    shop.deploy("bad", remind=bad)
+    shop.deploy("bad", remind={})
     await shop.client.trigger("shop/remind", args={"who": who})
     await shop.cluster.advance(1)
     shop.stop()

@@ -158,11 +158,18 @@ def _check_undone(state, job, first_schema):
     names = [entry.run for entry in stored if entry.run]
     assert len(names) == len(set(names)), f"a run is listed twice among {names}"
     loud = [row for row in undone_rows.rows(state, job) if not row.quiet]
-    total = sum(row.count if row.kind in ("older", "dropped", "retried") else 1 for row in loud)
-    assert total == undone.count(state, job.name), f"{job.name} is counted unlike its rows {loud}"
+    total = undone_rows.counts(state, job)[0]
+    assert _weight(loud) == total, f"{job.name} is counted unlike its rows {loud}"
+    # An event's count leaves out the failures from before the list existed.
+    later = [row for row in loud if not row.is_earlier]
+    assert _weight(later) == undone.count(state, job.name), f"events miscount {job.name}: {later}"
     ended = [run for run in state.ended if run.job == job.name and not run.origin.child]
     if first_schema >= schemas.UNDONE_WORK and len(ended) == 1 and not state.has_edits:
         _check_listed(state, job, ended[0], entries)
+
+
+def _weight(rows):
+    return sum(row.count if row.kind in ("older", "dropped", "retried") else 1 for row in rows)
 
 
 def _check_listed(state, job, run, entries):
