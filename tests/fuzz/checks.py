@@ -8,7 +8,7 @@ from tocsin_node.core import model as m
 from tocsin_node.core import schemas
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.undone_work import undone
+from tocsin_node.core.rules.undone_work import folding, undone
 from tocsin_node.core.store.counters import key_of
 from tocsin_node.core.store.lines import place_of
 from tocsin_node.planning import undone as undone_rows
@@ -176,7 +176,8 @@ def _check_listed(state, job, run, entries):
     stored = state.runs.get(run.name)
     if stored is None or stored.end_index != state.index or run.origin.only:
         return
-    own = [entry.kind for entry in entries if entry.run == run.name]
+    unfolded = folding.opened(entries, run.origin.period)  # A folded time has its own row.
+    own = [entry.kind for entry in unfolded if entry.run == run.name]
     if run.state is m.RunState.SUCCEEDED:
         assert own in ([], ["tolerated"]), f"{run.name} has succeeded, but is listed as {own}"
     elif run.state is m.RunState.FAILED and run.origin.period and not m.is_rerun_name(run.name):
