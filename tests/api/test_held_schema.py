@@ -89,7 +89,7 @@ async def test_one_node_holds_the_schema_until_all_are_up_and_an_admin_finalizes
         await cluster.stop()
 
 
-async def test_a_cluster_that_lacks_a_founder_serves_at_the_floor(tmp_path):
+async def test_a_new_cluster_has_the_newest_defaults_even_without_a_founder(tmp_path):
     cluster = api.ServerCluster(api.config(tmp_path, 3))
     served = set()
 
@@ -106,6 +106,6 @@ async def test_a_cluster_that_lacks_a_founder_serves_at_the_floor(tmp_path):
             cluster.stubs[node_id] = cluster.connect(node_id)
             await server.start()
         await api.create(cluster.stubs[await cluster.leader()])
-        assert served == {FLOOR}
+        assert served == {SCHEMA}
     finally:
         await cluster.stop()

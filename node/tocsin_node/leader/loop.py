@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+from tocsin_node.core.command import Command
 from tocsin_node.raft.errors import RaftError
 from tocsin_node.replica import Changes
 from tocsin_node.runtime.tasks import cancel_and_wait, spawn
@@ -53,6 +54,10 @@ class LeaderLoop(ABC):
         await cancel_and_wait(loop)
         await self._tasks.cancel()
         await self._clean_up()
+
+    def first_commands(self) -> list[Command]:
+        """Commands for the term's first log entry, which precedes every loop and request."""
+        return []
 
     def look(self) -> None:
         """Wakes the loop now, for example after the clock was set."""

@@ -3,7 +3,7 @@
 Each member announces its newest schema in the first frame of every Raft connection. The leader
 writes the lowest of those to the Raft log as the cluster's schema, which never decreases.
 replica.py refuses commands that need a higher one. A member that has not connected since this node
-started counts as supporting nothing new.
+started counts as supporting nothing new, except when a new cluster begins.
 
 A member can also hold an older schema, which keeps the way back to the previous release open. The
 cluster then passes that schema only through the FinalizeUpgrade call.
@@ -15,7 +15,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from tocsin_node.core.command import SCHEMA, EnableAuth, UseSchema
+from tocsin_node.core.command import SCHEMA, Command, EnableAuth, UseSchema
+from tocsin_node.core.schemas import FLOOR
 from tocsin_node.leader.loop import LeaderLoop
 from tocsin_node.replica import Replica
 
@@ -33,6 +34,15 @@ class Upgrade(LeaderLoop):
         self._schema = schema  # the newest schema that this node supports
         # Set in shards other than home. A hold does not keep them below home's schema.
         self.home_schema: Callable[[], Awaitable[int]] | None = None
+
+    def first_commands(self) -> list[Command]:
+        """A new cluster's first jobs get this release's defaults, even if a member is absent."""
+        replica = self._replica
+        if replica.state.term or self.home_schema:
+            return []
+        announced = (peer.schema for peer in replica.engine.peer_status())
+        level = min([self._schema, *filter(None, announced), *replica.schema_holds().values()])
+        return [UseSchema(level)] if level > FLOOR else []
 
     async def _pass(self) -> None:
         if self._replica.state.schema >= self._schema and not self._must_enable_auth():
