@@ -114,7 +114,7 @@ async def test_an_updated_run_never_lapses_at_once(cluster, client):
 
 
 async def held_up(cluster, client):
-    worker, job, _ = deploy(client, retry_initial="1h", max_attempts=2)
+    worker, job, _ = deploy(client, overlap="queue_one", retry_initial="1h", max_attempts=2)
     await cluster.serve(worker)
     bad, other = job.trigger("bad", 1), job.using(delay="5s").trigger("c", 2)
     await cluster.advance("10s")

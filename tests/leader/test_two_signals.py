@@ -280,7 +280,7 @@ def test_work_whose_progress_rises_is_reported_but_not_to_be_stopped(t, holds_up
     t.until(100)
     (incident,), (stall,) = t.incidents(), t.stalls(A)
     for each in incident, stall:
-        assert (each.blocked_by, "tocsin" in each.fix) == ("", False)
+        assert (each.blocked_by, "tocsin" in str(each.fix)) == ("", False)
         assert "progress is still rising" in each.message
     assert rows(t) == [(run, "moving")]
     t.until(110)
