@@ -192,7 +192,9 @@ class Play(simulation.Simulation):
             self.note(f"trigger {options}")
             try:
                 self.terminals[TEAM].client.trigger(self._triggered, again=True, **options)
-            except NotFound:
+            except NotFound as error:
+                if error.reason == "RUN_NOT_FOUND":
+                    continue  # client.md: a lost reply's run has been accepted, and evicted.
                 if not self.has_removed:
                     raise
                 self._outbox.append(options)
