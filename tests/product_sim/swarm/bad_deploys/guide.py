@@ -28,10 +28,12 @@ class Undoing:
         unfinished: those, and the labels of its runs that had not ended then.
         held: the labels of the runs that the team cancelled, as held or wrong.
         left: the jobs and labels of the work that the team knows to be undone in the end.
+        evicted: those of them that the list only counts, because their failed runs are gone.
     """
 
     def __init__(self, sim):
         self.undone, self.unfinished, self.held, self.left = set(), set(), set(), set()
+        self.evicted = set()
         self._sim, self._plan = sim, sim.plan
         self._cancelled = {}  # by name: the held run, and why it was held
         self._renamed_times = set()  # those that the job has done under another name
@@ -95,7 +97,8 @@ class Undoing:
             if not self._plan.removes:  # All the work of a job that has returned can be done.
                 self.left.update((row.job, label) for label in _row_labels(row))
             if row.kind == "dropped":
-                self.left.update(self._dropped(row.job))
+                self.evicted.update(self._dropped(row.job))
+        self.left.update(self.evicted)
 
     def _dropped(self, job):
         """The row only counts its runs. The team finds them in the logs."""
@@ -249,6 +252,8 @@ class Undoing:
 
     def _dismiss_extra_times(self):
         for row in self._rows(JOB):
+            if row.kind == "dropped":
+                continue  # It names no run or time, and the team looks into it at the end.
             labels = _row_labels(row)
             if all(map(self._is_good, labels)) and "spare" not in self._upstream_of(row):
                 continue

@@ -30,6 +30,7 @@ def play(seed, *, verbose=False):
 def extra_calls(plain, bad):
     """After the stop, no handler gets work or input that it would not have got anyway."""
     expected = {(work, call.given) for call in plain.calls for work in call.work}
+    expected |= _evicted_parts(plain, bad)
     # A follower cannot tell that the run before it should not have existed.
     ended = {label for call in _before_stop(bad, JOB) for label in call.labels}
     if _follows_any_end(bad):
@@ -41,6 +42,20 @@ def extra_calls(plain, bad):
             job, label, _ = work
             if (work, call.given) not in expected and not (job == FOLLOWER and label in ended):
                 yield work, call.given
+
+
+def _evicted_parts(plain, bad):
+    """Only the bad play may still have a failed run to repair. Its input must be the same."""
+    inputs = {
+        (call.job, call.labels[0], call.given)
+        for call in plain.calls
+        if (call.job, call.labels[0]) in plain.undoing.evicted
+    }
+    return {
+        (call.work[0], call.given)
+        for call in bad.calls
+        if (call.job, call.labels[0], call.given) in inputs
+    }
 
 
 def _own_work(call):
