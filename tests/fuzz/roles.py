@@ -12,22 +12,28 @@ class Roles:
         is_judged = state.schema >= schemas.EXACT_ROLES and len(changes) == 1
         self._command = changes[0] if is_judged and type(changes[0]) is c.ApplyAccess else None
         tokens = state.access.tokens.values() if self._command else ()
-        self._before = {token.id: _roles(state, token) for token in tokens}
+        self._before = [(token, _roles(state, token)) for token in tokens]
 
     def check(self, state):
         if (command := self._command) is None:
             return
+        # A token that has expired holds no roles. A command that renews it issues it anew.
+        held = {
+            token.id: roles
+            for token, roles in self._before
+            if token.status(state.time_ms) != "expired"
+        }
         asked = {each.name: set(each.roles) for each in command.principals}
         stated = set() if command.merge else {each.id for each in command.tokens}
         tokens = (each for each in state.access.tokens.values() if not each.parent)
         valid = [each for each in tokens if each.status(state.time_ms) == "active"]
-        new = [each for each in valid if each.id not in self._before]
+        new = [each for each in valid if each.id not in held]
         for token in new:
             wanted = asked.get(token.principal)
             assert not wanted or _roles(state, token) <= wanted, f"{token.id} exceeds {wanted}"
         recipients = {each.principal for each in new}
         for token in valid:
-            before = self._before.get(token.id)
+            before = held.get(token.id)
             if before is not None and token.principal in recipients and token.id not in stated:
                 assert _roles(state, token) <= before, f"a new token raises {token.id}"
 
