@@ -9,6 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+BLOCKED_HANDLER = (
+    "a blocked handler is given up after about a minute by default, but can still act until its "
+    "worker restarts"
+)
 STOPPED_ATTEMPT = (
     "a stopped attempt may already have had its effect; unless its handler checks the idempotency "
     "key, find out first, and dismiss the work if it was done"

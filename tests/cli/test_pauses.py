@@ -51,6 +51,15 @@ async def test_a_hold_stops_retries_but_not_a_trigger(team):
     assert [run.state for run in await team.cluster.runs("a")] == ["SUCCEEDED"] * 3
 
 
+async def test_schedule_only_says_that_it_does_not_end_a_hold(team):
+    await team.create("a")
+    assert "--schedule-only" not in team.tocsin("job pause a --schedule-only").stderr
+    assert "--schedule-only" not in team.tocsin("job pause a").stderr
+    printed = team.tocsin("job pause a --schedule-only").stderr
+    assert "--schedule-only was ignored, because only a resume ends a hold" in printed
+    assert (await team.client.get_job("a")).held
+
+
 async def test_resume_says_that_a_missed_run_starts_now_and_skip_drops_it(team):
     for name in "ab":
         await team.create(name, schedules=[Cron("0 7 * * *")])

@@ -1,13 +1,16 @@
 """Dismissed work does not run, unless a request names that one run. Handler calls decide."""
 
+import asyncio
+import contextlib
 from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
 
 from tests.support.billing import BILL, CUSTOMERS, billing, run_of  # noqa: F401
-from tocsin import InvalidArgument, Need
+from tocsin import InvalidArgument, Job, Need, Notify, Worker
 from tocsin.cli import _plan
+from tocsin.workers._messages import Style, message_of
 from tocsin_node.core.rules.by_request import dismissing
 from tocsin_node.core.rules.pipelines import repairs
 from tocsin_node.core.rules.undone_work import undone_runs
@@ -273,9 +276,9 @@ async def hang(billing, *parts):
 async def test_a_hanging_run_is_repaired_only_by_name(billing, part):
     await hang(billing, part)
     assert "nothing to repair" in await billing.repair()
-    assert "may already have had its effect" in billing.tocsin(
-        f"job repair {BILL} --run {run_of(1)} --no-wait", code=2
-    )
+    plan = billing.tocsin(f"job repair {BILL} --run {run_of(1)} --no-wait", code=2)
+    assert "may already have had its effect" in plan
+    assert "can still act until its worker restarts" in plan
     billing.heal()
     await billing.repair(f"{BILL} --run {run_of(1)}")
     billing.assert_charged_once([1], customers=CUSTOMERS if part else [None])
@@ -300,3 +303,98 @@ async def test_a_hanging_run_can_be_dismissed_by_name(billing, part, reports):
     await billing.cluster.advance(20)
     billing.assert_charged_once([1], but=[(1, "globex")])
     assert (await billing.listed(), billing.reports) == ([], reports)
+
+
+@pytest.mark.parametrize("part", ["globex", None])
+@pytest.mark.parametrize("first", ["", f"run cancel {run_of(1)}"], ids=["running", "cancelled"])
+async def test_an_attempt_that_succeeds_after_its_dismissal_is_announced_and_shown(
+    billing, monkeypatch, part, first
+):
+    async def ignores_the_stop():
+        with contextlib.suppress(asyncio.CancelledError):
+            await billing.cluster.sleep(3_600)
+        await billing.cluster.sleep(20)
+
+    async def finishes(ctx, bill=billing._bill):
+        await bill(ctx)
+        ctx.finished()
+
+    monkeypatch.setattr(billing, "_hang", ignores_the_stop)
+    monkeypatch.setattr(billing, "_bill", finishes)
+    await hang(billing, part)
+    if first:
+        billing.tocsin(first)
+    for option in "--dry-run", "--note hung":
+        output = billing.tocsin(f"job dismiss {BILL} --run {run_of(1)} {option}")
+        assert "can still act until its worker restarts" in output
+        assert "if it still succeeds, that counts, and the jobs after it can start" in output
+    await billing.cluster.advance("1m")
+    billing.assert_charged_once([1], customers=CUSTOMERS if part else [None])
+    assert (await billing.listed(), billing.reports) == ([], [1])
+    for name in {run_of(1), run_of(1) + f"@{part}" * bool(part)}:
+        run = await billing.client.get_run(name)
+        assert (run.state, run.dismissed) == ("SUCCEEDED", False)
+        assert "hung (it succeeded before it could be stopped)" in billing.tocsin(f"run get {name}")
+    if part:
+        assert (await billing.client.get_run(f"{run_of(1)}@acme")).dismissals == ()
+
+
+# -- what the commands say
+
+
+@pytest.mark.parametrize("other", ["globex", "acme"])
+async def test_a_dismissal_of_repaired_work_says_that_it_has_succeeded(billing, other):
+    await fail_once(billing)
+    await billing.repair()
+    billing.failing.add((2, other))
+    await billing.until(2)
+    dismiss = f"job dismiss {BILL} --run {run_of(1)}"
+    assert f"run {run_of(1)} has succeeded" in billing.tocsin(dismiss)
+    output = billing.tocsin(f"{dismiss} --part globex")
+    assert f"part globex of run {run_of(1)} has succeeded" in output
+    output = billing.tocsin(f"{dismiss} --part globx", code=3)
+    assert f"part globx of run {run_of(1)} is not listed" in output
+
+
+@pytest.mark.parametrize("part", ["globex", None])
+async def test_a_waiting_repair_keeps_its_error_and_is_not_advised_again(billing, part):
+    billing.failing |= {(1, part), (2, part)}
+    await billing.start(parts=part and "listed")
+    await billing.until(2)
+    await billing.client.pause_queue((await billing.client.get_job(BILL)).queue)
+    await billing.repair(f"{BILL} --run {run_of(1)}")
+    assert f"job repair {BILL}" in billing.tocsin("doctor --team", code=8)
+    await billing.repair()
+    assert billing.tocsin(f"job get {BILL}").count("failed: card expired (being repaired)") == 2
+    output = billing.tocsin("doctor --team", code=8)
+    assert "being repaired" in output
+    assert "job repair" not in output
+
+
+@pytest.mark.parametrize("option", ["--dry-run", "--yes --no-wait"])
+async def test_a_periods_plan_counts_dismissed_times(billing, option):
+    await hang(billing, "globex")
+    billing.tocsin(f"job dismiss {BILL} --run {run_of(1)}")
+    billing.failing |= {(2, "globex"), (3, "globex")}
+    await billing.until(3)
+    billing.tocsin(f"job dismiss {BILL} --run {run_of(2)}")
+    output = billing.tocsin(f"job repair {BILL} --from 2027-01-01 {option}")
+    assert f"plan: {BILL}: 2 dismissed, and left out" in output
+    assert output.count("dismissed") == 1
+
+
+async def test_a_recovery_says_how_much_work_is_still_undone(billing):
+    async def receive(ctx):
+        messages.append(message_of(ctx.event, "", Style(2_000))[1])
+
+    messages, sender = [], Worker(queues=["messages"])
+    sender.add_handler("receive", receive)
+    await billing.cluster.serve(sender)
+    billing.failing |= {(1, "globex"), (2, "globex")}
+    await billing.start()
+    notify = Notify(["DEAD_LETTER", "RECOVERED"])
+    await billing.client.apply_job(
+        Job(name="pay/ops", handler="receive", queue="messages", notify=notify)
+    )
+    await billing.until(3)
+    assert "Undone work: 2 (tocsin job list pay/ --undone)" in messages[-1]

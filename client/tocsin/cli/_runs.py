@@ -77,7 +77,7 @@ def print_run(run: Run) -> None:
                 + " (dismissed)" * run.dismissed
                 + ", cancel requested" * (run.cancel_requested and not run.superseded),
             ),
-            *(("dismissed", shown_dismissal(each)) for each in run.dismissals),
+            *(("dismissed", _dismissal_of(run, each)) for each in run.dismissals),
             *([("partial", f"only {', '.join(run.only)}")] if run.only else []),
             *([("erased", "input and output, after limits.run_retention")] if run.erased else []),
             *([("archived", "it cannot be retried")] if run.archived else []),
@@ -122,6 +122,12 @@ def shown_dismissal(record: DismissalRecord) -> str:
     """As in `globex by vera at 2027-01-02 09:00:00Z: account closed`."""
     words = record.part, record.author and f"by {record.author}", f"at {shown_instant(record.time)}"
     return " ".join(filter(None, words)) + (f": {record.note}" if record.note else "")
+
+
+def _dismissal_of(run: Run, record: DismissalRecord) -> str:
+    is_own = bool(run.parent) or not record.part
+    was_late = is_own and run.state is RunState.SUCCEEDED
+    return shown_dismissal(record) + " (it succeeded before it could be stopped)" * was_late
 
 
 def is_listing(run: Run) -> bool:

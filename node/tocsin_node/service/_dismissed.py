@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tocsin.v1 import run_pb2
-from tocsin_node.core.model import Run, RunState
+from tocsin_node.core.model import Disposal, Run, RunState
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
@@ -20,14 +20,23 @@ def put(proto: run_pb2.Run, state: State, run: Run) -> None:
     whole = run if child is None else state.runs.get(child.parent)
     records = written_off.records_of_parts(state, run.job, child.parent if child else run.name)
     if child is not None:
-        if run.state is RunState.SUCCEEDED:
-            return
         records = [each for each in records if each.part == run.part_name]
+    if run.state is RunState.SUCCEEDED:
+        records += _too_late(state, run, whole)
+    elif child is not None:
         proto.dismissed = bool(records) or _is_dismissed_part(whole, run)
-    if whole is not None and written_off.has_run(state, whole):
+    if run.state is not RunState.SUCCEEDED and whole and written_off.has_run(state, whole):
         proto.dismissed = True
         records += filter(None, [written_off.record_of(state, whole)])
     proto.dismissals.extend(map(_message, records))
+
+
+def _too_late(state: State, run: Run, whole: Run | None) -> list[WriteOff]:
+    """The dismissal of a whole run, if this run or part then succeeded before it was stopped."""
+    if whole is None or whole.stage.disposal is not Disposal.DISMISS or not run.cancel_requested:
+        return []
+    record = written_off.record_of(state, whole)
+    return [record] if record and record.time_ms <= (run.end_time_ms or 0) else []
 
 
 def _is_dismissed_part(parent: Run | None, run: Run) -> bool:

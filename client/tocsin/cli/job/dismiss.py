@@ -18,7 +18,7 @@ from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
 from tocsin.errors import ApiError, FailedPrecondition, NotFound
-from tocsin.types import Dismissal, Dismissed, Job, UndoneWork
+from tocsin.types import Dismissal, Dismissed, Job, RunState, UndoneWork
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -41,6 +41,11 @@ _DONE = {
     "interrupted": "; an attempt had already run, and may have had its effect",
     "stopping": "; its attempt is being stopped, and may already have had its effect",
 }
+_UNTIL_STOPPED = (
+    "an attempt takes time to stop; if it still succeeds, that counts, and the jobs after it can "
+    "start",
+    _advice.BLOCKED_HANDLER,
+)
 
 
 @click.command()
@@ -103,11 +108,16 @@ def dismiss(
         else:
             _review_if_possible(request, yes=yes)
             done = request()
-        if part and not (done.dismissals or done.repeated):
-            _refuse_if_mistyped(client, done.job.name, part)
+        is_empty = not (done.dismissed_count or done.repeated)
+        has_succeeded = is_empty and _has_succeeded(client, run, part)
+        if part and is_empty and not has_succeeded:
+            _refuse_if_mistyped(client, done.job.name, run, part)
         if not (run or part or dry_run):
             _note_stuck(client, done.job.name)
-    lines = list(_outcome(done, run, part, dry_run=dry_run))
+    if has_succeeded:
+        lines = [f"nothing to dismiss: {_named(run, part)} has succeeded"]
+    else:
+        lines = list(_outcome(done, run, part, dry_run=dry_run))
     data = as_json(done.job) | {
         "dismissals": [as_json(each) for each in done.dismissals],
         "dismissedCount": str(done.dismissed_count),
@@ -139,7 +149,11 @@ def _review(plan: Dismissed, *, yes: bool) -> None:
         steps.append(f"and {more} more")
     has_begun = any(each.result in _BEGUN for each in plan.dismissals)
     warnings = ["an attempt has already started, and may have had its effect"] * has_begun
-    _plan.review(steps, yes=yes, warnings=warnings)
+    _plan.review(steps, yes=yes, warnings=[*warnings, *_still_possible(plan)])
+
+
+def _still_possible(done: Dismissed) -> Sequence[str]:
+    return _UNTIL_STOPPED if any(each.result == "stopping" for each in done.dismissals) else ()
 
 
 def _step(job: str, planned: Dismissal) -> str:
@@ -163,26 +177,41 @@ def _outcome(done: Dismissed, run: str, part: str, *, dry_run: bool) -> Iterator
         yield from map(_effect, shown)
         if more := done.dismissed_count - len(shown):
             yield f"and {more} more"
+        yield from _still_possible(done)
+
+
+def _named(run: str, part: str) -> str:
+    return " of ".join(filter(None, (part and f"part {part}", run and f"run {run}")))
+
+
+def _has_succeeded(client: Client, run: str, part: str) -> bool:
+    if not run:
+        return False
+    try:
+        found = client.get_run(f"{run.partition('@')[0]}@{part}" if part else run)
+    except ApiError:
+        return False
+    return found.state is RunState.SUCCEEDED
 
 
 def _nothing(job: Job, run: str, part: str) -> str:
     if not (run or part):
         return f"nothing to dismiss: no such work is listed as undone in {job.name}"
-    which = f"part {part}" if part else f"run {run}"
-    text = f"nothing to dismiss: {which} is not listed as undone in {job.name}"
+    text = f"nothing to dismiss: {_named(run, part)} is not listed as undone in {job.name}"
     if part and job.active_run_count and not run:
         text += "; if its run has not ended, add --run"
     return text
 
 
-def _refuse_if_mistyped(client: Client, job: str, part: str) -> None:
+def _refuse_if_mistyped(client: Client, job: str, run: str, part: str) -> None:
     """Fails if other parts are listed, because a repair would next run the one that was meant."""
     listed = {name: None for work in client.list_undone(job) for name in work.parts}
     if not listed or part in listed:
         return
     similar = difflib.get_close_matches(part, listed, n=1)
     hint = f"did you mean {similar[0]}?" if similar else f"see {_advice.listing(job)}"
-    raise NotFound(f"nothing to dismiss: part {part} is not listed as undone in {job}", hint=hint)
+    text = f"nothing to dismiss: {_named(run, part)} is not listed as undone in {job}"
+    raise NotFound(text, hint=hint)
 
 
 def _effect(done: Dismissal) -> str:

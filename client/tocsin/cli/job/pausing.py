@@ -59,7 +59,7 @@ def pause(
 
         def change(name: str) -> tuple[Job, list[str]]:
             job = client.pause_job(name, note=note, hold=hold, until=until, silent=silent)
-            return job, list(_after_pause(job))
+            return job, list(_after_pause(job, hold=hold))
 
         _change_each(settings, names, "paused", change)
 
@@ -132,9 +132,11 @@ def _show(settings: Settings, job: Job, verb: str) -> None:
     )
 
 
-def _after_pause(job: Job) -> Iterator[str]:
+def _after_pause(job: Job, *, hold: bool) -> Iterator[str]:
     if not job.held:
         return
+    if not hold:
+        yield "--schedule-only was ignored, because only a resume ends a hold"
     if job.held_run_count:
         yield f"holding {_counted(job.held_run_count, 'waiting run')}"
     if others := job.active_run_count - job.held_run_count:

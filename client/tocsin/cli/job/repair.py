@@ -111,6 +111,8 @@ def repair(
         steps = [
             _step(each) for each in found.jobs if _counts(each, _PLANNED) and not each.left_out
         ]
+        if steps:
+            steps += (_dismissed(each) for each in found.jobs if each.dismissed_count)
         _plan.review(steps, yes=yes or dry_run, warnings=found.notes)
         plan = found
         noted = found.notes if steps else ()
@@ -183,10 +185,12 @@ def _step(job: JobRepair) -> str:
     return f"{job.job}: {_counts(job, _PLANNED)}"
 
 
+def _dismissed(job: JobRepair) -> str:
+    return f"{job.job}: {job.dismissed_count} dismissed, and left out"
+
+
 def _planned(found: Repair) -> str:
     lines = [f"would run {_times(found.run_count)}"]
-    for job in (each for each in found.jobs if each.dismissed_count):
-        lines.append(f"{job.job}: {job.dismissed_count} dismissed, and left out")
     for job in (each for each in found.jobs if each.unknown_count):
         lines += [f"{job.job}: {job.unknown_count} unknown", *_problems(job, "unknown")]
     return "\n".join(lines)

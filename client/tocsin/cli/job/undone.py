@@ -91,5 +91,5 @@ def _why(row: UndoneWork) -> str:
     elif row.kind == "removed":
         text = row.reason
     quiet = "before the upgrade" if row.before_upgrade else "quiet"
-    marks = [quiet] * (row.quiet or row.before_upgrade) + ["running"] * row.running
+    marks = [quiet] * (row.quiet or row.before_upgrade) + ["being repaired"] * row.running
     return f"{text} ({', '.join(marks)})" if marks else text

@@ -10,7 +10,7 @@ from tocsin.diagnostics import Advice
 from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
-from tocsin_node.core.model import LISTING, Job, Run, namespace_of
+from tocsin_node.core.model import CHILD_MARK, LISTING, Attempt, Job, Run, namespace_of
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.undone_work import written_off
@@ -316,10 +316,19 @@ def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
     return work
 
 
+def _failure_before_repair(state: State, parent: Run, row: Row) -> tuple[Run, Attempt] | None:
+    """A repair resets the parent's tally, but its parts keep their attempts."""
+    for name in row.parts[:PARTS_SHOWN] if row.is_running else ():
+        part = state.runs.get(parent.name + CHILD_MARK + name)
+        if part is not None and part.attempts and part.attempts[-1].error_message:
+            return part, part.attempts[-1]
+    return None
+
+
 def _error(state: State, run: Run, row: Row) -> str:
     """The last error message of a run, or of its first failed part that is still undone."""
     if run.is_parent:
-        failure = children.first_failure(state, run)
+        failure = children.first_failure(state, run) or _failure_before_repair(state, run, row)
         if failure is None or failure[0].part_name not in (row.parts or (LISTING,)):
             return ""
         part, attempt = failure

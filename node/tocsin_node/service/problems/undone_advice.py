@@ -73,6 +73,8 @@ def _of_rows(
 
 def _for_rows(state: State, job: Job, rows: list[Row]) -> Advice:
     """The advice for a job's only row. Several can need different advice, which the list has."""
+    if rows and all(row.is_running for row in rows):
+        return Advice("the work is being repaired; to see what is left", _advice.listing(job.name))
     if len(rows) == 1:
         return advice.for_row(state, rows[0])
     fixes = [advice.for_row(state, row) for row in rows[:SAMPLE_MAX] if not row.is_earlier]

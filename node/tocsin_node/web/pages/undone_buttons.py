@@ -17,6 +17,10 @@ from tocsin_node.core.undone import Kind
 REPAIR = "JobService/RepairUndone"
 DISMISS = "JobService/DismissFailures"
 
+_UNTIL_STOPPED = (
+    "an attempt may already have had its effect. If it still succeeds, that counts, and the jobs "
+    f"after it can start. {_advice.BLOCKED_HANDLER.capitalize()}."
+)
 _UNFINISHED = (Kind.STUCK, Kind.RETRYING)
 _LEFT_BY_REPAIR = (
     Kind.GAP,
@@ -86,7 +90,7 @@ def dismiss_run(name: str, key: str, *, is_unfinished: bool) -> Button:
     if CHILD_MARK in name:
         question += " Its run can then succeed, and start the jobs after it."
     if is_unfinished:
-        question += " This stops it, but an attempt may already have had its effect."
+        question += f" This stops it, but {_UNTIL_STOPPED}"
     return Button("Dismiss", DISMISS, {"name": job, "run": name}, question)
 
 
@@ -156,7 +160,7 @@ def _dismiss_all(rows: Sequence[UndoneWork], *, is_whole: bool) -> Button | None
         scope = f"quiet or not, up to {body['toTime']}"
     question = f"Write off all undone work of {job}, {scope}? It will not run, and nothing starts."
     if any(row.running for row in rows):
-        question += " This stops its repair, but an attempt may already have had its effect."
+        question += f" This stops its repair, but {_UNTIL_STOPPED}"
     if any(not row.running for row in rows if row.kind in _UNFINISHED):
         question += " A stuck run continues, unless it is a repair."
     return Button("Dismiss all", DISMISS, body, question)

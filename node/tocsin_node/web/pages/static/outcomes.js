@@ -2,7 +2,8 @@
 import { counted } from "./common.js";
 
 const BEGUN = {
-  stopping: "An attempt had already started. It is being stopped, and may have had its effect.",
+  stopping: "An attempt had already started. It is being stopped, and may have had its effect. "
+    + "If it still succeeds, that counts, and the jobs after it can start. A blocked handler can still act until its worker restarts.",
   interrupted: "An attempt had already run, and may have had its effect.",
 };
 
