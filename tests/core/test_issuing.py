@@ -34,6 +34,15 @@ def test_old_entries_add_up_roles_and_the_upgrade_keeps_them():
     assert machine.state.access.principals["vera"].roles == (EDITOR, VIEWER)
 
 
+def test_a_token_that_a_merging_prune_spares_is_not_raised():
+    machine = secured(schemas.EXACT_ROLES)
+    machine.done(creation(machine, "a", VIEWER))
+    principals = (Principal("vera", (EDITOR,)),)
+    tokens = Token("a" * 64, "vera"), Token("b" * 64, "vera")
+    command = c.ApplyAccess(machine.request(), principals, (), tokens, merge=True, prune=True)
+    assert machine.refused(command) is Reason.ROLES_DIFFER
+
+
 def random_change(rng, machine):
     stored = list(machine.state.access.tokens.values())
     if stored and rng.random() < 0.4:

@@ -80,3 +80,7 @@ def test_a_run_may_fail_in_the_entry_that_enables_the_list_of_undone_work():
 
 def test_replicas_agree_on_a_pending_run_that_a_repair_retries_with_its_old_definition():
     Search(0).play_swarm(900396)
+
+
+def test_a_repaired_run_is_no_longer_counted_once_a_trigger_replaces_its_input():
+    Search(0).play_swarm(7300105)

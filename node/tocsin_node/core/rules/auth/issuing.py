@@ -78,10 +78,11 @@ def refusal(state: State, command: ApplyAccess) -> Rejected | None:
 
 def _bystanders(state: State, command: ApplyAccess) -> Iterator[Token]:
     """Yields the stored tokens whose roles the command does not state."""
-    stated = set() if command.merge else {each.id for each in command.tokens}
+    listed = {each.id for each in command.tokens}
     for token in state.access.tokens.values():
         is_pruned = command.prune and not team_of(token.principal)
-        if token.id not in stated and not is_pruned:
+        is_stated = not command.merge if token.id in listed else is_pruned
+        if not is_stated:
             yield token
 
 
