@@ -26,7 +26,7 @@ async def press(page, name):
 
 async def dismiss_whole_run(page, note=""):
     await press(page, "Dismiss")
-    await page.get_by_label("What to write off").select_option(label="The whole run")
+    await page.get_by_label("What to dismiss").select_option(label="The whole run")
     await page.get_by_label("Note").fill(note)
     await press(page, "Confirm")
 
@@ -83,7 +83,7 @@ async def test_each_of_two_tabs_reports_what_its_request_has_done(billing, page)
     for tab in page, other:
         await tab.goto(f"{billing.url}/runs/{FIRST_NIGHT}")
     await press(page, "Dismiss")
-    await page.get_by_label("What to write off").select_option(label="The whole run")
+    await page.get_by_label("What to dismiss").select_option(label="The whole run")
     await press(other, "Repair")
     await press(other, "Confirm")
     await expect(other.locator("#toast")).to_have_text("Repairing pay/bill")
@@ -111,7 +111,7 @@ async def test_one_deliberate_choice_dismisses_a_customer_on_every_night(billing
     await page.goto(f"{billing.url}/jobs/pay/bill")
     await press(page, "Dismiss")
     await press(page, "Confirm")  # Nothing is chosen yet.
-    await page.get_by_label("What to write off").select_option("globex")
+    await page.get_by_label("What to dismiss").select_option("globex")
     await page.get_by_label("In every run").check()
     await page.get_by_label("Note").fill("account closed")
     await page.keyboard.press("Enter")
@@ -171,7 +171,7 @@ async def test_timers_are_named_by_key_and_their_dialogs_tell_what_happens(site,
     await press(page, "Confirm")
     await expect(page.get_by_text("Being repaired")).to_have_count(2)
     await press(page, "Dismiss")
-    await expect(page.locator("#question")).to_contain_text("Write off trial-7 of default/ingest?")
+    await expect(page.locator("#question")).to_contain_text("Dismiss trial-7 of default/ingest?")
     await inspect("dismiss-timer")
     await press(page, "Back")
     await press(page, "Dismiss all")

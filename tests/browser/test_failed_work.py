@@ -27,7 +27,7 @@ async def test_three_bad_nights_are_finished_and_nobody_is_charged_twice(
     await inspect("undone-overview")
 
     await entries.nth(1).get_by_role("button", name="Dismiss").click()
-    await page.get_by_label("What to write off").select_option("globex")
+    await page.get_by_label("What to dismiss").select_option("globex")
     await page.get_by_label("Note").fill("account closed")
     await inspect("undone-dismiss")
     await click("Confirm")
@@ -83,7 +83,7 @@ async def test_a_whole_night_is_dismissed_beside_a_quiet_one(billing, page, insp
     await expect(page.locator("#quiet .badge")).to_have_text(["Tolerated"])
     await inspect("undone-quiet")
     await page.locator("#undone > ul").get_by_role("button", name="Dismiss").click()
-    await page.get_by_label("What to write off").select_option(label="The whole run")
+    await page.get_by_label("What to dismiss").select_option(label="The whole run")
     await click("Confirm")
     await expect(page.locator("#undone .badge")).to_have_text(["Tolerated"])
     await billing.advance("1m")

@@ -151,7 +151,7 @@ async def test_quiet_entries_are_set_apart_and_are_not_nothing(billing):
     await billing.advance("48h")
     loud, quiet = await sections(site)
     assert (len(entries(loud)), len(entries(quiet))) == (1, 2)
-    assert "Dismiss all" not in quiet  # It would also write off the failed night.
+    assert ">Dismiss all<" not in quiet  # It would also dismiss the failed night.
     await site.press(entries(quiet)[0], "Repair")
     assert (billing.charges[1, "globex"], billing.reports[1]) == (1, 1)
 

@@ -9,7 +9,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
 
 from tocsin.diagnostics import Advice
-from tocsin_node.core.model import SECOND_MS, Job, JobSpec, namespace_of
+from tocsin_node.admission.fields import duration_text
+from tocsin_node.core.model import Job, JobSpec, namespace_of
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.events import overdue
 from tocsin_node.core.rules.pauses import silence
@@ -273,8 +274,8 @@ class ProblemScan:
                 run=late.name,
             )
         if name in state.alerts.raised:
-            within_s = job.template.must_succeed_within_ms / SECOND_MS
-            message = f"no run of {name} has succeeded within {within_s:g} s"
+            within = duration_text(job.template.must_succeed_within_ms)
+            message = f"no run of {name} has succeeded within {within}"
             yield problem._replace(
                 cause="must_succeed_within",
                 message=f"{message}; the job is paused" if job.paused else message,

@@ -25,7 +25,7 @@ _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 # A message may begin with the name of a job, node or host, so only these words are capitalised.
 _OPENING = re.compile(
     r"(an?|all|at|attempt|cancelled|due|its?|job|namespace|no|node|queue|run|runs|shard|skipped"
-    r"|some|stranded|the|this|triggered|upstream|waits) "
+    r"|some|stranded|subscription|the|this|triggered|upstream|waits) "
 )
 _AWAITED = re.compile(r"(?<=[Ww]aits for run )(\w[\w.-]*/\w[\w.-]*/[\w.~@-]*[\w-])")
 # A time in a sentence, but not in a command, a filter or a name.
@@ -156,7 +156,8 @@ def _spaced(name: str) -> str:
 
 def _reason(reason: str) -> str:
     """A run's reason, in a form that cannot be taken for an error's message."""
-    return _WHY_FINAL.sub(r" (\1)", reason).replace(f"{CHILDREN_FAILED}: ", "", 1)
+    reason = _WHY_FINAL.sub(r" (\1)", reason).replace(f"{CHILDREN_FAILED}: ", "", 1)
+    return reason.replace("not retryable", "no automatic retry")
 
 
 def _counted(count: float, noun: str = "") -> str:

@@ -86,7 +86,7 @@ def of_run(run: Run) -> Buttons:
 def dismiss_run(name: str, key: str, *, is_unfinished: bool) -> Button:
     """`name` is that of a run or a part, and `key` that of a timer."""
     job = name.rpartition("/")[0]
-    question = f"Write off {f'{key} of {job}' if key else name}? It will not run again."
+    question = f"Dismiss {f'{key} of {job}' if key else name}? It will not run again."
     if CHILD_MARK in name:
         question += " Its run can then succeed, and start the jobs after it."
     if is_unfinished:
@@ -141,7 +141,7 @@ def _dismiss(row: UndoneWork) -> Button | None:
         return None
     first, last = _period(row)
     period = f"for {first}" if first == last else f"from {first} to {last}"
-    question = f"Write off all undone work of {row.job} {period}? It will not run."
+    question = f"Dismiss all undone work of {row.job} {period}? It will not run."
     body = {"name": row.job, "fromTime": first, "toTime": last}
     return Button("Dismiss", DISMISS, body, question)
 
@@ -158,7 +158,7 @@ def _dismiss_all(rows: Sequence[UndoneWork], *, is_whole: bool) -> Button | None
         last = max(map(_last_time, ended), key=Timestamp.ToNanoseconds)
         body["toTime"] = last.ToJsonString()  # so that a later failure stays listed
         scope = f"quiet or not, up to {body['toTime']}"
-    question = f"Write off all undone work of {job}, {scope}? It will not run, and nothing starts."
+    question = f"Dismiss all undone work of {job}, {scope}? It will not run, and nothing starts."
     if any(row.running for row in rows):
         question += f" This stops its repair, but {_UNTIL_STOPPED}"
     if any(not row.running for row in rows if row.kind in _UNFINISHED):
