@@ -29,15 +29,14 @@ async def test_a_failed_host_is_explained_and_tried_alone(served, page, inspect,
     await cluster.advance("2d")
 
     await page.goto(url)
-    await expect(main).to_contain_text("children-failed disk full on /var")
-    await expect(main).to_contain_text(
-        "default/logs at 2025-03-02T00:00:00Z failed · 4 runs waiting"
-    )
+    await expect(main).to_contain_text("Mar 2 2025, 00:00:00 · web2 disk full on /var")
+    await expect(page.locator("#undone .effects a")).to_have_text(["default/sum", "default/mail"])
+    await expect(page.locator("#undone .effects")).to_contain_text("4 runs waiting")
     await page.wait_for_load_state()
     await inspect("fan-out-overview")
     await page.goto(f"{url}/jobs/default/mail")
     await expect(page.locator("h1")).to_contain_text("Blocked")
-    cause = page.get_by_role("link", name="default/logs at 2025-03-02T00:00:00Z failed")
+    cause = page.get_by_role("link", name="default/logs at Mar 2 2025, 00:00:00 failed")
     await expect(cause).to_have_attribute("href", "/runs/default/logs/20250302T000000Z")
     await page.goto(f"{url}/runs/default/mail/20250302T000000Z")
     await inspect("root-cause")

@@ -36,7 +36,7 @@ async def test_a_late_job_leads_to_its_hung_part(site, page, inspect, click):
     await expect(page.locator(".attention a", has_text="pay/bill")).to_have_count(1)
     await inspect("late-job")
     await click("20250301T010000Z", "link")
-    await expect(page.locator("main tbody tr").first).to_contain_text("@13")
+    await expect(page.locator("main tbody .name").first).to_have_text("13")
     await inspect("hung-part")
     await page.goto(f"{site.url}/jobs/pay/bill")
     await expect(page.get_by_role("link", name=RUNBOOK)).to_have_attribute("href", RUNBOOK)

@@ -46,7 +46,7 @@ def bill(site):
 
 async def rows(site, run):
     page = await site.page(f"/runs/{run}")
-    return re.findall(r'(?s)> · ([\w ]+)</a>.*?class="badge \w+">(\w+)', page)
+    return re.findall(r'(?s)class="name" [^>]*@\w+">([\w ]+)</a>.*?class="badge \w+">(\w+)', page)
 
 
 def field(site, run, name):
