@@ -9,6 +9,7 @@ from tests.product_sim.checks.timers import cancels
 from tests.product_sim.definitions import is_left_out, nominal_times
 from tests.product_sim.model import ms
 from tocsin.errors import TimedOut
+from tocsin_node.planning.surplus import pause_index
 
 
 def hosts_done(run):
@@ -202,6 +203,11 @@ class Cancellations(Check):
             return is_asked and any(not set(old.after) <= set(new.after) for old in earlier)
         if run.cause == "EVENT":
             return is_asked and any(old.notify != new.notify for old in earlier)
+        if is_asked and run.cause == "FIXED_DELAY" and not new.fixed_delay:
+            state = self.sim.replicas.state_of(site.team_of(run.name))
+            job = state.jobs[run.life.name]
+            since_index = pause_index(state, job)
+            return since_index is not None and job.version > since_index
         if is_asked and run.cause in ("SCHEDULE", "MISFIRE"):
             is_beyond_limit = 0 < new.max_runs < run.life.run_count
             if is_beyond_limit or not any(nominal_times(new, each - 1, each) for each in run.times):
