@@ -123,7 +123,9 @@ async def test_the_run_that_holds_up_a_job_is_named_with_its_fix(site, page, ins
     await site.cluster.advance("45m")
     for name, path in ("overview", "/"), ("job", "/jobs/default/sync"):
         await page.goto(site.url + path)
-        await expect(page.locator("main")).to_contain_text("tocsin job repair default/sync --run")
+        await expect(page.locator("#undone .entry a")).to_have_text("Mar 1 2025, 01:00:00")
+        await expect(page.locator("#undone")).to_contain_text("Holds up the job")
+        await expect(page.get_by_role("button", name="Repair")).to_have_count(1)
         await inspect(f"held-up-{name}")
     await page.goto("about:blank")
 

@@ -62,6 +62,6 @@ async def test_a_failed_host_is_explained_and_tried_alone(served, page, inspect,
     await expect(page.locator("h1")).to_contain_text("Partial")
     await cluster.advance(5)
     await page.goto(f"{url}/jobs/default/logs")
-    await expect(page.locator("h1")).to_contain_text("1 undone")
+    await expect(page.locator("h1")).to_contain_text("2 undone")  # Both nights still are.
     await expect(page.locator("tr", has_text="Partial")).to_contain_text("Succeeded")
     await inspect("fan-out-job")
