@@ -16,7 +16,11 @@ EXEMPT = {
     "an older leader infers nothing": "Job.inferred Job.has_earlier_defaults",
     "an older leader refuses no trigger": "TriggerJobRequest.again TriggerJobLaterRequest.again "
     "TriggerJobsRequest.Trigger.again",
-    "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count Job.late_error_run",
+    "an older leader keeps any unfinished run": "TriggerJobRequest.calling_run "
+    "TriggerJobLaterRequest.calling_run TriggerJobsRequest.Trigger.calling_run",
+    "an older leader retries any run": "RetryRunsRequest.even_if_dismissed",
+    "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count Job.late_error_run "
+    "Job.problems",
     "only shown, and the attempt succeeds either way": "AttemptDetails.late_error "
     "AttemptDetails.result_error",
     "an older leader warns of the mistakes that it knows": "CreateJobRequest.refuse_mistakes "

@@ -251,13 +251,14 @@ def test_the_example_runs_and_is_redeployed(deployed):
 
     # One job is renamed, one removed and one added, while runs of the old ones are waiting.
     waiting = [client.trigger("count_orders"), client.trigger("count_unconfirmed")]
-    start, end = old.index("@worker.job(cron="), old.index("@worker.job(overlap=")
+    start, end = old.index("@worker.job(cron="), old.index("@worker.job\ndef confirm")
     added = '@worker.job(every="1s")\ndef heartbeat() -> None: ...\n\n\n'
     new = (old[:start] + added + old[end:]).replace("def count_orders", "def total_orders")
     project.jobs.write_text(new)
-    assert "cannot take" in project.manage("tocsin_sync", "--fail-on-warning", code=1)
+    assert "count_orders would be removed" in project.manage("tocsin_sync", code=1)
+    assert "cannot take" in project.manage("tocsin_sync", "--force", "--fail-on-warning", code=1)
     assert names(client) == first
-    report = project.manage("tocsin_sync")
+    report = project.manage("tocsin_sync", "--force")
     for run in waiting:
         assert run.job in report
         assert client.get_job(run.job).paused
