@@ -106,7 +106,8 @@ def test_a_prune_with_a_second_namespace_is_refused(onboard, tmp_path, role, cod
     name = f"wider{code}"
     team = onboard(name)
     team.tocsin("job apply -f -", stdin=jobs(tmp_path))
-    team.tocsin(f"token create {name}-editor --role {role} --file {tmp_path}/c", who="admin")
+    principals = {f"{name}-editor": {"roles": [f"editor:{name}", role]}}
+    team.tocsin("access apply -f -", who="admin", stdin=json.dumps({"principals": principals}))
     prune = f"job apply -f - --prune --namespace {name} -y"
     assert reason in team.tocsin(prune, code, stdin=jobs(tmp_path)).stderr
     assert team.tocsin("job list -o name").stdout.split() == [f"{name}/bill", f"{name}/report"]

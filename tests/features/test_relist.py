@@ -39,7 +39,7 @@ class Billing:
     def deploy(self, names, **fields):
         bill = {"handler": "bill", "args": {"names": names}, "parts": {"listed": True}}
         bill |= {"cron": "0 1 * * *", "max_attempts": 1, "max_parallel": 1} | fields
-        self.shop.deploy("good", bill=bill, report={"after": "shop/bill"})
+        return self.shop.deploy("good", bill=bill, report={"after": "shop/bill"})
 
     async def fail(self, names, failing, **fields):
         self.failing = set(failing)
@@ -56,7 +56,7 @@ class Billing:
 
     async def evict(self):
         self.failing = {"_list"}
-        other = await self.shop.client.trigger("shop/bill")
+        other = await self.shop.client.trigger("shop/bill", again=True)
         await self.shop.cluster.advance(5)
         self.shop.tocsin(f"job dismiss shop/bill --run {other.name}")
         self.failing = set()
@@ -84,6 +84,7 @@ async def stop_after_two_parts(shop, billing, is_triggered):
     return run.name
 
 
+@pytest.mark.usefixtures("runs_keep_definitions")
 @pytest.mark.parametrize("is_triggered", [False, True])
 async def test_the_advice_of_reconcile_bills_only_the_right_customers(shop, billing, is_triggered):
     await stop_after_two_parts(shop, billing, is_triggered)
@@ -193,10 +194,18 @@ async def test_reconcile_names_a_list_that_bad_code_may_have_made(
 
 @pytest.mark.parametrize("is_triggered", [False, True])
 @pytest.mark.parametrize("source", ["cancel", "repair"])
-async def test_each_hint_for_an_outdated_list_lists_again(shop, billing, is_triggered, source):
+@pytest.mark.parametrize("follows_edits", [False, True])
+async def test_each_hint_for_an_outdated_list_lists_again(
+    request, shop, billing, *, is_triggered, source, follows_edits
+):
+    if not follows_edits:
+        request.getfixturevalue("runs_keep_definitions")
     run = await stop_after_two_parts(shop, billing, is_triggered)
-    billing.deploy("abc", cron="0 9 * * *" if is_triggered else "31 0 * * *")
-    assert "after you resume" in shop.tocsin("job reconcile shop/", code=1)
+    warnings = billing.deploy("abc", cron="0 9 * * *" if is_triggered else "31 0 * * *")
+    assert "tocsin job reconcile shop/" in warnings
+    advice = shop.tocsin("job reconcile shop/", code=0 if follows_edits else 1)
+    assert run in advice
+    assert "after you resume" in advice
     hint = shop.tocsin(f"run cancel {run} {run}@y")
     await shop.cluster.advance(5)
     shop.tocsin("job resume shop/bill")

@@ -21,27 +21,33 @@ async def alarms(teams):
     return (await teams.admin.cluster_status()).alarms
 
 
-async def test_a_worker_outage_does_not_stop_other_teams_or_their_alerts(tmp_path):
+@pytest.mark.parametrize("latest_only", [False, True])
+async def test_a_worker_outage_does_not_stop_other_teams_or_their_alerts(tmp_path, latest_only):
     async with cluster(tmp_path, "{pending_runs: 60}") as teams:
         state = teams.server.group.replica.state
         await teams.policy("red", ["red"], max_pending_runs=10)
         red, blue = await teams.user("editor:red"), await teams.user("editor:blue")
-        policy = job_pb2.OVERLAP_POLICY_QUEUE_ALL
+        fields = {"overlap_policy": job_pb2.OVERLAP_POLICY_QUEUE_ALL, "latest_only": latest_only}
+        names = [f"red/j{n}" for n in range(30)]
         await asyncio.gather(
-            *(
-                red.create(f"red/j{n}", schedules=EVERY_SECOND, overlap_policy=policy)
-                for n in range(30)
-            )
+            *(red.create(name, schedules=EVERY_SECOND, **fields) for name in names)
         )
         await until(lambda: len(state.waiting) >= 60)
+        waiting_count = 60
+        if not latest_only:
+            # No times are merged, so the runs that were planned below the limit may exceed it.
+            await until(lambda: all(state.jobs[name].has_backlog for name in names))
+            waiting_count = len(state.waiting)
+            assert waiting_count < 60 + len(names)
 
         await blue.create("blue/pager", notify={"events": [run_pb2.EVENT_KIND_ALERT_RAISED]})
         await blue.create("blue/tick", schedules=EVERY_SECOND, must_succeed_within={"seconds": 1})
         await until(lambda: state.jobs["blue/tick"].run_count >= 2)
         await until(lambda: state.pending.get("blue/pager", ()))
         await blue.trigger("blue/tick")
-        assert state.namespace_leases["red"].waiting == 60
-        assert state.jobs["red/j0"].run_count > 2, "the large team fires too"
+        assert state.namespace_leases["red"].waiting == waiting_count
+        if latest_only:
+            assert state.jobs["red/j0"].run_count > 2, "the large team fires too"
 
         assert (await red.error("TriggerJob", name="red/j0")).reason == "QUOTA_EXCEEDED"
         assert "limits.pending_runs" in (await teams.admin.get_job("red/j0")).waits_for
