@@ -169,7 +169,7 @@ async def test_calendars_subscriptions_and_definitions(site, page, inspect, clic
     )
     await inspect("job-http")
     await page.get_by_text("default settings").click()
-    await expect(page.get_by_text("Misfire grace")).to_be_visible()
+    await expect(page.get_by_text("Late after")).to_be_visible()
 
     await page.goto(f"{site.url}/calendars/ops/freeze")
     await expect(main).to_contain_text("Fri, Sat 18:00 to 06:00")

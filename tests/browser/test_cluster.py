@@ -1,13 +1,16 @@
 """A team member's session against three real nodes and a shell worker."""
 
 import re
+from collections import Counter
 
 import pytest
 from playwright.async_api import expect
 
 from tests.support.cluster import SETTINGS, ProcessCluster
 from tests.support.web_cluster import with_web
+from tocsin import Job, Param, RetryPolicy
 from tocsin.access import AccessPolicy, NamespacePolicy
+from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.config import load
 from tocsin_node.security.provision import secure_in_place
 from tocsin_node.verify.scratch import Scratch
@@ -176,6 +179,68 @@ async def test_a_form_is_saved_once_through_a_failover_and_a_lost_quorum(
         await page.wait_for_url("**/calendars/default/holidays")
         saved = await admin.get_calendar("holidays")
     assert [str(each.first) for each in saved.dates] == ["2033-12-24", "2033-12-31"]
+    await page.goto("about:blank")
+    assert all(re.search(r"\b50[34]\b", each) for each in console_errors), console_errors
+    console_errors.clear()
+
+
+async def test_repair_and_dismiss_take_effect_once_through_a_failover_and_a_lost_quorum(
+    cluster, page, click, console_errors, tmp_path
+):
+    scratch, urls = cluster.scratch, load(cluster.scratch.config, env={}).web_urls()
+    calls, entries = tmp_path / "calls", page.locator("#undone .entry")
+    script = f"cd {tmp_path}; echo $TOCSIN_PARAM_WHO >> calls; test -e fixed"
+
+    async def press(label, who):
+        await entries.filter(has_text=f"for-{who}").get_by_role("button", name=label).click()
+        await expect(page.get_by_role("button", name="Confirm")).to_be_enabled()
+
+    await until_served(cluster, urls)
+    async with cluster.client() as admin:
+        await admin.apply_job(
+            Job(
+                name="remind",
+                handler="shell",
+                payload=ShellPayload(command=script).to_json_bytes(),
+                params=[Param("who")],
+                retry_policy=RetryPolicy(max_attempts=1),
+            )
+        )
+        for who in "ann", "bob", "cyd":
+            await admin.trigger("remind", key=f"for-{who}", params={"who": who})
+        leader = await cluster.leader(admin)
+    survivor, third = sorted(urls.keys() - {leader})
+    await page.goto(f"{urls[survivor]}/jobs/default/remind")
+    await page.get_by_label("credential file").set_input_files(scratch.credentials)
+    await expect(entries).to_have_count(3)
+    (tmp_path / "fixed").touch()
+
+    await press("Repair", "ann")
+    scratch.kill(leader)
+    await click("Confirm")
+    await expect(entries).to_have_count(2, timeout=60_000)
+
+    await press("Dismiss", "bob")
+    scratch.kill(third)
+    await click("Confirm")
+    await expect(page.locator("#confirm [data-failure]")).to_be_visible(timeout=60_000)
+    other = await page.context.new_page()
+    await other.goto(page.url)
+    await expect(other.get_by_text("Stale data.")).to_be_visible()
+    await expect(other.get_by_role("button", name=re.compile("Repair|Dismiss"))).to_have_count(0)
+    await other.close()
+
+    # The first try may be committed when the quorum returns. The second then adds no record.
+    scratch.start_node(third)
+    async with cluster.client() as admin:
+        await cluster.leader(admin)
+    await click("Confirm")
+    await expect(entries).to_contain_text(["for-cyd"])
+    await expect(page.locator("#dismissals li")).to_have_count(1)
+    await page.locator("#heading").get_by_role("button", name="Repair").click()
+    await click("Confirm")
+    await expect(entries).to_have_count(0, timeout=60_000)
+    assert Counter(calls.read_text().split()) == {"ann": 2, "bob": 1, "cyd": 2}
     await page.goto("about:blank")
     assert all(re.search(r"\b50[34]\b", each) for each in console_errors), console_errors
     console_errors.clear()

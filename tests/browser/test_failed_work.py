@@ -73,6 +73,15 @@ async def test_three_bad_nights_are_finished_and_nobody_is_charged_twice(
     await page.goto("about:blank")
 
 
+async def test_a_failed_customer_is_counted_and_listed_once(billing, page):
+    billing.declined = {(1, "globex")}
+    await billing.advance("5m")
+    await page.goto(billing.url)
+    await expect(page.locator("#count-undone b")).to_have_text("1")
+    assert (await page.locator("main").inner_text()).count("globex") == 1
+    await page.goto("about:blank")
+
+
 async def test_a_whole_night_is_dismissed_beside_a_quiet_one(billing, page, inspect, click):
     await billing.client.update_job("pay/bill", tolerate=1)
     billing.declined = {(1, "globex"), (2, "acme"), (2, "globex")}

@@ -34,6 +34,8 @@ async def test_a_stuck_row_is_being_repaired_while_its_attempt_is_stopped(billin
     await billing.advance("24h35m")
     part = "pay/bill/20250302T010000Z@globex"
     assert await buttons(site, part) == ["Repair", "Dismiss", "Cancel run"]
+    for name, is_stuck in (part, True), (part.replace("globex", "acme"), False):
+        assert ('id="stuck"' in await site.page(f"/runs/{name}")) == is_stuck
     assert "Being repaired" not in await site.page("/")
     billing.hung.clear()
     await billing.client.repair_undone("pay/bill")

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.dashboard import Pages, dashboard
-from tocsin import Cron, Job, Notify, RetryPolicy, Worker
+from tocsin import Cron, Job, Notify, Permanent, RetryPolicy, Worker
 from tocsin.v1 import job_pb2, overview_pb2
 from tocsin_node.service import _scans
 from tocsin_node.web.pages import overview
@@ -108,6 +108,57 @@ async def test_a_queue_without_a_worker_is_listed_once(site):
     assert waiting.startswith("Blocked No worker serves queue 'gpu' · 2 runs waiting")
     assert idle.startswith("No worker Queues that no worker serves spare")
     assert ">No workers<" not in await site.page("/queues")
+
+
+async def test_a_run_that_is_stuck_for_want_of_a_worker_is_listed_once_without_a_repair(site):
+    await site.create("train", queue="gpu", schedules=[Cron("0 1 * * *")])
+    await site.cluster.advance("2h")
+    for path in "/", "/jobs/default/train":
+        page = await site.page(path)
+        listed = re.search(r'(?s)id="undone".*?</section>', page)[0]
+        assert ">Stuck<" in listed
+        assert "no worker" in text(listed).lower()
+        assert text(page).lower().count("no worker") == 1
+        assert ">Repair" not in page
+    page = await site.page("/runs/default/train/20250301T010000Z")
+    assert "Stuck: it has waited for too long" in text(page)
+
+
+async def test_a_short_error_is_not_repeated_below_its_banner(site):
+    def refuse(ctx):
+        raise Permanent("can't <pay>")
+
+    worker = Worker()
+    worker.add_handler("refuse", refuse)
+    await site.cluster.serve(worker)
+    await site.client.apply_job(Job(name="pay", handler="refuse"))
+    run = await site.client.trigger("pay")
+    await site.cluster.advance(5)
+    page = await site.page(f"/runs/{run.name}")
+    assert "Permanent: can't <pay></strong>" in page
+    assert "<span>can't <pay></span>" not in page
+
+
+async def test_a_subscription_that_is_retrying_has_one_notice(site):
+    def send(ctx):
+        raise RuntimeError("404")
+
+    worker = Worker()
+    worker.add_handler("send", send)
+    await site.cluster.serve(worker)
+    await site.create("ingest", **ONCE)
+    await site.client.apply_job(Job(name="ops", handler="send", notify=Notify()))
+    await site.run("ingest")
+    await site.cluster.advance("5m")
+    page = text(await site.page("/jobs/default/ops"))
+    assert "cannot deliver" in page
+    assert "Waiting:" not in page
+
+
+async def test_without_an_archive_the_pages_of_changes_say_so(site):
+    await site.create("ingest")
+    for path in "/changes?namespace=default", "/jobs/default/ingest/history":
+        assert "Changes are not recorded" in await site.page(path)
 
 
 async def test_stuck_slots_are_shown_with_their_worker(site):

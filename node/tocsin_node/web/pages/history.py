@@ -22,15 +22,12 @@ class Changes(NamedTuple):
 
 
 async def history(view: View) -> Response:
-    return await view.render(
-        "history", changes=await _read(view, view.name, PAGE_SIZE, view.query("page"))
-    )
+    return await view.render("history", changes=await _page(view, view.name))
 
 
 async def of_namespace(view: View) -> Response:
     name = view.query("namespace") or "default"
-    changes = await _read(view, f"{name}/", PAGE_SIZE, view.query("page"))
-    return await view.render("changes", name=name, changes=changes)
+    return await view.render("changes", name=name, changes=await _page(view, f"{name}/"))
 
 
 async def recent(view: View) -> Changes | None:
@@ -38,6 +35,16 @@ async def recent(view: View) -> Changes | None:
     try:
         return await _read(view, view.name, RECENT_SIZE, "")
     except ApiError:
+        return None
+
+
+async def _page(view: View, name: str) -> Changes | None:
+    """None if the archive is off."""
+    try:
+        return await _read(view, name, PAGE_SIZE, view.query("page"))
+    except ApiError as error:
+        if error.reason != "ARCHIVE_OFF":
+            raise
         return None
 
 

@@ -31,7 +31,7 @@ class Placed:
     """The problems of one page.
 
     Attributes:
-        effects: by job, what its rows of undone work block.
+        effects: by job, what its rows of undone work block, or wait for.
         others: the problems that have an entry of their own.
     """
 
@@ -71,9 +71,12 @@ def place(groups: Iterable[Group], listing: undone.Listing) -> Placed:
     placed = Placed()
     listed = {job.name for job in listing.loud.jobs}
     stuck = {row.run: row.job for row in _rows(listing.loud) if row.kind == "stuck"}
+    waiting = {row.job for row in _rows(listing.loud) if undone_buttons.only_waits(row)}
     for group in groups:
         problem = group.problem
-        if problem.kind == "blocked" and (
+        if problem.cause == "no_worker" and group.job_count == 1 and group.jobs[0] in waiting:
+            placed.effects.setdefault(group.jobs[0], []).append(group)
+        elif problem.kind == "blocked" and (
             job := stuck.get(problem.blocked_by.partition(CHILD_MARK)[0])
         ):
             placed.effects.setdefault(job, []).append(_without_repair(group, job))

@@ -16,7 +16,7 @@ from tocsin.errors import InvalidArgument, NotFound
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.due import AHEAD_MS_MAX
 from tocsin_node.core.model import CHILD_MARK, LISTING
-from tocsin_node.web.pages import undone_buttons
+from tocsin_node.web.pages import undone, undone_buttons
 from tocsin_node.web.pages.view import View
 
 PAGE_SIZE = 50
@@ -110,6 +110,7 @@ async def run(view: View) -> Response:
         problem=problem,
         run=found,
         offered=undone_buttons.of_run(found),
+        stuck=await undone.stuck_row(view, found),
         open_parts=_open_parts(found),
         key_term=key_term(found.key),
         job=job,

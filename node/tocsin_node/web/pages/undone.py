@@ -14,7 +14,7 @@ from starlette.responses import Response
 from tocsin import _advice
 from tocsin._transport.retry import new_request_id
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed
-from tocsin.v1 import job_pb2
+from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.web import guards, request_json
 from tocsin_node.web.pages import undone_buttons
 from tocsin_node.web.pages.undone_buttons import Buttons
@@ -97,6 +97,21 @@ async def has_any(view: View, job: str, *, skip_quiet: bool = False) -> bool | N
     except ApiError:
         return None
     return bool(found.work or found.next_page_token)
+
+
+async def stuck_row(view: View, run: run_pb2.Run) -> job_pb2.UndoneWork | None:
+    """The row that lists a run or part as stuck, if the first page of its job's list has one."""
+    if run.HasField("end_time") or run.deferred:
+        return None
+    try:
+        found = await _page(view, run.name.rpartition("/")[0], page_size=2 * PAGE_SIZE)
+    except ApiError:
+        return None
+    for row in found.work:
+        is_own = row.run == run.name or (row.run == run.parent and run.part.name in row.parts)
+        if row.kind == "stuck" and is_own:
+            return row
+    return None
 
 
 async def plan(request: Request) -> Response:

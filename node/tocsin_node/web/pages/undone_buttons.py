@@ -110,8 +110,14 @@ def is_repair(advice: Advice, job: str) -> bool:
     return not advice.check and _advice.is_repair(job, advice.command)
 
 
+def only_waits(row: UndoneWork) -> bool:
+    """Whether a row is a stuck run that has no attempt for a repair to stop."""
+    is_advised = _advice.is_repair(row.job, row.advice.command)
+    return row.kind == Kind.STUCK and bool(row.advice.check) and not is_advised
+
+
 def _repair(row: UndoneWork) -> Button | None:
-    if row.running:
+    if row.running or only_waits(row):
         return None
     if row.before_upgrade and row.HasField("from_time"):
         return None if row.advice.check else repair_period("Repair", row.job, *_period(row))
@@ -128,7 +134,7 @@ def _repair(row: UndoneWork) -> Button | None:
 
 
 def repair_all(rows: Sequence[UndoneWork]) -> Button | None:
-    if all(row.before_upgrade or row.kind in _LEFT_BY_REPAIR for row in rows):
+    if all(row.before_upgrade or row.kind in _LEFT_BY_REPAIR or only_waits(row) for row in rows):
         return None
     return Button("Repair all", REPAIR, {"parent": rows[0].job})
 
