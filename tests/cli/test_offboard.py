@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from tests.support.access import teams  # noqa: F401
 from tocsin import Client
+from tocsin.access import AccessPolicy, Principal
 from tocsin.cli import _plan, cli, offboard
 from tocsin.errors import Unavailable
 
@@ -96,7 +97,8 @@ async def test_nothing_changes_without_consent_or_for_a_bad_name(site, monkeypat
 async def test_a_role_granted_while_the_question_waits_is_kept(site, monkeypatch):
     def review(*_, **__):
         with Client(credentials=site.cluster.admin_file) as client:
-            client.create_token("ann", ["editor:blue"])
+            roles = ["operator:red", "viewer:*", "editor:blue"]
+            client.apply_access(AccessPolicy([Principal("ann", roles)]))
 
     monkeypatch.setattr(_plan, "review", review)
     assert (await run(site, "red")).exit_code == 0

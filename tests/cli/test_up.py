@@ -17,6 +17,7 @@ from unittest import mock
 import pytest
 
 from tocsin_node.cli import up as command
+from tocsin_node.config import load
 from tocsin_node.runtime.ports import free_ports
 
 DEADLINE_S = 60
@@ -86,7 +87,7 @@ def test_up_ends_when_a_node_cannot_start(cluster_file: Path) -> None:
 
 @pytest.mark.parametrize("is_ready", [False, True])
 async def test_the_other_nodes_stop_quietly_after_a_failed_start(cluster_file, capsys, is_ready):
-    up = command._Up(cluster_file, ["n1", "n2", "n3"], None, verbose=False)
+    up = command._Up(cluster_file, load(cluster_file), ["n1", "n2", "n3"], None, verbose=False)
     for node, code in ("n1", 1), ("n2", 0), ("n3", None):
         process = mock.Mock(stdout=asyncio.StreamReader(), returncode=code)
         process.wait = mock.AsyncMock(return_value=code)
@@ -105,7 +106,7 @@ async def test_the_other_nodes_stop_quietly_after_a_failed_start(cluster_file, c
 def test_who_leads_while_the_nodes_stop_is_no_news(
     cluster_file: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    starter = command._Up(cluster_file, [], None, verbose=False)
+    starter = command._Up(cluster_file, load(cluster_file), [], None, verbose=False)
     asked = []
 
     async def leader(*_: object) -> tuple[str, int]:
