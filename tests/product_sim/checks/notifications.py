@@ -18,6 +18,7 @@ class Notifications(Check):
         super().__init__(sim)
         self._causes = defaultdict(list)  # by life: the kind, run and time of each event, in order
         self._failing = set()  # lives
+        self._first_failures = {}  # by life: the entry in which it began to fail
         self._owed = defaultdict(Counter)  # by subscription: the causes that no pause held back
         self._with_open_times = set()  # recoveries that may stand in for a held-back dead letter
         self._heard = defaultdict(list)  # by subscription
@@ -47,6 +48,8 @@ class Notifications(Check):
                 streak[0].extend([run] * run.was_assigned)
                 self._streaks[life, run.key] = streak
         if run.state == "FAILED":
+            if life not in self._failing:
+                self._first_failures[life] = self.history.index
             self._failing.add(life)
             if now_ms <= self._silent_until[site.team_of(life.name)]:
                 self._was_silent.add(life)
@@ -62,7 +65,11 @@ class Notifications(Check):
         """undone.md: other input ends no failure of a time. `undone/sizes.py` judges which does."""
         state = self.sim.replicas.state_of(site.team_of(life.name))
         may_owe_time = life.name in state.undone
-        return may_owe_time and state.failing.get(life.name, state.index) < state.index
+        if not (may_owe_time and life.name in state.failing):
+            return False
+        # A failure in this entry is a new one, unless it is the one that the success follows.
+        is_first = self._first_failures[life] == self.history.index
+        return is_first or state.failing[life.name] < state.index
 
     def _note(self, life, cause):
         self._causes[life].append(cause)
