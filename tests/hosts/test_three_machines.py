@@ -119,7 +119,7 @@ def check_each_host_job(client, workers):
         spans = {run: span for run, span in covered(worker) if run in succeeded}
         assert Counter(second for span in spans.values() for second in span) == Counter(times)
         print(f"{worker.name}: {len(times)} occurrences in {executed.total()} executions")
-    client.run("tocsin job delete each --yes")
+    client.run("tocsin job delete each --erase --yes")
 
 
 def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
@@ -134,6 +134,10 @@ def test_a_crontab_runs_through_the_loss_of_the_leader_and_of_a_worker(network):
         node.env["TOCSIN_LIMITS__RUNS_PER_JOB"] = "1000"  # keep every run for the final check
 
     follow_guide(network, client)
+    # As in cron, an imported line has one attempt, which the loss of its worker would use up.
+    for job in client.json("tocsin job list"):
+        if "crontab" in job.get("labels", {}):
+            client.run(f"tocsin job update {job['name']} --max-attempts 3 --lease 30s")
     client.run(
         "tocsin job create tick --every 1s --overlap allow --misfire all --lease 10s "
         f"--max-attempts 5 --command {shlex.quote(TICK)}"
