@@ -25,7 +25,6 @@ EXEMPT = {
     "AttemptDetails.result_error",
     "an older leader warns of the mistakes that it knows": "CreateJobRequest.refuse_mistakes "
     "UpdateJobRequest.refuse_mistakes",
-    "doctor checks the kind of each result": "ListStallsRequest.outdated_defaults",
 }
 
 

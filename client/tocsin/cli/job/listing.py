@@ -9,7 +9,7 @@ import click
 
 from tocsin._specs.times import shown_instant
 from tocsin._urls import without_passwords
-from tocsin.cli import _complete, _output, _stalls
+from tocsin.cli import _complete, _output, _problems
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import (
@@ -133,8 +133,7 @@ def _show_jobs(settings: Settings, jobs: Sequence[Job]) -> None:
         spare=("QUEUE", "HANDLER", "ACTIVE", "LAST RUN", "LAST SUCCESS"),
     )
     if settings.output in ("table", "wide"):
-        _stalls.note_blocked(jobs)
-        undone.note_hidden(jobs)
+        _problems.note(jobs)
 
 
 def _description(job: Job) -> str:

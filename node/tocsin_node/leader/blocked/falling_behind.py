@@ -20,7 +20,7 @@ RUNS_READ = 20  # the newest finished runs
 SUCCESSES_MIN = 3  # among those, to show a trend
 # A few slow runs also delay the next times of a job that keeps up, but not this many in a row.
 BUSY_TIMES_MIN = 12
-FIX = (
+FIX = Advice(
     "if one run can cover several times, set latest_only: true; otherwise make its runs faster, or "
     "set overlap: allow and add workers"
 )
