@@ -73,7 +73,8 @@ async def test_commands_and_pages_open_an_archived_run(web):
     for name in OLD, NEW:
         assert f"/runs/{name}" in listing
         assert (f'value="{name}"' in listing) is (name == NEW)
-        assert ("RetryRuns" in await page(web, f"/runs/{name}")) is (name == NEW)
+        text = await page(web, f"/runs/{name}")
+        assert (">Repair</button>" in text, "RetryRuns" in text) == (name == NEW, False)
 
 
 async def test_commands_and_pages_work_while_the_archive_is_frozen(web, monkeypatch):
