@@ -232,6 +232,10 @@ class FakeClient:
     def _full(name: str) -> str:
         return name if "/" in name else f"default/{name}"
 
+    def _namespace_or_job(self, name: str, *, stale_ok: bool = False) -> str:
+        is_namespace = any(job.startswith(f"{name}/") for job in self.jobs)
+        return self._full(name) if self._full(name) in self.jobs and not is_namespace else name
+
     def get_job(self, name: str, *, stale_ok: bool = False) -> Job:
         self._note("get_job", name, stale_ok=stale_ok)
         if self._full(name) not in self.jobs:
