@@ -1,8 +1,6 @@
-# Run `make` to list the targets. Needs Python 3.11 or later with venv and pip.
+# Run `make` to list the targets. Needs Python 3.15 or later with venv and pip.
 
-# Prefer the distribution's Python: its profile-guided optimization saves a fifth of a node's CPU.
-PYTHON ?= $(firstword $(shell for python in /usr/bin/python3.11 python3.11 python3; do \
-  "$$python" -c 'import ensurepip, venv' 2>/dev/null && command -v "$$python"; done) python3)
+PYTHON ?= python3.15
 BIN := .venv/bin
 # Tests spend part of their time waiting, so one more file than there are cores runs at once, up to 8.
 # JOBS=4 sets the number, and JOBS=0 runs them one by one.
