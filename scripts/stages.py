@@ -52,7 +52,7 @@ class Stage:
     def result(self) -> Result:
         try:
             return Result(**json.loads(self.result_file.read_text()))
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return Result()
 
     def sessions(self) -> list[Any]:

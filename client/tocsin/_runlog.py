@@ -47,7 +47,7 @@ def excerpt(run: run_pb2.Run, attempt: run_pb2.Attempt) -> tuple[bytes, bool]:
         try:
             result = json.loads(run.result)
             data, is_cut = result["output"].encode(), bool(result["output_truncated_bytes"])
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             return b"", False
     elif attempt.details.HasField("process") or attempt.details.traceback:
         data = (attempt.details.output + attempt.details.traceback).encode()

@@ -100,7 +100,7 @@ def read(payload: bytes) -> dict[str, Any] | None:
     """A payload's members, with `command` and any `shell` as text. None if it is anything else."""
     try:
         found = json.loads(payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(found, dict) or not isinstance(found.get("command"), str):
         return None

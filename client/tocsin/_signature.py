@@ -220,7 +220,7 @@ def lacks_context(function: Callable[..., Any], *, raw: bool) -> bool:
     """Whether a plain handler has no parameter for the context, or declares it as data."""
     try:
         signature = signature_of(function)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False  # It has no signature to check.
     try:
         first = next(iter(signature.bind_partial(*[None] * (2 if raw else 1)).arguments))

@@ -185,7 +185,7 @@ def _existing(path: Path) -> Path:
 def _entries(folder: Path) -> list[os.DirEntry[str]]:
     try:
         return list(os.scandir(folder))
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return []
 
 
@@ -208,5 +208,5 @@ def _archive_bytes(folder: Path) -> int:
 def _logs_bytes(path: Path) -> int:
     try:
         return int(path.read_bytes())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return 0

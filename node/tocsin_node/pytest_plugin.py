@@ -38,7 +38,7 @@ def tocsin_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 
 
 @pytest.hookimpl(hookwrapper=True)  # the newer kind of wrapper is unknown to older pytests
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Tells with the failure of a test what handlers of its cluster raised."""
     report = (yield).get_result()
     cluster = getattr(item, "funcargs", {}).get("tocsin_cluster")

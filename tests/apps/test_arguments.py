@@ -9,7 +9,7 @@ import uuid
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, TypeAliasType, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
 import attrs
@@ -32,7 +32,6 @@ from pydantic import (
     model_validator,
 )
 from pydantic.alias_generators import to_camel
-from typing_extensions import TypeAliasType
 
 from tests.support.generated_values import receive
 from tocsin import AttemptFailed, Job, SyncError, Trigger, Worker

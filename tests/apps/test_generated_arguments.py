@@ -16,7 +16,7 @@ def test_a_generated_value_arrives_equal_or_is_refused(seed):
         made = case(number)
         try:
             payload = made.job.payload(made.value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             if not made.may_be_refused:
                 pytest.fail(f"case {number} was refused: {made.value!r}")
             outcomes["refused"] += 1

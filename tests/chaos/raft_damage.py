@@ -118,7 +118,7 @@ async def _propose(group: EngineCluster, key: str, value: str):
         leader = await group.leader()
         try:
             await leader.engine.propose(f"{key}={value}".encode())
-        except (NotLeader, OutcomeUnknown):
+        except NotLeader, OutcomeUnknown:
             await asyncio.sleep(0.01)
         else:
             return leader

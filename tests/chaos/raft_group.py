@@ -87,7 +87,7 @@ class Process:
             self.process.stdin.write(json.dumps({"do": do, **order}).encode() + b"\n")
             self.process.stdin.flush()
             answer = self._answers.get(timeout=PATIENCE_S)
-        except (OSError, queue.Empty):
+        except OSError, queue.Empty:
             answer = None
         if answer is None:
             raise AssertionError(f"{self.node_id} did not answer to {do}:\n{self.tail()}")

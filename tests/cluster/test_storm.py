@@ -86,6 +86,6 @@ async def follows(client: AsyncClient, node_id: str) -> bool:
     try:
         status = await client.cluster_status(node_id)
         newest = await client.cluster_status(status.leader_id) if status.leader_id else None
-    except (ApiError, ValueError):
+    except ApiError, ValueError:
         return False
     return newest is not None and status.applied_index >= newest.commit_index

@@ -260,7 +260,7 @@ def _passes(own, kind, container):
             link.request("GET", get["path"])
             with link.getresponse() as response:
                 return response.status == 200
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
 
 

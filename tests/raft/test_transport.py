@@ -416,7 +416,7 @@ async def test_a_caller_without_a_certificate_is_refused(new_end, tls):
         async with asyncio.timeout(10):
             while await reader.read(100):
                 pass
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         pass
     writer.close()
     await new_end.until(lambda: one.refused(Refusal.CERTIFICATE_MISSING))

@@ -73,7 +73,7 @@ def python_interface(names):
     for name in names:
         try:
             value = pkgutil.resolve_name(name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             continue
         found[name] = describe(value)
         if inspect.isclass(value):

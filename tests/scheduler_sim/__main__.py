@@ -39,7 +39,7 @@ def main(play, package, description, seeds=2_000):
                 arguments.traces.mkdir(parents=True, exist_ok=True)
                 lines = (f"{at:8.3f} {text}\n" for at, text in violation.trace)
                 (arguments.traces / f"{seed}.txt").write_text("".join(lines))
-        except (Exception, pytest.fail.Exception):
+        except Exception, pytest.fail.Exception:
             failed += 1
             print(f"seed {seed} raised: {traceback.format_exc()}", flush=True)
         else:

@@ -80,7 +80,7 @@ def extract(folder: Path, commit: str, folders=("client", "node")) -> dict[str, 
         archive = subprocess.run(
             ["git", "archive", commit, *folders], cwd=ROOT, capture_output=True, check=True
         )
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
         stop(f"needs git and commit {commit[:7]}: use a full clone (git fetch --unshallow)")
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)

@@ -25,6 +25,6 @@ def until(condition, what="", *, within_s=PATIENCE_S, logs=str):
 def timed_out(condition, what, within_s, logs):
     try:
         what = what or inspect.getsource(condition).strip()
-    except (OSError, TypeError):
+    except OSError, TypeError:
         what = repr(condition)
     return TimeoutError(f"not within {within_s:g} s: {what}\n{logs()}".rstrip())

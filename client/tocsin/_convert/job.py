@@ -170,7 +170,7 @@ def _set(message: job_pb2.Job, name: str, value: object) -> None:
     """Sets a scalar field. Raises a TypeError that names the field if the type is wrong."""
     try:
         setattr(message, name, value)
-    except (AttributeError, TypeError):  # which of them depends on the release of protobuf
+    except AttributeError, TypeError:  # which of them depends on the release of protobuf
         kind = getattr(message, name)
         wanted = "a timedelta" if isinstance(kind, Duration) else type(kind).__name__
         raise TypeError(f"{name}: got {value!r}, expected {wanted}") from None

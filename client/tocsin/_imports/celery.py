@@ -253,7 +253,7 @@ def _zone(app: Any, own: str | None) -> str:
     try:
         name = own or str(app.timezone)
         known_zone(name)
-    except (SpecError, LookupError, ValueError):
+    except SpecError, LookupError, ValueError:
         raise Refusal("the timezone setting is not an IANA name such as UTC; set one") from None
     return name
 

@@ -82,7 +82,7 @@ def _cron_jobs(namespace: str) -> dict[str, Any]:
     text = output_of(["kubectl", "get", "cronjobs.batch", f"--namespace={namespace}", "-o=json"])
     try:
         return {item["metadata"]["name"]: item for item in json.loads(text)["items"]}
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         raise ProbeError("kubectl did not print a list of CronJobs") from None
 
 

@@ -73,7 +73,7 @@ def read_plan(folder: Path) -> Plan:
         if document["version"] != _VERSION:
             raise ValueError(document["version"])
         return Plan(_text(document["source"]), [_step(each) for each in document["steps"]])
-    except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError:
         reason = "it is damaged or from another release; delete it and import again"
         raise FileError(folder / FILE, reason) from None
 

@@ -37,7 +37,7 @@ def runnable_clock() -> Iterator[Callable[[], float]]:
     def read() -> float:
         try:
             return int(os.pread(descriptor, 128, 0).split()[1]) / 1e9
-        except (OSError, IndexError, ValueError):
+        except OSError, IndexError, ValueError:
             return 0.0
 
     try:

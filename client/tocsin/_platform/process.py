@@ -49,7 +49,7 @@ def end_with_parent(parent_pid: int) -> None:
 def _prctl(option: int, value: int) -> bool:
     try:
         return bool(ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0))) == 0)
-    except (AttributeError, OSError, TypeError):
+    except AttributeError, OSError, TypeError:
         return False
 
 

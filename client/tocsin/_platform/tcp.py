@@ -16,6 +16,6 @@ def byte_counts(connection: socket.socket) -> tuple[int, int] | None:
     try:
         info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _COUNTERS.size)
         acknowledged, received = _COUNTERS.unpack(info)
-    except (AttributeError, OSError, struct.error):
+    except AttributeError, OSError, struct.error:
         return None
     return (acknowledged, received) if acknowledged else None  # Sandboxes can report only zeros.

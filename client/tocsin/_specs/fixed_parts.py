@@ -56,7 +56,7 @@ def _parts_expression(code: CodeType) -> ast.expr | None:
     """None if the source is unavailable, or unless exactly one decorator has `parts`."""
     try:
         [definition] = ast.parse(textwrap.dedent(inspect.getsource(code))).body
-    except (OSError, SyntaxError, ValueError, tokenize.TokenError):
+    except OSError, SyntaxError, ValueError, tokenize.TokenError:
         return None
     if not isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef):
         return None

@@ -90,7 +90,7 @@ class _Masker:
         try:
             tree = json.loads(text, object_pairs_hook=_Members)
             strings = iter(list(self._strings(("payload",), tree, _REFERENCES.get(job.handler))))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return self.text(("payload",), text).encode(errors="surrogateescape")
 
         def shown(token: re.Match[str]) -> str:

@@ -52,7 +52,7 @@ def _shape(annotation: object, depth: int) -> str:
         return ""
     try:
         fields = typing.get_type_hints(annotation)
-    except (NameError, TypeError):
+    except NameError, TypeError:
         fields = {}
     own = (
         f"{name}:{_shape(hint, depth - 1)}"

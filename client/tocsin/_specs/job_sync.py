@@ -432,7 +432,7 @@ def _store_one(client: Client, job: Job, before: Job | None) -> None:
             client.create_job(job)
         else:
             client.apply_job(replace(job, etag=before.etag))
-    except (AlreadyExists, Conflict):
+    except AlreadyExists, Conflict:
         # Replicas that sync the same code at once agree, so only a different change is refused.
         if _differs(client.apply_job(job, validate_only=True)):
             raise

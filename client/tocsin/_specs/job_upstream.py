@@ -59,7 +59,7 @@ class Upstreams:
     def _get(self, name: str) -> Job | None:
         try:
             return self._client.get_job(name)
-        except (NotFound, NotAllowed, InvalidArgument):
+        except NotFound, NotAllowed, InvalidArgument:
             return None
 
 

@@ -232,7 +232,7 @@ def _work(job: Job) -> Mapping[str, Any]:
 def _is_object(text: str) -> bool:
     try:
         return isinstance(json.loads(text), dict)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

@@ -72,7 +72,7 @@ def json_object(payload: bytes) -> dict[str, Any] | None:
     """The members of a payload, or None if it is not a JSON object."""
     try:
         found = json.loads(payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) else None
 

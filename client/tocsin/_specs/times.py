@@ -65,7 +65,7 @@ def parse_end_of_day(text: str) -> datetime:
     try:
         day = date.fromisoformat(iso_date(rest))
         end = datetime.combine(day + timedelta(days=1), time(), zone or UTC).astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise SpecError(f"{text!r} is not a date: write it like 2026-11-29") from None
     return end - timedelta(milliseconds=1)
 

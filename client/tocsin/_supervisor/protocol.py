@@ -82,7 +82,7 @@ def receive(peer: socket.socket) -> tuple[tuple[Any, ...], list[int]]:
         header, files, _, _ = socket.recv_fds(peer, _HEADER_BYTES, _FILES_MAX)
         header += _read(peer, _HEADER_BYTES - len(header))
         return marshal.loads(_read(peer, int.from_bytes(header))), files  # noqa: S302 - private socket
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         return ("closed",), []
 
 

@@ -205,7 +205,7 @@ def _parse(content: bytes, path: Path) -> Credentials:
         document = json.loads(content)
     except json.JSONDecodeError as error:
         raise _invalid(path, f"invalid JSON at line {error.lineno}, column {error.colno}") from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _invalid(path, "invalid JSON") from None
     if not isinstance(document, dict) or document.get("version") != VERSION:
         raise _invalid(path, f'expected a JSON object with "version": {VERSION}')
@@ -251,7 +251,7 @@ def _is_shard(shard: str, addresses: Any) -> bool:
 def _is_bundle(pem: Any) -> bool:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
-    except (ssl.SSLError, TypeError, ValueError):
+    except ssl.SSLError, TypeError, ValueError:
         return False
     return True
 

@@ -249,7 +249,7 @@ def fetch(
         raise _unavailable(f"{shown} returned HTTP status {response.status}")
     try:
         document = json.loads(content)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = None
     if not isinstance(document, dict):
         raise _unavailable(f"{shown} did not return a JSON object")

@@ -93,7 +93,7 @@ async def _status(link: Link, metadata: Metadata, timeout: float | None) -> tupl
     try:
         call = link.stubs.cluster.GetStatus(request, timeout=timeout, metadata=metadata)
         status = await call
-    except (grpc.aio.AioRpcError, grpc.aio.UsageError):
+    except grpc.aio.AioRpcError, grpc.aio.UsageError:
         return None
     link.term = status.term
     if status.leader_id and status.leader_id == status.node_id:

@@ -232,5 +232,5 @@ def _error_of(response: httpcore.Response) -> tuple[str, str]:
     try:
         error = json.loads(response.content)["error"]
         return error["reason"], error["message"]
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return "", f"HTTP status {response.status}"

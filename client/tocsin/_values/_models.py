@@ -65,7 +65,7 @@ def is_left_to_default(model: Any, name: str) -> bool:
 def are_equal(one: Any, other: Any) -> bool:
     try:
         return bool(one == other)
-    except (ValueError, TypeError, ArithmeticError):  # such as arrays
+    except ValueError, TypeError, ArithmeticError:  # such as arrays
         return repr(one) == repr(other)
 
 

@@ -88,7 +88,7 @@ def _write_member(value: Any, members: Iterable[Any]) -> Any:
         try:
             form = _write(value, member)
             changes = [each.severity for each in differences(value, _read(form, member), "")]
-        except (ValueError, TypeError, LookupError, AttributeError):
+        except ValueError, TypeError, LookupError, AttributeError:
             continue
         if not changes:
             return [_name(member), form]

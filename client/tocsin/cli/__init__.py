@@ -116,7 +116,7 @@ class _Root(LazyGroup):
     def invoke(self, ctx: click.Context) -> Any:
         try:
             return super().invoke(ctx)
-        except (click.ClickException, click.exceptions.Exit, click.exceptions.Abort):
+        except click.ClickException, click.exceptions.Exit, click.exceptions.Abort:
             raise
         except Exception as error:
             from tocsin.cli import _suggest  # noqa: PLC0415 - imports the client

@@ -56,7 +56,7 @@ def resolve_run(
         except (NotAllowed, NotFound) as error:
             try:
                 client.get_job(name, stale_ok=stale)
-            except (NotAllowed, NotFound):
+            except NotAllowed, NotFound:
                 raise error from None
     job = client._parent_of(name)
     runs = iter(client.list_runs(job, stale_ok=stale, with_archived=archived))

@@ -309,7 +309,7 @@ def _note_outdated(runs: Iterable[Run]) -> None:
 def _run_or_newest(client: Client, name: str) -> str:
     try:
         return resolve_run(client, name)
-    except (NotAllowed, NotFound):
+    except NotAllowed, NotFound:
         if is_job(name):
             raise
         return name  # It is refused by itself, and the other runs are still retried.

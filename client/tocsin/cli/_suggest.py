@@ -81,7 +81,7 @@ def _is_secured(settings: Settings) -> bool:
     """Whether the cluster needs credentials, and so is not one that `tocsin up` or `dev` starts."""
     try:
         file = resolve(settings.target, settings.credentials).credentials
-    except (TocsinError, OSError):
+    except TocsinError, OSError:
         return False
     return file is not None and not dev_folder.is_generated(file.path)
 

@@ -107,7 +107,7 @@ def _refreshed(settings: Settings, path: Path, old: Credentials) -> Credentials:
     if new != old:
         try:
             _ask(new, settings.timeout_s)
-        except (Unavailable, DeadlineExceeded):
+        except Unavailable, DeadlineExceeded:
             # The advertised names may resolve only inside a container network.
             _output.note(f"warning: {path} keeps its addresses: the new ones cannot be reached")
             new = current.with_ca(old)

@@ -389,7 +389,7 @@ def _store(client: Client, steps: Sequence[_Step]) -> list[Applied]:
                 replaced[step.job.name] = client.get_job(step.job.name)
             if step.action in {"create", "update"}:
                 results.append(client.apply_job(step.job))
-    except (Unavailable, OutcomeUnknown, DeadlineExceeded):
+    except Unavailable, OutcomeUnknown, DeadlineExceeded:
         _output.note("note: some lines may have been imported; repeat the command")
         raise
     except ApiError:

@@ -78,7 +78,7 @@ def _run_name(client: Client, name: str, follow: bool) -> str:
     if not _names.is_job(name):
         try:
             found = client.get_run(name, with_archived=True)
-        except (NotFound, InvalidArgument, NotAllowed):
+        except NotFound, InvalidArgument, NotAllowed:
             # Two parts can also be a namespace and a job.
             if name.count("/") != 1 or not _JOB_PART.fullmatch(name.partition("/")[2]):
                 raise

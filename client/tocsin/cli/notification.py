@@ -544,5 +544,5 @@ def _read(job: Job) -> NotifyPayload | None:
     """A subscription's destination. None for a custom handler or an invalid payload."""
     try:
         return NotifyPayload.from_json_bytes(job.payload) if job.handler == HANDLER else None
-    except (NotifyPayloadError, TypeError):
+    except NotifyPayloadError, TypeError:
         return None

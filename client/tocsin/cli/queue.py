@@ -49,7 +49,7 @@ class RateParam(ParamType):
             return RateLimit(
                 int(runs), duration(interval if interval[:1].isdigit() else f"1{interval}")
             )
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             self.fail(f"{value!r}: write RUNS/INTERVAL such as 10/s or 100/1m, or none", param, ctx)
 
 

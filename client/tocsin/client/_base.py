@@ -77,7 +77,7 @@ class ServiceCalls:
             return (
                 await self._pool.call(lambda s: s.jobs.GetJob, job, within=self.timeout)
             ).job.name
-        except (NotAllowed, NotFound):
+        except NotAllowed, NotFound:
             raise error from None
 
     def _pages(

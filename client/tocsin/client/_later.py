@@ -70,7 +70,7 @@ def _delay_ms(delay: object) -> int:
     if isinstance(delay, int | float) and not isinstance(delay, bool):
         try:
             delay = timedelta(seconds=delay)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             raise ValueError(f"delay: {delay} seconds is out of range") from None
     if not isinstance(delay, timedelta | str):
         raise TypeError(

@@ -108,7 +108,7 @@ class LogCalls(ServiceCalls):
 
     async def _chunks(
         self, urls: list[str], run: str, token: int, follow: bool
-    ) -> AsyncGenerator[LogChunk, None]:
+    ) -> AsyncGenerator[LogChunk]:
         from tocsin._transport.web import WebClient  # noqa: PLC0415 - few programs read logs
 
         offset, first_size, deadline, pause_s = 0, None, None, 0.0

@@ -143,7 +143,7 @@ class RunCalls(WorkerCalls):
 
     async def _watch(
         self, parent: str, filter: str, from_revision: int
-    ) -> AsyncGenerator[RunChanges, None]:
+    ) -> AsyncGenerator[RunChanges]:
         """As `watch_runs`, with the heartbeats."""
         revision = from_revision
 

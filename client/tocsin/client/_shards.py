@@ -166,7 +166,7 @@ class ShardCalls(ServiceCalls):
             await asyncio.sleep(POLL_S)
             try:
                 found = await self._moves(move.id)
-            except (Unavailable, DeadlineExceeded):
+            except Unavailable, DeadlineExceeded:
                 continue
             if not found:
                 raise NotFound(f"move {move.id} is no longer recorded")

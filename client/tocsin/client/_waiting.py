@@ -52,7 +52,7 @@ class Source(_blocked_loop.Source, _wait_reasons.Source, Protocol):
 
     def _watch(
         self, parent: str, filter: str, from_revision: int
-    ) -> AsyncGenerator[RunChanges, None]: ...
+    ) -> AsyncGenerator[RunChanges]: ...
 
 
 async def read(source: Source, name: str, timeout: float | None) -> Run:

@@ -39,7 +39,7 @@ def machine_zone(env: Mapping[str, str] = os.environ, etc: Path = Path("/etc")) 
         pass  # not a symlink, so the zone's name is unknown
     try:
         return _zone_or_none((etc / "timezone").read_text(encoding="utf-8").strip())
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return None
 
 
@@ -64,7 +64,7 @@ def current_user() -> str:
     """The user's name, or the user id if it has no account, as in many containers."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return str(os.geteuid())
 
 

@@ -44,7 +44,7 @@ def _declarations(path: Path) -> Iterator[str]:
     try:
         source = path.read_bytes()
         nodes = list(ast.walk(ast.parse(source))) if b".job" in source else []
-    except (OSError, RecursionError, SyntaxError, ValueError):
+    except OSError, RecursionError, SyntaxError, ValueError:
         return
     imports = (each for each in nodes if isinstance(each, ast.alias) and each.name == "worker")
     workers = {each.asname or each.name for each in imports}

@@ -123,7 +123,7 @@ class _Probes:
     async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             request = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), REQUEST_S)
-        except (OSError, EOFError, asyncio.LimitOverrunError):
+        except OSError, EOFError, asyncio.LimitOverrunError:
             return
         status, text = HTTPStatus.NOT_FOUND, "not found; use GET /livez or /readyz"
         if match := re.match(rb"(?:GET|HEAD) /(livez|readyz)/?[? ]", request):

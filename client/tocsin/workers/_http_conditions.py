@@ -96,7 +96,7 @@ def decoded(text: str | bytes) -> object:
     """The value of a JSON text, or MISSING if it is invalid."""
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return MISSING
 
 

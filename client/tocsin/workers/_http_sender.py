@@ -313,7 +313,7 @@ def parse_retry_after(text: str) -> timedelta | None:
         return min(RETRY_AFTER_MAX, timedelta(seconds=min(int(text[:9]), 10**6)))
     try:
         at = email.utils.parsedate_to_datetime(text)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     if at.tzinfo is None:
         at = at.replace(tzinfo=UTC)

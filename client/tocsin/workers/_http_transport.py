@@ -108,7 +108,7 @@ class Response:
         try:
             message["content-type"] = self.headers.get("content-type", "")
             return self.body.decode(_codec(message.get_content_charset() or "utf-8"), "replace")
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             # After a success, a retry would repeat the work and get the same charset.
             is_success = self.status // 100 == 2
             problem = f"cannot read the response with status {self.status}: {_UNKNOWN_CHARSET}"
@@ -248,7 +248,7 @@ class Transport(httpcore.NetworkBackend):
         if reused := idle.take(key):
             try:
                 return self._send_on(reused, request, keep)
-            except (httpcore.NetworkError, httpcore.RemoteProtocolError):
+            except httpcore.NetworkError, httpcore.RemoteProtocolError:
                 if self.has_response:
                     raise
             self._announce_resend("a reused connection closed")

@@ -94,7 +94,7 @@ def _is_json(text: str) -> bool:
 def _array(text: str) -> object:
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _parts.InvalidPartsError(
             'the output begins with "[", but is not one JSON array; print an array such as '
             '["a", "b"] or one ID per line, and send messages to stderr'

@@ -273,7 +273,7 @@ class HttpPayload:
         try:
             for origin in origins:
                 origin_pattern(origin)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise error from None
         object.__setattr__(self, "trusted_origins", tuple(origins))
 
@@ -541,7 +541,7 @@ def with_params(
     """Adds parameters as fields of a body that is a JSON object, or else as query values."""
     try:
         fields = json.loads(body or b"")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if isinstance(fields, dict):
         return url, json.dumps({**fields, **params}).encode()

@@ -166,7 +166,7 @@ def _lookup(user: str | int) -> struct_passwd | None:
         import pwd  # noqa: PLC0415 - not on every platform
 
         return pwd.getpwnam(user) if isinstance(user, str) else pwd.getpwuid(user)
-    except (ImportError, KeyError):
+    except ImportError, KeyError:
         return None
 
 

@@ -114,7 +114,7 @@ def _has_key(payload: bytes, key: str) -> bool:
         return False
     try:
         members = msgspec.json.decode(payload)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return False
     return isinstance(members, dict) and bool(members.get(key))
 

@@ -644,7 +644,7 @@ def _names_program(payload: bytes) -> bool:
     """Whether a payload of the handler `notify` has a webhook or a command."""
     try:
         return any(map(msgspec.json.decode(payload, type=dict).get, ("webhook", "command")))
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return False
 
 

@@ -185,7 +185,7 @@ def take_arguments(
             continue
         try:
             text = rules.text_of(msgspec.json.decode(raw, type=str | int | float | bool))
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             faults.add(field, f"{name} is a parameter, so it must be text, a number or a boolean")
             continue
         if texts.setdefault(name, text) != text:
@@ -197,7 +197,7 @@ def _object(data: bytes) -> dict[str, msgspec.Raw] | None:
     """The members of a JSON object, each with its text unchanged."""
     try:
         return msgspec.json.decode(data, type=dict[str, msgspec.Raw])
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
 
 

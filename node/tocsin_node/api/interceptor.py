@@ -137,7 +137,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
         return serve
 
     def _server_stream(
-        self, method: Method, handler: Callable[..., AsyncGenerator[Message, None]], parse: Parse
+        self, method: Method, handler: Callable[..., AsyncGenerator[Message]], parse: Parse
     ) -> Callable[..., Any]:
         async def serve(data: bytes, call: Any) -> None:
             await call.send_initial_metadata(self._leader_metadata())
@@ -146,7 +146,7 @@ class RoutingInterceptor(grpc.aio.ServerInterceptor):
                 request = await self._decoder.decode(parse, data, context.caller)
                 self._guard.resolve_names(method, request, context)
                 self._guard.authorize(method, request, context)
-                responses: AsyncGenerator[Message | bytes, None]
+                responses: AsyncGenerator[Message | bytes]
                 if self._shards is None:
                     responses = redacted(handler(request, context), context)
                 else:

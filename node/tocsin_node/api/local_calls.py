@@ -54,7 +54,7 @@ class LocalCalls:
 
     def stream(
         self, method: Method, request: Message, context: CallContext
-    ) -> AsyncGenerator[Message, None]:
+    ) -> AsyncGenerator[Message]:
         return redacted(self._handler(method)(request, context), context)
 
     def _handler(self, method: Method) -> Any:

@@ -111,7 +111,7 @@ class GrpcPeers:
 
     async def stream(
         self, shard: int, method: Method, request: Message, context: CallContext
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         excluded, problem = self._excluded(shard, method)
         if (chosen := await self.links.choose(shard, excluded)) is None:
             raise _unavailable(shard, problem)
@@ -253,7 +253,7 @@ class GrpcPeers:
         refusal = RequestError("UNAUTHENTICATED", "only members of this cluster may make this call")
         try:
             envelope = msgspec.msgpack.decode(data, type=_Envelope)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise refusal from None
         assert self.certificates is not None
         own = NodeName(self._config.cluster_id, self._leadership.node_id)
@@ -276,7 +276,7 @@ class GrpcPeers:
         try:
             async with self._terms.until_change():
                 return await self._send(addresses[leader_id], CALL_PATH, data, timeout_s)
-        except (ConnectionLost, TimeoutError):
+        except ConnectionLost, TimeoutError:
             raise RequestError("NO_LEADER", f"node {own_id} lost leader {leader_id}") from None
 
 

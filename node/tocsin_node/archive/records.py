@@ -37,7 +37,7 @@ def decoded(decode: Callable[[bytes], _T], record: bytes) -> _T | None:
     """Returns None if the record is damaged."""
     try:
         return decode(record)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

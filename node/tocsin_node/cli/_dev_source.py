@@ -106,7 +106,7 @@ class Source:
         """Deletes and returns the jobs that this source last defined, and no longer does."""
         try:
             owners: dict[str, str] = dict(json.loads(LOADED.read_bytes()))
-        except (FileNotFoundError, ValueError, TypeError):
+        except FileNotFoundError, ValueError, TypeError:
             owners = {}
         own, defined = os.path.relpath(self.path), {document.name for document in documents}
         removed = [name for name, owner in owners.items() if owner == own and name not in defined]

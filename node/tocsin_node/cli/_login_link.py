@@ -28,6 +28,6 @@ def login_link(address: str, credential_file: Path, *, check: Callable[[], None]
                 return str(json.load(connection.getresponse())["url"])
             except ConnectionRefusedError:
                 time.sleep(POLL_S)
-            except (OSError, http.client.HTTPException, ValueError, KeyError):
+            except OSError, http.client.HTTPException, ValueError, KeyError:
                 break
     return f"no login link from {address}; --verbose shows its log"

@@ -18,5 +18,5 @@ def members(payload: bytes | None, kind: Any) -> dict[str, Any] | None:
         return None
     try:
         return msgspec.json.decode(payload, type=dict[str, kind])
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None

@@ -58,7 +58,7 @@ class Overtaken:
 
 def of_retry(
     state: State, names: Iterable[str], found: dict[str, str], *, dry_run: bool
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Adds to `found` the warning, if any, about each of these runs. Call it before the retry."""
     by_job: dict[str, Overtaken] = {}
     for name in names:

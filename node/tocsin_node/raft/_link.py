@@ -173,7 +173,7 @@ class PeerLink:
             self._sock = context.wrap_socket(
                 self._sock, server_side=self.expected is None, do_handshake_on_connect=False
             )
-        except (OSError, ValueError):  # The peer has already disconnected.
+        except OSError, ValueError:  # The peer has already disconnected.
             self.close()
             return
         self._step = _Step.HANDSHAKE
@@ -222,7 +222,7 @@ class PeerLink:
         assert isinstance(sock, ssl.SSLSocket)
         try:
             sock.do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             # Continue when the socket is next readable. There is no need to wait until it is
             # writable, because handshake messages always fit in the socket buffer.
             return
@@ -259,7 +259,7 @@ class PeerLink:
                 return
             try:
                 count = self._sock.recv_into(buffer)
-            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 return
             except ssl.SSLError as error:
                 self._transport.refuse(self, *_tls_fault(error))
@@ -329,7 +329,7 @@ class PeerLink:
         while self._out and not self.closed:
             try:
                 sent = self._sock.send(self._out[:SEND_CHUNK_BYTES])
-            except (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
+            except BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError:
                 return
             except OSError:
                 self.close()

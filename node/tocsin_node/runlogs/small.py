@@ -213,7 +213,7 @@ def exists(path: Path) -> bool:
     """Raises OSError if the answer is unknown, where `Path.exists` can return False."""
     try:
         path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True
 

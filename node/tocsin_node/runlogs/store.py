@@ -452,7 +452,7 @@ class Store:
         if not held.owner:
             try:
                 os.mkdir(path)
-            except (FileExistsError, FileNotFoundError):
+            except FileExistsError, FileNotFoundError:
                 self._folder.mkdir(mode=0o700, exist_ok=True)
                 Path(path).mkdir(exist_ok=True)
             self._add_to(key, owner)

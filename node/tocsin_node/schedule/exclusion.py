@@ -148,7 +148,7 @@ def _check_window(window: WindowSpec, field: str) -> None:
         )
 
 
-def exclusion_of(calendars: Sequence[CalendarRules]) -> "Exclusion":
+def exclusion_of(calendars: Sequence[CalendarRules]) -> Exclusion:
     """The union of the calendars' exclusions, cached by the identity of the calendar objects.
 
     Raises:

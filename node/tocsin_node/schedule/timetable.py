@@ -137,7 +137,7 @@ class Timetable:
     __slots__ = ("_answer_ms", "_asked_s", "_sources", "_until_s", "_zone", "late_ms")
 
     def __init__(
-        self, sources: Sequence["_Source"], zone: Zone, late_ms: frozenset[int] = frozenset()
+        self, sources: Sequence[_Source], zone: Zone, late_ms: frozenset[int] = frozenset()
     ) -> None:
         """Internal; use `build`."""
         self.late_ms: Final = late_ms  # occurrences that always count as late
@@ -149,7 +149,7 @@ class Timetable:
         self._answer_ms: int | None = None
 
     @classmethod
-    def build(cls, schedules: Sequence[ScheduleSpec], *, anchor_time_ms: int) -> "Timetable":
+    def build(cls, schedules: Sequence[ScheduleSpec], *, anchor_time_ms: int) -> Timetable:
         """The timetable of a job.
 
         Args:
@@ -304,7 +304,7 @@ def _shared_timetable(values: tuple[tuple[Any, ...], ...], anchor_s: int) -> Tim
     return Timetable(sources, zone, frozenset(time_s * 1000 for time_s in late_s))
 
 
-def _source(part: _Parts, anchor_s: int) -> "_Source":
+def _source(part: _Parts, anchor_s: int) -> _Source:
     start_ms, end_ms = part.start_time_ms, part.end_time_ms
     start_s = FIRST_TIME_S if start_ms is None else -(-start_ms // 1000)
     end_s = END_TIME_S - 1 if end_ms is None else end_ms // 1000
@@ -406,7 +406,7 @@ class _Without:
 
     __slots__ = ("_end_s", "_source", "_spans")
 
-    def __init__(self, source: "_Source", spans: Sequence[range]) -> None:
+    def __init__(self, source: _Source, spans: Sequence[range]) -> None:
         self._source, self._spans = source, spans
         self._end_s = max(span.stop for span in spans)
 

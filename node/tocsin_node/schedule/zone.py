@@ -101,7 +101,7 @@ def keep_rules(key: str, release: str, data: bytes) -> None:
 
 
 @lru_cache(maxsize=4096)
-def load_zone(key: str, rules: str = "") -> "Zone":
+def load_zone(key: str, rules: str = "") -> Zone:
     """The zone of a database key, shared between callers.
 
     Args:

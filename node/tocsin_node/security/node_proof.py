@@ -60,7 +60,7 @@ def _verify(proof: Proof, ca: bytes, receiver: NodeName) -> tuple[NodeName, Life
             key.verify(signature, message)
         else:
             return None
-    except (ValueError, InvalidSignature, UnsupportedAlgorithm, x509.ExtensionNotFound):
+    except ValueError, InvalidSignature, UnsupportedAlgorithm, x509.ExtensionNotFound:
         return None
     name = peer_name(certificate.public_bytes(serialization.Encoding.DER))
     return (name, Lifetime.of(certificate)) if name and is_issued_by(pem, ca) else None

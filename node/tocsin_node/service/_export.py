@@ -82,7 +82,7 @@ def decode(state: State, text: str, parameters: tuple[str, ...]) -> Cursor | Non
             return None
         watermark, name = position[1].split(" ")
         cursor = Cursor(position[0], name, int(watermark))
-    except (RequestError, ValueError):
+    except RequestError, ValueError:
         raise invalid_cursor(
             "not a cursor of this export; resume with the same job or namespace and the same filter"
         ) from None

@@ -508,7 +508,7 @@ def instant_ms(text: str) -> int | None:
         else:
             at = datetime.combine(date.fromisoformat(text), datetime.min.time(), UTC)
         return round(at.timestamp() * SECOND_MS)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

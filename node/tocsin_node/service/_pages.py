@@ -117,7 +117,7 @@ def decode_token(text: str, *parameters: str) -> Position | None:
     try:
         data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
         token = msgspec.msgpack.decode(data, type=_Token)
-    except (binascii.Error, ValueError, msgspec.MsgspecError):
+    except binascii.Error, ValueError, msgspec.MsgspecError:
         raise not_a_token() from None
     if token.list_digest != _digest(parameters):
         raise not_a_token()

@@ -105,7 +105,7 @@ class Peers(Protocol):
 
     def stream(
         self, shard: int, method: Method, request: Message, context: CallContext
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """As `forward`, for a server stream."""
 
     async def connect(self, shard: int, timeout_s: float, method: Method) -> Any:

@@ -144,7 +144,7 @@ class Cluster(Scratch):
         try:
             async with asyncio.timeout(ASK_WITHIN_S):
                 return await self.client.cluster_status(node_id)
-        except (ApiError, TimeoutError):
+        except ApiError, TimeoutError:
             return None
 
     async def leader(self, *, not_one_of: Iterable[str] = ()) -> str:

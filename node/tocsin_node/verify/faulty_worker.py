@@ -95,7 +95,7 @@ class FaultyWorker:
                     self._stream = stream
                     await self._credit(0)
                     return stream
-        except (TimeoutError, StreamBroken):
+        except TimeoutError, StreamBroken:
             pass
         stream.cancel()
         return None

@@ -107,7 +107,7 @@ class Load:
             for _ in range(3):
                 try:
                     return await client.trigger(job, request_id=request_id)
-                except (OutcomeUnknown, DeadlineExceeded, Unavailable):
+                except OutcomeUnknown, DeadlineExceeded, Unavailable:
                     continue
             return await client.trigger(job, request_id=request_id)
 
@@ -190,7 +190,7 @@ class Load:
             told = await call()
             written = told.job if isinstance(told, Applied) else told
             log_index = written.etag if isinstance(written, Job) else 0
-        except (OutcomeUnknown, DeadlineExceeded, Unavailable):
+        except OutcomeUnknown, DeadlineExceeded, Unavailable:
             answer = Answer.UNKNOWN
         except ApiError as refusal:
             # A rejected retry does not prove that an earlier, unanswered try had no effect.

@@ -173,7 +173,7 @@ class _RelayServer:
             async with asyncio.TaskGroup() as both:
                 both.create_task(self._carry((route.caller, route.called), here[0], there[1]))
                 both.create_task(self._carry((route.called, route.caller), there[0], here[1]))
-        except* (OSError, asyncio.IncompleteReadError):
+        except* OSError, asyncio.IncompleteReadError:
             pass
         finally:
             here[1].transport.abort()

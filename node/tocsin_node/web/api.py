@@ -99,7 +99,7 @@ async def _identified(backend: Backend, token: str) -> Caller:
     return Caller(principal.name, tuple(principal.roles))
 
 
-async def _watch(backend: Backend, token: str, request: Any) -> AsyncGenerator[bytes, None]:
+async def _watch(backend: Backend, token: str, request: Any) -> AsyncGenerator[bytes]:
     async with contextlib.aclosing(backend.stream(token, lambda: request)) as messages:
         async for message in messages:
             request.from_revision = max(request.from_revision, message.revision)

@@ -71,7 +71,7 @@ class Backend:
             await self._users.follow_members(route(request))
         return response
 
-    async def stream(self, token: str, request: Callable[[], Message]) -> AsyncGenerator[Any, None]:
+    async def stream(self, token: str, request: Callable[[], Message]) -> AsyncGenerator[Any]:
         """Reads a watch, reopening it with `request()` when it breaks.
 
         It counts as a call in flight until its first message.

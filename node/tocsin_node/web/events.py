@@ -32,7 +32,7 @@ def last_position(request: Request, most: int = 10**15) -> int | None:
 
 
 async def stream(
-    parts: AsyncGenerator[bytes, None],
+    parts: AsyncGenerator[bytes],
     media_type: str = MEDIA_TYPE,
     headers: Mapping[str, str] | None = None,
 ) -> StreamingResponse:
@@ -42,7 +42,7 @@ async def stream(
     """
     first = await anext(parts, b"")
 
-    async def body() -> AsyncGenerator[bytes, None]:
+    async def body() -> AsyncGenerator[bytes]:
         yield first
         try:
             async for part in parts:
@@ -61,7 +61,7 @@ async def stream(
 class _ClosingResponse(StreamingResponse):
     """Ends the source as soon as the client has gone, rather than at garbage collection."""
 
-    source: AsyncGenerator[bytes, None]
+    source: AsyncGenerator[bytes]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async with contextlib.aclosing(self.source):

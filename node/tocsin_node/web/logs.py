@@ -85,8 +85,8 @@ class Followers:
         return self._limit.alarm() if self._limit.is_full else ""
 
     async def count(
-        self, found: LocateLogResponse, parts: AsyncGenerator[bytes, None]
-    ) -> AsyncGenerator[bytes, None]:
+        self, found: LocateLogResponse, parts: AsyncGenerator[bytes]
+    ) -> AsyncGenerator[bytes]:
         """Passes a response through, or raises Overloaded in place of its first part."""
         limit, namespace = self._limit, namespace_of(found.run)
         if problem := limit.refusal(namespace, 1, found.max_log_followers):
@@ -212,14 +212,14 @@ async def _chunks(
             await asyncio.sleep(POLL_S)
 
 
-async def _rendered(parts: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+async def _rendered(parts: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
     decoder, renderer = codecs.getincrementaldecoder("utf-8")("replace"), Renderer()
     async for part in parts:
         yield renderer.feed(decoder.decode(part)).encode()
     yield renderer.feed(decoder.decode(b"", final=True), final=True).encode()
 
 
-async def _events(chunks: AsyncIterator[LogChunk], render: bool) -> AsyncGenerator[bytes, None]:
+async def _events(chunks: AsyncIterator[LogChunk], render: bool) -> AsyncGenerator[bytes]:
     """Encodes chunks as events that end at whole characters, so that resuming splits none."""
     held, end, chunk = b"", 0, LogChunk(0)
     renderer = Renderer() if render else None

@@ -206,7 +206,7 @@ def _check_time(value: Any, path: str) -> None:
         Timestamp().FromJsonString(value)
         if _OFFSET.search(value):  # The parser takes any two numbers for an offset.
             return
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         pass
     examples = "2027-03-01T09:00:00Z or 2027-03-01T09:00:00+01:00"
     raise _invalid(path, f"got {shown(str(value))}, expected a time such as {examples}")

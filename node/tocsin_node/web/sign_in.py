@@ -125,7 +125,7 @@ def _pending(request: Request) -> _Pending:
     try:
         value = sessions.cookie_of(request, suffix=_SUFFIX) or ""
         return msgspec.json.decode(base64.urlsafe_b64decode(value + "=="), type=_Pending)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         message = "this sign-in was already used, has expired, or began in another browser"
         raise oidc.refused(message) from None
 

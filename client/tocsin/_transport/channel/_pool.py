@@ -302,7 +302,7 @@ class Pool:
         within: float,
         *,
         watch: bool,
-    ) -> AsyncGenerator[_Resp, None]:
+    ) -> AsyncGenerator[_Resp]:
         """Reads a server stream from one node to its end. Raises StreamBroken.
 
         Args:
@@ -568,7 +568,7 @@ class Pool:
                 timeout=discovery.TIMEOUT,
                 metadata=self._metadata(),
             )
-        except (grpc.aio.AioRpcError, grpc.aio.UsageError):
+        except grpc.aio.AioRpcError, grpc.aio.UsageError:
             self.forget(link.node)
             return
         finally:

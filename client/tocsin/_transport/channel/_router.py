@@ -161,7 +161,7 @@ class BaseRouter(ABC):
         *,
         within: float,
         route: Route | None = None,
-    ) -> AsyncGenerator[_Resp, None]:
+    ) -> AsyncGenerator[_Resp]:
         """Reads a server stream, and reopens it with `request()` whenever it breaks.
 
         The first message must arrive within `within` seconds. After that, retries never stop.
@@ -266,7 +266,7 @@ class Router(BaseRouter):
 
     async def download(
         self, method: Streaming[_Req, _Resp], request: _Req, *, node: str
-    ) -> AsyncGenerator[_Resp, None]:
+    ) -> AsyncGenerator[_Resp]:
         """Reads a stream from one node to its end. Raises ApiError if it breaks."""
         pool, node = await self.way_to(node, request)
         parts = pool.read(method, request, node, DOWNLOAD_SILENCE_MAX, watch=False)

@@ -129,7 +129,7 @@ class Stream(Generic[_Req, _Resp]):
         """Closes the sending side. The node then ends the stream."""
         try:
             await self._call.done_writing()
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError, grpc.aio.UsageError):
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError, grpc.aio.UsageError:
             return  # already closed
 
     def cancel(self) -> None:
@@ -170,7 +170,7 @@ async def append_logs(
     append = log_pb2_grpc.LogServiceStub(link.stubs.channel).AppendLogs
     try:
         return list((await append(request, timeout=within, metadata=session_metadata(pool))).stored)
-    except (grpc.aio.AioRpcError, grpc.aio.UsageError):
+    except grpc.aio.AioRpcError, grpc.aio.UsageError:
         return []
 
 

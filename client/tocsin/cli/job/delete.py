@@ -119,7 +119,7 @@ def _delete_named(
     keep = keep_history is not False
     try:
         job: Job | None = client.get_job(name)
-    except (NotAllowed, NotFound):  # It may still have archived runs. Deleting it reports errors.
+    except NotAllowed, NotFound:  # It may still have archived runs. Deleting it reports errors.
         job = None
 
     def count() -> Losses:

@@ -97,7 +97,7 @@ def preview(
         try:
             with settings.client() as client:
                 found = client.preview(name or schedules, after=after, count=count, **calendars)
-        except (ConfigError, Unavailable):
+        except ConfigError, Unavailable:
             if name or calendars or settings.target or settings.credentials or not has_node():
                 raise
             _output.note("no cluster found: using this machine's time zone database")

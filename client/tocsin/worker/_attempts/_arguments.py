@@ -114,7 +114,7 @@ def _check_fit(function: _Function, names: tuple[str, ...]) -> None:
 def takes_only_context(function: _Function) -> bool:
     try:
         _check_fit(function, ())
-    except (TypeError, ValueError):  # the function needs more arguments, or has no signature
+    except TypeError, ValueError:  # the function needs more arguments, or has no signature
         return False
     return True
 

@@ -369,7 +369,7 @@ class Uploader:
             if len(batch) > 1 and not self._closed:
                 try:
                     sent |= await self._upload_batch(batch)
-                except (Unavailable, FailedPrecondition):
+                except Unavailable, FailedPrecondition:
                     break  # the logs are sent one by one below, which raises if the error persists
         waiting = (entry for entry in due if entry.lease.key not in sent)
 
@@ -411,7 +411,7 @@ class Uploader:
         """
         try:
             stored = await self._post(APPEND_MANY_PATH, {"chunks": [c.body() for c in batch]})
-        except (InvalidArgument, NotAllowed, NotFound):
+        except InvalidArgument, NotAllowed, NotFound:
             return set()
         return self._release_stored(batch, stored)
 
@@ -496,7 +496,7 @@ def _fits_excerpt(spool: Spool) -> bool:
         return False
     try:
         text = spool.peek()[1].decode()
-    except (UnicodeDecodeError, OSError):
+    except UnicodeDecodeError, OSError:
         return False
     size = len(json.dumps(text, ensure_ascii=False).encode())
     return size <= EXCERPT_BYTES and "\ufffd" not in text

@@ -36,7 +36,7 @@ async def _check(pool: Pool) -> float:
         own = await pool.call(
             lambda s: s.access.WhoAmI, access_pb2.WhoAmIRequest(), within=ASK_WITHIN
         )
-    except (ApiError, ConfigError):
+    except ApiError, ConfigError:
         return REPEAT_MIN  # The session reports an unreachable cluster or a refused token.
     if not own.HasField("replace_time"):
         return ASK_EVERY

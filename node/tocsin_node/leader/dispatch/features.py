@@ -76,7 +76,7 @@ def _of_built_in(handler: str, payload: bytes) -> Features:
     keys, features_of = BY_HANDLER[handler]
     try:
         members = {k: msgspec.json.decode(v) for k, v in _split(payload).items() if k in keys}
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return ()  # Any worker can report an invalid payload.
     return features_of(members) if members else ()
 

@@ -88,7 +88,7 @@ def unstarted_restore(backup: Snapshot, data_dir: Path, node_id: str) -> tuple[i
     try:
         with reading(data_dir) as identity:
             found = identity.get("node_id"), identity.get("backup"), identity.get("starts")
-    except (RaftError, OSError):
+    except RaftError, OSError:
         return None
     if found != (node_id, fingerprint(backup), 1) or not identity.get("first_index"):
         return None

@@ -302,7 +302,7 @@ def _peek(path: Path) -> dict[str, Any]:
     """
     try:
         found = _read_json(path / IDENTITY_NAME)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return found if isinstance(found, dict) else {}
 

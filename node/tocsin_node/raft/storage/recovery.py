@@ -211,6 +211,6 @@ def is_untouched(folder: Path) -> bool:
             elif record.type != fmt.TYPE_TERM or record.term or record.payload:
                 return False
             offset = record.end
-    except (OSError, JournalDamaged):
+    except OSError, JournalDamaged:
         return False
     return True

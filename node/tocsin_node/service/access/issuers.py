@@ -185,7 +185,7 @@ def _read_authority(path: Path) -> str:
     try:
         fits = path.stat().st_size <= CA_BYTES_MAX
         return only_certificates(path.read_bytes()).decode() if fits else ""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""  # Fetching the keys reports the problem.
 
 

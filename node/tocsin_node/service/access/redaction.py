@@ -28,8 +28,8 @@ def redact_for_handler(response: Message, caller: Caller) -> None:
 
 
 async def redacted(
-    responses: AsyncGenerator[Message, None], context: CallContext
-) -> AsyncGenerator[Message, None]:
+    responses: AsyncGenerator[Message], context: CallContext
+) -> AsyncGenerator[Message]:
     async with aclosing(responses):
         async for response in responses:
             redact(response, context.caller)

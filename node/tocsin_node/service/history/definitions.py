@@ -39,7 +39,7 @@ class _Row(NamedTuple):
     record: bytes
 
 
-_Pairs = AsyncGenerator[tuple[_Row, _Row | None], None]
+_Pairs = AsyncGenerator[tuple[_Row, _Row | None]]
 _SELECT = f"SELECT {', '.join(_Row._fields)} FROM definitions"
 
 

@@ -46,7 +46,7 @@ def decode(request: run_pb2.ExportRunsRequest) -> Key:
         time_ms, rest = decode_token(request.cursor, *parameters(request)) or (0, "0 ")
         index, name = rest.split(" ")
         return time_ms, int(index), name
-    except (RequestError, ValueError):
+    except RequestError, ValueError:
         raise invalid_cursor(_OTHER_EXPORT) from None
 
 
@@ -72,7 +72,7 @@ async def read(
         try:
             if await _fill(found, archive, parent, wanted, page=page, until=until):
                 found.scanned, found.response.caught_up = max(after, until), until == applied
-        except (TimedOut, TimeoutError):
+        except TimedOut, TimeoutError:
             if found.scanned == after:
                 raise
     found.response.reach.CopyFrom(archive.reach)

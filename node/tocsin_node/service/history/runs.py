@@ -161,7 +161,7 @@ class ArchivedRuns(Reading):
                         runs[position], last = self.shown(run), position
                         if not page.takes(runs[position].ByteSize()):
                             break
-            except (TimedOut, TimeoutError):
+            except TimedOut, TimeoutError:
                 # A token must not name a row that only had the clues, which can be in a payload.
                 if (last := min(filter(None, (last, self._searched)), default=None)) is None:
                     raise
@@ -180,7 +180,7 @@ class ArchivedRuns(Reading):
 
     async def newest_first(
         self, whole: Selection, columns: str, after: Position | None, size: int, namespace: str = ""
-    ) -> AsyncGenerator[Row, None]:
+    ) -> AsyncGenerator[Row]:
         """Yields visible rows in the order of ListRuns. The first query asks for `size` rows.
 
         It reads growing windows of time, so a search advances even if it finds nothing.

@@ -40,7 +40,7 @@ WATCHES_MAX = 1_000
 # instead, for watches that span shards; see shards/spanning/watch.py.
 TIME_BASE = 2**62
 
-_Frames = AsyncGenerator[run_pb2.WatchRunsResponse, None]
+_Frames = AsyncGenerator[run_pb2.WatchRunsResponse]
 
 
 class RunWatches:

@@ -45,7 +45,7 @@ class StandbyStreams:
 
     async def serve(
         self, request: worker_pb2.StandbyRequest, context: CallContext
-    ) -> AsyncGenerator[worker_pb2.StandbyResponse, None]:
+    ) -> AsyncGenerator[worker_pb2.StandbyResponse]:
         """Serves a Standby stream, which cannot carry a session. See `_parked.py` for Park."""
         if (standby := self.admit(request, context)) is None:
             return

@@ -92,7 +92,7 @@ class WorkerService:
 
     def Standby(  # noqa: N802
         self, request: worker_pb2.StandbyRequest, context: CallContext
-    ) -> AsyncGenerator[worker_pb2.StandbyResponse, None]:
+    ) -> AsyncGenerator[worker_pb2.StandbyResponse]:
         return self.standbys.serve(request, context)
 
     async def ListWorkers(  # noqa: N802

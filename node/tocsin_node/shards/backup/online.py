@@ -44,7 +44,7 @@ RETRY_S = 0.5
 APPLY_POLL_S = 0.02
 
 _T = TypeVar("_T")
-AskStream = Callable[[int, Method, Message, CallContext], AsyncGenerator[bytes, None]]
+AskStream = Callable[[int, Method, Message, CallContext], AsyncGenerator[bytes]]
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -93,12 +93,12 @@ class OnlineBackup:
             async with asyncio.timeout(CATCH_UP_S):
                 position = await self._peers.call(HOME, POSITION, True)
                 return await self._await_applied(position.applied_index)
-        except (RequestError, RaftError, TimeoutError):
+        except RequestError, RaftError, TimeoutError:
             return False
 
     async def stream(
         self, method: Method, request: Message, context: CallContext
-    ) -> AsyncGenerator[Message, None]:
+    ) -> AsyncGenerator[Message]:
         # Each part comes from this member's process if that answers, and otherwise from another.
         method = replace(method, scope=Scope.SHARD)
         async with self._activity.backup(is_current=True), contextlib.AsyncExitStack() as stack:

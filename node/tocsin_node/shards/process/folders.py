@@ -90,7 +90,7 @@ def read_roster(home_folder: Path) -> Roster:
     """Reads the roster. A missing or damaged file counts as empty: home's process rewrites it."""
     try:
         return _read(home_folder / ROSTER_NAME, Roster)
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return Roster()
 
 

@@ -106,7 +106,7 @@ class HostStatus:
             try:
                 async with asyncio.timeout(within_s):
                     answer = await self._routing.ask(shard, method, request, bounded)
-            except (RequestError, TimeoutError):
+            except RequestError, TimeoutError:
                 return None
             return type(like).FromString(answer)
 

@@ -56,8 +56,8 @@ class OwnershipChecks:
         return checked
 
     async def stream(
-        self, named: list[str], frames: AsyncGenerator[Message, None], context: CallContext
-    ) -> AsyncGenerator[Message, None]:
+        self, named: list[str], frames: AsyncGenerator[Message], context: CallContext
+    ) -> AsyncGenerator[Message]:
         """Passes on only frames from before a seal, whose revisions the next owner continues."""
         async with aclosing(frames):
             epochs = self._begin(named, context)
@@ -65,7 +65,7 @@ class OwnershipChecks:
                 async for frame in frames:
                     self._confirm(epochs, context)
                     yield frame
-            except (RequestError, LookupError):
+            except RequestError, LookupError:
                 self._confirm(epochs, context)
                 raise
 

@@ -30,7 +30,7 @@ def decode(text: str, kind: type[_T], *parameters: str) -> _T | None:
         if not data.startswith(expected):
             return None
         return msgspec.msgpack.decode(data[len(expected) :], type=kind)
-    except (binascii.Error, ValueError, msgspec.MsgspecError):
+    except binascii.Error, ValueError, msgspec.MsgspecError:
         return None
 
 

@@ -37,7 +37,7 @@ _LOCATE = Procedure("spanning.locate", int, list[tuple[int, bool]])
 # The oldest revision from which the process that serves this node's watches can resume.
 _OLDEST = Procedure("spanning.oldest", bool, int, any_node=True)
 
-_Frames = AsyncGenerator[WatchRunsResponse, None]
+_Frames = AsyncGenerator[WatchRunsResponse]
 
 
 class ShardWatches:
@@ -202,7 +202,7 @@ class _Merger:
     """
 
     def __init__(
-        self, stream: Callable[[int, int], AsyncGenerator[bytes, None]], *, lenient: bool
+        self, stream: Callable[[int, int], AsyncGenerator[bytes]], *, lenient: bool
     ) -> None:
         self.reached: dict[int, int] = {}
         self.behind: set[int] = set()
@@ -243,7 +243,7 @@ class _Merger:
                     async with asyncio.timeout(SILENCE_MAX_S):
                         data = await anext(frames)
                     await self._frames.put((shard, data))
-        except (TimeoutError, StopAsyncIteration):
+        except TimeoutError, StopAsyncIteration:
             await self._frames.put((shard, errors.unavailable(shard, "its watch has stopped")))
         except Exception as error:
             is_removed = isinstance(error, RequestError) and error.reason == "SHARD_NOT_FOUND"

@@ -104,7 +104,7 @@ def target_of(subscription: job_pb2.Job) -> str:
         return "Shown to operators"
     try:
         payload = NotifyPayload.from_json_bytes(subscription.payload)
-    except (NotifyPayloadError, TypeError):
+    except NotifyPayloadError, TypeError:
         return "Invalid payload"
     if hook := payload.webhook:
         where = urlsplit(hook.url).hostname or f"the URL in secret {hook.url_secret}"

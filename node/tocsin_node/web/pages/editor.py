@@ -230,7 +230,7 @@ async def _proposal(view: View, form: Form) -> Proposal:
     draft, document, job, warnings = await view.compute(_read, form)
     try:
         validated = await _validated(view, job)
-    except (Unavailable, DeadlineExceeded):
+    except Unavailable, DeadlineExceeded:
         raise
     except ApiError as error:
         raise Invalid(of_refusal(error, draft, document)) from None

@@ -55,7 +55,7 @@ def page(
             await view.request.app.state.quorum.check(view)
             await view.identify()
             return await handler(view)
-        except (Unavailable, DeadlineExceeded):
+        except Unavailable, DeadlineExceeded:
             return await view.render(
                 "cluster", 503, statuses=await view.statuses(), unavailable=True
             )

@@ -167,7 +167,7 @@ def _counted(count: float, noun: str = "") -> str:
 def _pretty(content: bytes) -> str:
     try:
         return json.dumps(json.loads(content), indent=2, ensure_ascii=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return content.decode(errors="replace")
 
 

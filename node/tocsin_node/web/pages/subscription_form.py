@@ -90,7 +90,7 @@ def form_of(document: Mapping[str, Any], job: Job) -> dict[str, str]:
 def _payload_of(data: bytes) -> NotifyPayload | None:
     try:
         return NotifyPayload.from_json_bytes(data)
-    except (NotifyPayloadError, TypeError):
+    except NotifyPayloadError, TypeError:
         return None
 
 

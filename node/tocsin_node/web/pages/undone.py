@@ -80,7 +80,7 @@ async def read(view: View, parent: str) -> Listing:
     """Reads the pages that the query selects, for all namespaces, one namespace or one job."""
     try:
         loud, quiet = await _pages(view, parent)
-    except (InvalidArgument, NotAllowed):
+    except InvalidArgument, NotAllowed:
         raise
     except ApiError as error:
         return Listing(problem=str(error))

@@ -55,7 +55,7 @@ def _tail(result: bytes) -> str:
     found = _OUTPUT.match(result)
     try:
         text = msgspec.json.decode(found[1], type=str) if found else ""
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return ""
     if len(text) <= OUTPUT_CHARS_MAX:
         return text
