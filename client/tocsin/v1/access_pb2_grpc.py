@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import access_pb2 as tocsin_dot_v1_dot_access__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/access_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/access_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class AccessServiceStub(object):
+class AccessServiceStub:
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.
@@ -101,7 +101,7 @@ class AccessServiceStub(object):
                 _registered_method=True)
 
 
-class AccessServiceServicer(object):
+class AccessServiceServicer:
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.
@@ -265,7 +265,7 @@ def add_AccessServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AccessService(object):
+class AccessService:
     """SignIn needs no token. WhoAmI, OpenSession, CloseSession and ListIssuers accept any valid token.
     The other methods need `admin`, except that an `owner` may apply, list and revoke the principals
     and tokens of its namespace.

@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import calendar_pb2 as tocsin_dot_v1_dot_calendar__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/calendar_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/calendar_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class CalendarServiceStub(object):
+class CalendarServiceStub:
     """Creates, changes and reads calendars. Any node accepts these calls; a follower forwards them to
     the leader.
     """
@@ -68,7 +68,7 @@ class CalendarServiceStub(object):
                 _registered_method=True)
 
 
-class CalendarServiceServicer(object):
+class CalendarServiceServicer:
     """Creates, changes and reads calendars. Any node accepts these calls; a follower forwards them to
     the leader.
     """
@@ -160,7 +160,7 @@ def add_CalendarServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CalendarService(object):
+class CalendarService:
     """Creates, changes and reads calendars. Any node accepts these calls; a follower forwards them to
     the leader.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import fence_pb2 as tocsin_dot_v1_dot_fence__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/fence_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/fence_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class FenceServiceStub(object):
+class FenceServiceStub:
     """Advances and reads fences. Any node accepts these calls; a follower forwards them to the leader.
     """
 
@@ -47,7 +47,7 @@ class FenceServiceStub(object):
                 _registered_method=True)
 
 
-class FenceServiceServicer(object):
+class FenceServiceServicer:
     """Advances and reads fences. Any node accepts these calls; a follower forwards them to the leader.
     """
 
@@ -89,7 +89,7 @@ def add_FenceServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class FenceService(object):
+class FenceService:
     """Advances and reads fences. Any node accepts these calls; a follower forwards them to the leader.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import job_pb2 as tocsin_dot_v1_dot_job__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/job_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/job_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class JobServiceStub(object):
+class JobServiceStub:
     """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
     leader.
     """
@@ -203,7 +203,7 @@ class JobServiceStub(object):
                 _registered_method=True)
 
 
-class JobServiceServicer(object):
+class JobServiceServicer:
     """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
     leader.
     """
@@ -641,7 +641,7 @@ def add_JobServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class JobService(object):
+class JobService:
     """Creates, changes and reads jobs. Any node accepts these calls; a follower forwards them to the
     leader.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import log_pb2 as tocsin_dot_v1_dot_log__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/log_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/log_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class LogServiceStub(object):
+class LogServiceStub:
     """Used by workers, clients and web processes.
     """
 
@@ -47,7 +47,7 @@ class LogServiceStub(object):
                 _registered_method=True)
 
 
-class LogServiceServicer(object):
+class LogServiceServicer:
     """Used by workers, clients and web processes.
     """
 
@@ -88,7 +88,7 @@ def add_LogServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LogService(object):
+class LogService:
     """Used by workers, clients and web processes.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import overview_pb2 as tocsin_dot_v1_dot_overview__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/overview_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/overview_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class OverviewServiceStub(object):
+class OverviewServiceStub:
     """GetOverview and GetForecast scan every job. When a scan is slow, the node answers from the
     previous one and repeats it in the background; `scan_time` gives the age of the result.
     """
@@ -78,7 +78,7 @@ class OverviewServiceStub(object):
                 _registered_method=True)
 
 
-class OverviewServiceServicer(object):
+class OverviewServiceServicer:
     """GetOverview and GetForecast scan every job. When a scan is slow, the node answers from the
     previous one and repeats it in the background; `scan_time` gives the age of the result.
     """
@@ -192,7 +192,7 @@ def add_OverviewServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class OverviewService(object):
+class OverviewService:
     """GetOverview and GetForecast scan every job. When a scan is slow, the node answers from the
     previous one and repeats it in the background; `scan_time` gives the age of the result.
     """

@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import queue_pb2 as tocsin_dot_v1_dot_queue__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/queue_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/queue_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class QueueServiceStub(object):
+class QueueServiceStub:
     """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it;
     only its limits and pause are stored. Limits are enforced in the log entry that grants a lease,
     so they hold across leader changes. Any node accepts these calls; a follower forwards them to the
@@ -70,7 +70,7 @@ class QueueServiceStub(object):
                 _registered_method=True)
 
 
-class QueueServiceServicer(object):
+class QueueServiceServicer:
     """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it;
     only its limits and pause are stored. Limits are enforced in the log entry that grants a lease,
     so they hold across leader changes. Any node accepts these calls; a follower forwards them to the
@@ -164,7 +164,7 @@ def add_QueueServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class QueueService(object):
+class QueueService:
     """Reads and sets the limits of queues and namespaces. A queue exists as soon as a job names it;
     only its limits and pause are stored. Limits are enforced in the log entry that grants a lease,
     so they hold across leader changes. Any node accepts these calls; a follower forwards them to the

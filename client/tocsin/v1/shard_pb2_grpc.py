@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import shard_pb2 as tocsin_dot_v1_dot_shard__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/shard_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/shard_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class ShardServiceStub(object):
+class ShardServiceStub:
     """Every cluster has shard 0, the home shard. The other services need no knowledge of shards.
     """
 
@@ -77,7 +77,7 @@ class ShardServiceStub(object):
                 _registered_method=True)
 
 
-class ShardServiceServicer(object):
+class ShardServiceServicer:
     """Every cluster has shard 0, the home shard. The other services need no knowledge of shards.
     """
 
@@ -188,7 +188,7 @@ def add_ShardServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ShardService(object):
+class ShardService:
     """Every cluster has shard 0, the home shard. The other services need no knowledge of shards.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import usage_pb2 as tocsin_dot_v1_dot_usage__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/usage_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/usage_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class UsageServiceStub(object):
+class UsageServiceStub:
     """Both calls count the waiting runs. With many of them, callers share a recent count, and
     `scan_time` gives its age.
     """
@@ -48,7 +48,7 @@ class UsageServiceStub(object):
                 _registered_method=True)
 
 
-class UsageServiceServicer(object):
+class UsageServiceServicer:
     """Both calls count the waiting runs. With many of them, callers share a recent count, and
     `scan_time` gives its age.
     """
@@ -89,7 +89,7 @@ def add_UsageServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class UsageService(object):
+class UsageService:
     """Both calls count the waiting runs. With many of them, callers share a recent count, and
     `scan_time` gives its age.
     """

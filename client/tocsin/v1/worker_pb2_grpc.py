@@ -5,7 +5,7 @@ import warnings
 
 from tocsin.v1 import worker_pb2 as tocsin_dot_v1_dot_worker__pb2
 
-GRPC_GENERATED_VERSION = '1.71.2'
+GRPC_GENERATED_VERSION = '1.84.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in tocsin/v1/worker_pb2_grpc.py depends on'
+        + ' but the generated code in tocsin/v1/worker_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class WorkerServiceStub(object):
+class WorkerServiceStub:
     """Serves worker sessions, and lists and drains workers.
     """
 
@@ -72,7 +72,7 @@ class WorkerServiceStub(object):
                 _registered_method=True)
 
 
-class WorkerServiceServicer(object):
+class WorkerServiceServicer:
     """Serves worker sessions, and lists and drains workers.
     """
 
@@ -176,7 +176,7 @@ def add_WorkerServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class WorkerService(object):
+class WorkerService:
     """Serves worker sessions, and lists and drains workers.
     """
 
