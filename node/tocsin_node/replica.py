@@ -91,6 +91,18 @@ class Changes:
         return map(self.state.runs.get, self.runs)
 
     @cached_property
+    def latest_runs(self) -> list[Run]:
+        """The newest record of each changed run, also if the entry has ended and then evicted it.
+
+        That happens when one entry ends more runs of a job than the job keeps.
+        """
+        found = list(filter(None, self.runs_after))
+        if len(found) < len(self.runs) and not self.is_resync:
+            stored = self.state.runs
+            found += [run for run in self.state.ended if run.name not in stored]
+        return found
+
+    @cached_property
     def waiting(self) -> list[Run]:
         """Runs that wait to be granted."""
         return self._sorted_runs[0]

@@ -13,7 +13,7 @@ import pytest
 from tests.docs.pages import ROOT
 from tests.support.leader import JOB, Node, until, virtual
 from tocsin.v1 import run_pb2, worker_pb2
-from tocsin_node.core.model import RunState
+from tocsin_node.core.model import Overlap, RunState
 from tocsin_node.core.snapshot import capture
 from tocsin_node.monitoring import expiry
 from tocsin_node.monitoring.metrics import QUEUES_MAX, Load, Metrics
@@ -56,6 +56,28 @@ async def test_each_end_of_a_run_is_counted_once_by_queue_and_outcome() -> None:
         assert value(measured, "tocsin_fenced_total") == 1
         assert value(measured, "tocsin_queue_wait_seconds_count", queue="nightly") == 1
         assert value(measured, "tocsin_run_duration_seconds_count", queue="nightly") == 1
+
+
+@virtual
+async def test_a_run_is_counted_even_if_the_entry_that_ends_it_evicts_it() -> None:
+    async with Node() as node:
+        measured = metrics(node)
+        measured._replica.subscribe(measured._on_changes)
+        await node.create(overlap=Overlap.ALLOW)
+        count = node.state.limits.runs_per_job + 10
+        for _ in range(count):
+            await node.trigger()
+        worker = node.worker(slots=count)
+        await worker.greet()
+        items = []
+        while len(items) < count:
+            items += await worker.take()
+        await worker.report(
+            *(worker_pb2.Completions.Item(lease=each.lease, result=b"") for each in items)
+        )
+        assert len(node.state.runs) < count
+        assert value(measured, "tocsin_runs_total", queue="default", outcome="succeeded") == count
+        assert value(measured, "tocsin_run_duration_seconds_count", queue="default") == count
 
 
 @virtual

@@ -42,7 +42,7 @@ class History:
         if changes.index <= self._index:
             return
         self._index, self.state = changes.index, changes.state
-        runs = list(filter(None, changes.runs_after))
+        runs = changes.latest_runs
         granted = Counter()
         for run in runs:
             self._sim.note(f"entry {changes.index}: {run.name} {run.state} {run.reason}")

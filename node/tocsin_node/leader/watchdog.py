@@ -52,15 +52,13 @@ class Watchdog(LeaderLoop):
                 self._log_ended_alerts(changes)
             if state.dropped_events:
                 self._log_dropped_events(changes)
-        runs, index = self._replica.state.runs, changes.index
-        if not self._replica.state.failed_count:
+        if not (self._replica.state.failed_count and changes.over):
             return
         dead = [
             run
-            for run in map(runs.get, changes.over)
-            if run is not None
-            and run.state is RunState.FAILED
-            and run.end_index == index
+            for run in changes.latest_runs
+            if run.state is RunState.FAILED
+            and run.end_index == changes.index
             and run.origin.child is None
         ]
         for run in dead[:LOGGED_MAX]:

@@ -266,7 +266,7 @@ class Metrics:
             return
         index = changes.index
         groups: dict[tuple[int, int, Cause, bool, str], list[Run]] = {}  # by what `_count` reads
-        for run in filter(None, changes.runs_after):
+        for run in changes.latest_runs:
             if run.stage.revision == index:  # otherwise an earlier entry changed it
                 origin = run.origin
                 is_new = origin.create_index == index

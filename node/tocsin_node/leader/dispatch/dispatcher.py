@@ -254,10 +254,12 @@ class Dispatcher(LeaderLoop):
         returned = [run.name for run in changes.waiting if run.stage.last_token]
         failures = self.sessions.failures
         placement.remove(self.holders.not_held(changes.over))
+        needs_judging = bool(returned or failures.suspects)
+        runs = {run.name: run for run in changes.latest_runs} if needs_judging else {}
         for instance_id, ended in self.holders.remove(changes.over + returned).items():
             placement.leases_ended(ended.items())
-            if returned or failures.suspects:
-                self._judge(instance_id, ended)
+            if needs_judging:
+                self._judge(instance_id, filter(None, map(runs.get, ended)))
             if (session := self.sessions.get(instance_id)) is not None:
                 self.sessions.reconsider(session)
         if failures.suspects:
@@ -269,10 +271,10 @@ class Dispatcher(LeaderLoop):
         if changes.waiting or placement.has_work():
             self._wake.set()
 
-    def _judge(self, instance_id: str, ended: Iterable[str]) -> None:
+    def _judge(self, instance_id: str, ended: Iterable[Run]) -> None:
         """Records how a worker's leases ended, and avoids it if it releases or fails too many."""
         now_ms = self._replica.clock.now_ms()
-        for run in filter(None, map(self._replica.state.runs.get, ended)):
+        for run in ended:
             is_failing = self.sessions.failures.note(run, instance_id, now_ms)
             if is_failing or run.is_often_released:
                 self.sessions.avoid(instance_id, now_ms)
