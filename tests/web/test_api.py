@@ -101,6 +101,14 @@ async def test_bad_input_is_named_and_stores_nothing(site):
     assert [job async for job in site.client.list_jobs()] == []
 
 
+@pytest.mark.parametrize("payload", ["+/8=", "-_8=", "+/8", "-_\n8"])
+async def test_bytes_may_use_either_base64_alphabet(site, payload):
+    job = {"name": "a", "handler": "h", "payload": payload, "contentType": "image/png"}
+    response = await site.http(CREATE, {"job": job})
+    assert response.status == 200, response.content
+    assert (await site.client.get_job("a")).payload == b"\xfb\xff"
+
+
 async def test_a_watch_resumes_and_ends_with_its_connection(site):
     await site.teams.root.create("red/job")
     headers = {}

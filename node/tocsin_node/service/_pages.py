@@ -115,7 +115,7 @@ def decode_token(text: str, *parameters: str) -> Position | None:
     if len(text) > TOKEN_CHARS_MAX:
         raise not_a_token()
     try:
-        data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
+        data = base64.b64decode(text, altchars=b"-_", padded=False, ignorechars=b"")
         token = msgspec.msgpack.decode(data, type=_Token)
     except binascii.Error, ValueError, msgspec.MsgspecError:
         raise not_a_token() from None

@@ -40,6 +40,8 @@ _FILE_KEYS = KEYS - {field.name for field in _JOB.fields}
 _SCHEDULE_KEYS = ("cron", "every", "every_local", "at", "schedule", "schedules")
 _OFFSET = re.compile(r"T[\d:.]+(Z|[-+]([01]?\d|2[0-3]):[0-5]?\d)\Z", re.IGNORECASE)
 _SECONDS = re.compile(r"[^a-z]*s|[\d.]+e[-+]?\d+s")  # left to protobuf
+# Proto JSON allows both base64 alphabets, but protobuf's parser decodes the URL-safe one.
+_TO_URL_SAFE = str.maketrans("+/", "-_")
 
 
 def has_file_jobs(document: dict[str, Any], kind: Descriptor) -> bool:
@@ -180,15 +182,16 @@ def _value(value: object, field: FieldDescriptor, path: str) -> object:
     if field.type == field.TYPE_BYTES:
         if not (isinstance(value, str) and openapi.BASE64.fullmatch(value)):
             raise _invalid(path, "expected base64")
-    elif field.type == field.TYPE_STRING and not isinstance(value, str):
+        return value.translate(_TO_URL_SAFE)
+    if field.type == field.TYPE_STRING and not isinstance(value, str):
         if field.name != "args" or not isinstance(value, dict):
             raise _invalid(path, "expected a string")
         return json.dumps(value, ensure_ascii=False)
-    elif field.enum_type and isinstance(value, str) and value.islower():
+    if field.enum_type and isinstance(value, str) and value.islower():
         return _enum_name(value, field.enum_type, path)
-    elif inner and inner.file.package == _JOB.file.package and not openapi.is_map(inner):
+    if inner and inner.file.package == _JOB.file.package and not openapi.is_map(inner):
         return _message(value, inner, path)
-    elif inner and inner.name == "Timestamp":
+    if inner and inner.name == "Timestamp":
         _check_time(value, path)
     elif inner:
         try:

@@ -124,7 +124,8 @@ async def _finish(request: Request) -> Response:
 def _pending(request: Request) -> _Pending:
     try:
         value = sessions.cookie_of(request, suffix=_SUFFIX) or ""
-        return msgspec.json.decode(base64.urlsafe_b64decode(value + "=="), type=_Pending)
+        data = base64.b64decode(value, altchars=b"-_", padded=False, ignorechars=b"")
+        return msgspec.json.decode(data, type=_Pending)
     except ValueError, msgspec.DecodeError:
         message = "this sign-in was already used, has expired, or began in another browser"
         raise oidc.refused(message) from None

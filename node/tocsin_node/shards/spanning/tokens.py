@@ -26,7 +26,7 @@ def decode(text: str, kind: type[_T], *parameters: str) -> _T | None:
         return None
     expected = _digest(parameters)
     try:
-        data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
+        data = base64.b64decode(text, altchars=b"-_", padded=False, ignorechars=b"")
         if not data.startswith(expected):
             return None
         return msgspec.msgpack.decode(data[len(expected) :], type=kind)
