@@ -15,6 +15,8 @@ from pathlib import Path
 
 import msgspec
 
+from tocsin_node.runtime.paths import exists
+
 FILE_NAME = "small-1.db"  # with the format's number
 DATA_BYTES = 3700  # With the longest names, a row still fits one page.
 PAGE_BYTES = 4096
@@ -207,15 +209,6 @@ class SmallLogs:
         self._ids, self._removed = {key: self._ids[key] for key in self._changed}, []
         for suffix in "-wal", "":
             Path(f"{self._path}{suffix}").unlink(missing_ok=True)
-
-
-def exists(path: Path) -> bool:
-    """Raises OSError if the answer is unknown, where `Path.exists` can return False."""
-    try:
-        path.stat()
-    except FileNotFoundError, NotADirectoryError:
-        return False
-    return True
 
 
 def _code_of(error: sqlite3.Error | UnicodeDecodeError) -> int:

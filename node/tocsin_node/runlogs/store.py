@@ -42,7 +42,8 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.disk_space import RAFT_INODES
 from tocsin_node.raft.storage.disk import DISK
 from tocsin_node.runlogs.index import Entry, LogIndex
-from tocsin_node.runlogs.small import DATA_BYTES, FILE_NAME, SmallLog, SmallLogs, exists
+from tocsin_node.runlogs.small import DATA_BYTES, FILE_NAME, SmallLog, SmallLogs
+from tocsin_node.runtime.paths import exists
 
 BLOCK_BYTES = 4096  # files and folders are counted in whole blocks
 SEGMENTS_MAX = 1024  # per log; every gap begins a new one

@@ -14,6 +14,7 @@ from tocsin._transport import credentials
 from tocsin._transport.dev_folder import is_own, local_credentials
 from tocsin.errors import ConfigError
 from tocsin_node.config import Config
+from tocsin_node.runtime.paths import exists
 from tocsin_node.security import certs
 
 
@@ -51,7 +52,7 @@ def prepare(config: Config, node_id: str) -> None:
 
 def _prepare_certificates(config: Config, node_id: str) -> None:
     folder, hosts = config.certs_dir, config.hosts()
-    if all(certs.node_files(folder, each).cert.exists() for each in config.node_ids):
+    if all(exists(certs.node_files(folder, each).cert) for each in config.node_ids):
         path = certs.node_files(folder, node_id).cert
         renewed = certs.Authority(folder).reissue(path, days=certs.DAYS, hosts=hosts[node_id])
         write_private(path, renewed, replace=True)
@@ -65,7 +66,7 @@ def _prepare_certificates(config: Config, node_id: str) -> None:
 def _prepare_credential(config: Config) -> None:
     """Keeps the token, and follows the addresses in the cluster file."""
     path = credential_file(config)
-    old = credentials.read(path) if path.exists() else None
+    old = credentials.read(path) if exists(path) else None
     new = credentials.Credentials(
         cluster_id=config.cluster_id,
         endpoints=config.api_addresses(),

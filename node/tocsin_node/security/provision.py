@@ -30,6 +30,7 @@ from tocsin._transport.addresses import join_address, split_address
 from tocsin._transport.dev_folder import CLUSTER_ID as DEV_ID
 from tocsin_node.clock import HostClock
 from tocsin_node.config import SECTIONS, Config, ConfigError, NodeConfig, load, parse, parse_node
+from tocsin_node.runtime.paths import exists
 from tocsin_node.runtime.ports import free_ports
 from tocsin_node.security import certs
 
@@ -231,14 +232,14 @@ def local_node(path: Path, node_id: str, *, web_port: int | None = None) -> Conf
     Args:
         web_port: replaces the dashboard's port in the cluster file.
     """
-    if not path.exists():
+    if not exists(path):
         listeners = zip(("raft", "api", "web"), free_ports(3), strict=True)
         node = {"id": node_id, **{name: f"127.0.0.1:{port}" for name, port in listeners}}
         created = {"version": 1, "cluster_id": DEV_ID, "data_dir": "data", "nodes": [node]}
         created |= NEW_SETTINGS
         path.with_name(ADMIN_FILE).unlink(missing_ok=True)
         write_private(path, yaml.safe_dump(created, sort_keys=False).encode())
-    if not path.with_name(ADMIN_FILE).exists():
+    if not exists(path.with_name(ADMIN_FILE)):
         shutil.rmtree(path.with_name(CERTS_FOLDER), ignore_errors=True)
         secure_in_place(path)
     config = load(path, env={})

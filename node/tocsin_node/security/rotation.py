@@ -14,6 +14,7 @@ from pathlib import Path
 from tocsin._durable import move, write_private
 from tocsin._transport import credentials
 from tocsin.diagnostics import NodeDiagnostics
+from tocsin_node.runtime.paths import exists
 from tocsin_node.security import certs
 from tocsin_node.security.provision import ProvisionError, node_certificates
 
@@ -50,13 +51,13 @@ class Rotation:
         )
         if self._is_reissued():
             return []
-        if not self._next_key.exists():
+        if not exists(self._next_key):
             write_private(self._next_key, certs.new_key(), replace=True)
         return _write(self._updates(certs.with_authority(self._bundle, self._next_key)))
 
     def reissue(self, members: Members) -> list[Path]:
         """Gives every node a new key, with a certificate from the new CA."""
-        if not self._next_key.exists():
+        if not exists(self._next_key):
             if len(self._keys) == 1:
                 raise ProvisionError(f"{self._folder} has no new CA; run the step trust first")
             return []
@@ -73,7 +74,7 @@ class Rotation:
 
     def finish(self, members: Members) -> list[Path]:
         """Removes every other CA."""
-        if self._next_key.exists():
+        if exists(self._next_key):
             raise ProvisionError("the nodes have no new certificates; run the step reissue first")
         new = certs.Authority(self._folder).certificate
         self._require(
@@ -100,7 +101,7 @@ class Rotation:
 
     def next_step(self) -> str:
         """The step that is due; empty if no rotation is in progress."""
-        if self._next_key.exists():
+        if exists(self._next_key):
             return "reissue"
         return "finish" if len(self._keys) > 1 else ""
 

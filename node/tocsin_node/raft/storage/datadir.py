@@ -28,6 +28,7 @@ from tocsin_node.raft.errors import (
     recovery_advice,
 )
 from tocsin_node.raft.storage.recovery import is_untouched
+from tocsin_node.runtime.paths import exists, files_in
 
 LOCK_NAME = "LOCK"
 IDENTITY_NAME = "identity.json"
@@ -170,6 +171,9 @@ class DataDir:
                     " data is damaged or outdated, move the folder away first and then use --rejoin"
                 )
             return cls(path, lock_fd, incarnation, identity)
+        except OSError as error:
+            os.close(lock_fd)
+            raise WrongDataDir(f"data folder {path} cannot be used: {error.strerror}") from error
         except BaseException:
             os.close(lock_fd)
             raise
@@ -329,12 +333,12 @@ def _clear_if_unused(path: Path, *, cluster_id: str, node_id: str) -> None:
     if (found.get("cluster_id"), found.get("node_id")) != (cluster_id, node_id):
         return
     journal, snapshots = path / JOURNAL_NAME, path / SNAPSHOTS_NAME
-    lost = found.get("journal", False) and not any(journal.glob("*.seg"))
-    if lost or not is_untouched(journal) or (snapshots.is_dir() and any(snapshots.iterdir())):
-        return
     try:
+        lost = found.get("journal", False) and not files_in(journal, ".seg")
+        if lost or not is_untouched(journal) or files_in(snapshots):
+            return
         _write_json(file, found | {"journal": False})
-        if journal.is_dir():
+        if exists(journal):
             for segment in journal.iterdir():
                 segment.unlink()
             sync_folder(journal)
@@ -363,7 +367,7 @@ def _identify(
     try:
         found = _read_json(file)
     except FileNotFoundError:
-        if (path / JOURNAL_NAME).exists():
+        if exists(path / JOURNAL_NAME):
             raise WrongDataDir(
                 f"data folder {path} has a journal but no {IDENTITY_NAME};"
                 f" {recovery_advice(node_id)}"
@@ -396,7 +400,7 @@ def _identify(
             f" configuration has {', '.join(members)}: restore the previous list; to change it,"
             " use tocsin cluster member, or create new data folders with: tocsin restore"
         )
-    if found.get("journal", False) and not any((path / JOURNAL_NAME).glob("*.seg")):
+    if found.get("journal", False) and not files_in(path / JOURNAL_NAME, ".seg"):
         raise WrongDataDir(
             f"data folder {path} has lost its journal: {path / JOURNAL_NAME} has no segments;"
             f" {recovery_advice(node_id)}"

@@ -22,6 +22,7 @@ from tocsin_node.raft.storage.disk import Disk
 from tocsin_node.raft.storage.eviction import EvictionQueue, Location
 from tocsin_node.raft.storage.records import Base
 from tocsin_node.raft.storage.watermark import WatermarkFile
+from tocsin_node.runtime.paths import files_in
 
 
 @dataclass
@@ -192,7 +193,7 @@ def is_untouched(folder: Path) -> bool:
     untouched, and an unreadable one as touched. No file is changed.
     """
     try:
-        paths = sorted(folder.glob("*.seg"))
+        paths = files_in(folder, ".seg")
         if not paths:
             return True
         if [path.name for path in paths] != [fmt.segment_name(1)]:
