@@ -193,7 +193,8 @@ async def test_gauges_are_served_under_metrics(
                 with urllib.request.urlopen(f"http://127.0.0.1:{port}/other", timeout=30) as page:
                     return int(page.status)
             except urllib.error.HTTPError as error:
-                return error.code
+                with error:
+                    return error.code
 
         text = await asyncio.to_thread(fetch)
         assert await asyncio.to_thread(answer_elsewhere) == 404
