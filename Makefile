@@ -10,13 +10,12 @@ SIDE_BY_SIDE = -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 TIME_LIMIT := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true --max-worker-restart=0
 # The main suite is every folder that has no target of its own. tests/tiers.py divides it.
 MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos containers hosts kubernetes mutation openapi system)
-CLIENT_SUITE := $(addprefix tests/,apps cli client crontab features imports inputs testing tracing worker workers)
 # It follows five minutes of a real schedule, so `make chaos` runs it.
 LONG_HANDOVER := tests/kubernetes/test_handover.py::test_100_cron_jobs_are_handed_over_and_back
 JAVASCRIPT_API := examples/javascript/tocsin-worker/src/api.json
-NEWEST_PYTHON := 3.15.0
-# The counts of `make cost` include the standard library, so they depend on the exact version.
-COST_PYTHON := 3.11.17
+# For `make cost`, whose counts include the standard library, and for the container tests.
+PINNED_PYTHON := 3.15.1
+CONDA_CREATE := micromamba create --yes --quiet --override-channels --channel conda-forge
 PIP_RESOLVE := -m pip install --quiet --disable-pip-version-check
 PIP_INSTALL := $(PIP_RESOLVE) --no-deps
 # A node needs only part of .venv. If all of it is installed, all of it is kept up to date.
@@ -24,7 +23,7 @@ RUNTIME := $(or $(wildcard .venv/.installed),.venv/.runtime)
 DIST := dist
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo up dist test test-slow test-newest test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
+.PHONY: help venv demo up dist test test-slow test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
         check-javascript docs docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
 
 help: ## list the targets
@@ -50,10 +49,6 @@ test: .venv/.installed ## run the quick tests of every package; ARGS='-k lease' 
 
 test-slow: .venv/.installed .tools/grpcio-tools/.installed .tools/interop/.installed .tools/zensical/.installed ## run the rest of the main suite: real processes, old releases, more cases and seeds
 	$(BIN)/python -m pytest $(MAIN_SUITE) --tier=slow $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
-
-test-newest: .tools/newest/.installed ## run the quick and broad tests of the client and workers on the newest Python; needs micromamba
-	PATH="$(CURDIR)/.tools/newest/bin:$$PATH" python -m pytest $(CLIENT_SUITE) --tier=quick $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
-	PATH="$(CURDIR)/.tools/newest/bin:$$PATH" python -m pytest $(CLIENT_SUITE) --tier=slow --part=broad $(SIDE_BY_SIDE) $(TIME_LIMIT) $(ARGS)
 
 test-hosts: .venv/.installed ## test the wheel on hosts that are network namespaces; needs root and the packages in .ci/packages
 	rm -rf build/hosts .tools/hosts
@@ -150,9 +145,8 @@ proto: .venv/.installed .tools/grpcio-tools/.installed .tools/mypy-protobuf/.ins
 	$(BIN)/python scripts/generate_javascript_api.py > $(JAVASCRIPT_API)
 
 # It borrows the packages of .venv, which saves installing and compiling them again.
-cost: .venv/.installed .tools/python-$(COST_PYTHON)/.installed ## check the calls and bytecodes per run against their budgets; ARGS=--update stores them; needs micromamba
-	@test -d .venv/lib/python3.11 || { echo 'make cost needs a .venv of Python 3.11: set PYTHON when you create it' >&2; exit 1; }
-	PYTHONPATH=client:node:.venv/lib/python3.11/site-packages .tools/python-$(COST_PYTHON)/bin/python -m bench.cost $(ARGS)
+cost: .venv/.installed .tools/python-$(PINNED_PYTHON)/.installed ## check the calls and bytecodes per run against their budgets; ARGS=--update stores them; needs micromamba
+	PYTHONPATH=client:node:.venv/lib/python$(basename $(PINNED_PYTHON))/site-packages .tools/python-$(PINNED_PYTHON)/bin/python -m bench.cost $(ARGS)
 
 bench: .venv/.installed ## measure a cluster and print the table: ten minutes; FULL=1: full sizes
 	$(BIN)/python -m bench $(if $(FULL),--full)
@@ -256,7 +250,7 @@ $(BIN)/pip:
 .tools/compose/.installed: tests/containers/programs.lock
 .tools/kubernetes/.installed .tools/compose/.installed:
 	rm -rf $(@D)
-	micromamba create --yes --quiet --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge --file $<
+	$(CONDA_CREATE) --prefix $(CURDIR)/$(@D) --file $<
 	@touch $@
 
 # Debian's stable releases have Prometheus 2. This unpacks the unstable suite's packages, from this
@@ -273,26 +267,23 @@ $(BIN)/pip:
 	rm -rf $(@D)/apt
 	@touch $@
 
-# The base image of the container tests, from this machine's Debian release and package source.
-.tools/containers/.installed:
+# The base image of the container tests: this machine's Debian release, from its package source,
+# and conda-forge's Python.
+.tools/containers/.installed: .python-version
 	rm -rf $(@D)
-	mkdir -p $(@D)
-	. /etc/os-release && mmdebstrap --quiet --variant=apt --include=python3-venv,ca-certificates \
+	mkdir -p $(@D)/root/usr/local/bin
+	. /etc/os-release && mmdebstrap --quiet --variant=apt --include=ca-certificates \
 	  --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $(@D)/base.tar \
 	  "$$(apt-get indextargets --format '$$(REPO_URI)' 'Origin: Debian' "Codename: $$VERSION_CODENAME" | head -n 1)"
+	$(CONDA_CREATE) --prefix $(CURDIR)/$(@D)/root/opt/python --relocate-prefix /opt/python python=$(PINNED_PYTHON)
+	ln -s /opt/python/bin/python3 $(@D)/root/usr/local/bin
+	tar --append --file $(@D)/base.tar --directory $(@D)/root ./opt/python ./usr/local/bin/python3
+	rm -r $(@D)/root
 	@touch $@
 
-.tools/newest/.installed: requirements.lock pyproject.toml
+.tools/python-$(PINNED_PYTHON)/.installed:
 	rm -rf $(@D)
-	micromamba create --yes --quiet --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge python=$(NEWEST_PYTHON) pip
-	$(@D)/bin/python $(PIP_INSTALL) -r requirements.lock
-	$(@D)/bin/python $(PIP_INSTALL) --no-build-isolation --editable .
-	$(@D)/bin/python -m compileall -q client node
-	@touch $@
-
-.tools/python-$(COST_PYTHON)/.installed:
-	rm -rf $(@D)
-	micromamba create --yes --quiet --no-pyc --prefix $(CURDIR)/$(@D) --override-channels --channel conda-forge python=$(COST_PYTHON)
+	$(CONDA_CREATE) --no-pyc --prefix $(CURDIR)/$(@D) python=$(PINNED_PYTHON)
 	@touch $@
 
 # Other queues for the benchmarks. One that cannot be installed is reported as missing.

@@ -1,7 +1,5 @@
 """The counter and the budgets of `make cost`."""
 
-import sys
-
 import pytest
 
 from bench.cost import budget
@@ -12,7 +10,6 @@ def step():
     return None
 
 
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the counter runs on Python 3.11")
 def test_calls_and_bytecodes_are_counted_per_run():
     with counting(runs=2, bytecodes=True) as counts:
         for _ in range(6):

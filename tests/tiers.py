@@ -112,7 +112,7 @@ SLOW_PATHS = (
 
 # Each test is quick, but the file takes over two seconds of CPU: tables of cases, combinations of
 # features and long seeds. A test that is slow for no other reason gets the `broad` mark, which
-# keeps it in `.ci/run` and `make test-newest`.
+# keeps it in `.ci/run`.
 BROAD_FILES = (
     "api/test_paces.py",
     "api/test_probes.py",

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from threading import get_ident
 from types import CodeType, FrameType
-from typing import Any
 
 # For "calls" and "bytecodes", the count of each function. Resuming a coroutine counts as a call.
 Counts = dict[str, dict[str, float]]
@@ -22,34 +22,35 @@ class _Function:
         self.calls = 0
         self.bytecodes = 0
 
-    def on_event(self, frame: FrameType, event: str, argument: object) -> None:
-        if event == "opcode":
-            self.bytecodes += 1
-
 
 @contextlib.contextmanager
 def counting(*, runs: int, bytecodes: bool) -> Iterator[Counts]:
     """Yields the counts per run, which are filled in when the block ends."""
     functions: dict[int, _Function] = {}
+    thread = get_ident()
 
-    def on_call(frame: FrameType, event: str, argument: object) -> Callable[..., Any] | None:
-        function = functions.get(id(frame.f_code))
-        if function is None:
-            function = functions[id(frame.f_code)] = _Function(frame)
-        function.calls += 1
-        if not bytecodes:
-            return None
-        frame.f_trace_lines = False
-        frame.f_trace_opcodes = True
-        return function.on_event
+    def on_call(code: CodeType, *_: object) -> None:
+        if get_ident() == thread:
+            if id(code) not in functions:
+                functions[id(code)] = _Function(sys._getframe(1))
+            functions[id(code)].calls += 1
 
+    def on_instruction(code: CodeType, offset: int) -> None:
+        if get_ident() == thread and (function := functions.get(id(code))):
+            function.bytecodes += 1
+
+    tool, events = sys.monitoring.PROFILER_ID, sys.monitoring.events
+    sys.monitoring.use_tool_id(tool, __name__)
+    for event in events.PY_START, events.PY_RESUME, events.PY_THROW:
+        sys.monitoring.register_callback(tool, event, on_call)
+    sys.monitoring.register_callback(tool, events.INSTRUCTION, on_instruction)
+    wanted = events.PY_START | events.PY_RESUME | events.PY_THROW
+    sys.monitoring.set_events(tool, wanted | events.INSTRUCTION if bytecodes else wanted)
     counts: Counts = {}
-    previous = sys.gettrace()
-    sys.settrace(on_call)
     try:
         yield counts
     finally:
-        sys.settrace(previous)
+        sys.monitoring.free_tool_id(tool)
     for unit in ("calls", "bytecodes") if bytecodes else ("calls",):
         totals: Counter[str] = Counter()
         for function in functions.values():
