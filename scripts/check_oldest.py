@@ -34,7 +34,7 @@ for proxy in (None, Proxy(url)):
 
 
 def main(python: str) -> None:
-    old_dateutil = "ignore::DeprecationWarning:dateutil.tz.tz"  # warns from Python 3.12 on
+    old_dateutil = "ignore::DeprecationWarning:dateutil.tz.tz"  # calls utcfromtimestamp
     subprocess.run([python, "-W", "error", "-W", old_dateutil, "-c", IMPORT_ALL], check=True)
     subprocess.run([python, "-c", HTTP_JOB], check=True, timeout=60)
     with tempfile.TemporaryDirectory() as folder, single_node(Path(folder)) as cluster:

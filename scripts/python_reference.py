@@ -116,7 +116,6 @@ def entries(section: str) -> list[tuple[list[str], str]]:
 def short(annotation: object) -> str:
     """An annotation or default value, without module names."""
     text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
-    text = re.sub(r"^\*<class '(.+)'>$", r"Unpack[\1]", text)  # Python 3.11's repr of Unpack
     return re.sub(r"\b(?:[a-z_]+\.)+(?=[A-Za-z])", "", text)
 
 

@@ -6,8 +6,8 @@ import enum
 import functools
 import inspect
 import json
-import sys
 import typing
+from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date
 from inspect import Parameter
@@ -22,11 +22,7 @@ _CONTEXT_TYPES = ("Context", "tocsin.Context", "tocsin.context.Context")
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Like `inspect.signature`, but an annotation may name something that is not defined."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 class Parameters:
@@ -202,7 +198,7 @@ class Parameters:
         if parameter is None or parameter.annotation is Parameter.empty:
             return Any
         names = getattr(inspect.unwrap(self.function), "__globals__", {})
-        # Read again, because Python 3.14 evaluates an annotation further once its names exist.
+        # Read again, because Python evaluates an annotation further once its names exist.
         annotation = signature_of(self.function).parameters[name].annotation
         holder = SimpleNamespace(__annotations__={name: annotation})
         try:

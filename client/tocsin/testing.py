@@ -13,11 +13,11 @@ import inspect
 import json
 import traceback
 import warnings
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from tocsin import _parts, _values, schedule
 from tocsin._extras import install_hint
@@ -545,8 +545,8 @@ class Cluster:
         if running.done():
             running.result()
 
-    async def _call(self, work: Callable[[EmbeddedCluster], Awaitable[_T]]) -> _T:
-        return await self._embedded.call(cast("Any", work(self._embedded)))
+    async def _call(self, work: Callable[[EmbeddedCluster], Coroutine[Any, Any, _T]]) -> _T:
+        return await self._embedded.call(work(self._embedded))
 
     def _note_error(self, run: str, attempt: int, error: BaseException) -> None:
         self.handler_errors.append(HandlerError(run=run, attempt=attempt, error=error))

@@ -4,7 +4,6 @@ import contextlib
 import enum
 import itertools
 import json
-import sys
 import uuid
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
@@ -238,17 +237,11 @@ def test_a_value_that_would_change_is_refused(kind, value, message):
 
 
 def test_a_recursive_alias_is_treated_as_its_value():
-    names = {}
-    if sys.version_info >= (3, 12):
-        exec("type Tree[T] = T | list[Tree[T]] | dict[str, Tree[T]]", names)  # noqa: S102
-    else:  # The backport has no lazy value, so the test sets it afterwards.
-        item = TypeVar("item")
-        alias = names["Tree"] = TypeAliasType("Tree", None, type_params=(item,))
-        object.__setattr__(alias, "__value__", item | list[alias[item]] | dict[str, alias[item]])
+    type Tree[T] = T | list[Tree[T]] | dict[str, Tree[T]]
     tree = [DAY, {"a": [DAY]}]
-    assert deliver(names["Tree"][date], tree) == tree
+    assert deliver(Tree[date], tree) == tree
     with pytest.raises(ValueError, match="argument 'item'"):
-        deliver(names["Tree"][date], [[1]])
+        deliver(Tree[date], [[1]])
 
 
 def test_an_alias_declares_a_parameter_like_its_value():

@@ -1,4 +1,4 @@
-"""Python 3.14 evaluates annotations on demand, so they may name what is not defined yet."""
+"""Python evaluates annotations on demand, so they may name what is not defined yet."""
 
 import sys
 
@@ -6,8 +6,6 @@ import pytest
 
 from tocsin.testing import Cluster, run_handler
 
-# Before 3.14, only the import makes this valid.
-START = "" if sys.version_info >= (3, 14) else "from __future__ import annotations\n"
 SOURCE = """
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -46,7 +44,7 @@ class Order:
 
 @pytest.fixture
 def shop(tmp_path, monkeypatch):
-    (tmp_path / "deferred_shop.py").write_text(START + SOURCE)
+    (tmp_path / "deferred_shop.py").write_text(SOURCE)
     monkeypatch.syspath_prepend(tmp_path)
     yield __import__("deferred_shop")
     del sys.modules["deferred_shop"]

@@ -48,7 +48,7 @@ def test_return_types_are_the_blocking_ones(method, returns):
 
 def test_help_shows_the_signature_and_the_docstring():
     text = pydoc.plain(pydoc.render_doc(Client.pause_job))
-    one_line = " ".join(text.split()).replace("( ", "(")  # Python 3.13 wraps long signatures
+    one_line = " ".join(text.split()).replace("( ", "(")  # pydoc wraps long signatures
     assert "pause_job(self, name: str, note: str = ''" in one_line
     assert AsyncClient.pause_job.__doc__.splitlines()[0] in text
 

@@ -48,10 +48,9 @@ def test_files_that_debians_cron_ignores_are_reported_or_skipped(run, tmp_path, 
     assert name.startswith("default/good-")
 
 
-@pytest.mark.parametrize("error", [KeyError, OSError])  # The latter from Python 3.13.
-def test_a_user_id_without_an_account_can_import(run, monkeypatch, error):
+def test_a_user_id_without_an_account_can_import(run, monkeypatch):
     def getuser():
-        raise error
+        raise OSError("No username set in the environment")
 
     monkeypatch.setattr(getpass, "getuser", getuser)
     tab = f"@daily {os.geteuid()} /bin/true\n"

@@ -7,14 +7,14 @@ from pathlib import Path
 
 
 def client_context(ca: str | Path | None = None) -> ssl.SSLContext:
-    """Trusts the certificates in `ca`, or else the system's, in the same way on every Python."""
+    """Trusts the certificates in `ca`, or else the system's."""
     context = ssl.create_default_context(cafile=ca)
     accept_private_cas(context)
     return context
 
 
 def accept_private_cas(context: ssl.SSLContext) -> None:
-    """Sets the two flags whose defaults changed in Python 3.13.
+    """Turns strict checks off, and partial chains on.
 
     Strict checks refuse many private CAs, such as one made by a plain `openssl req -x509`.
     Partial chains let an intermediate CA be the trust anchor.

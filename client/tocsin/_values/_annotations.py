@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import functools
 import sys
-import types
 import typing
 from typing import Any
 
 
 def is_union(annotation: Any) -> bool:
-    return typing.get_origin(annotation) in (typing.Union, types.UnionType)
+    return typing.get_origin(annotation) is typing.Union
 
 
 def without_aliases(annotation: Any, within: tuple[Any, ...] = ()) -> Any:

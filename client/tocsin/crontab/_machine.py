@@ -64,7 +64,7 @@ def current_user() -> str:
     """The user's name, or the user id if it has no account, as in many containers."""
     try:
         return getpass.getuser()
-    except KeyError, OSError:
+    except OSError:
         return str(os.geteuid())
 
 

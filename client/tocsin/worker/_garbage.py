@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -18,8 +17,7 @@ from collections.abc import Iterator
 from tocsin._platform.process import resident_bytes
 
 # The interpreter's default thresholds.
-GC_DEFAULT = (2000, 10, 10) if sys.version_info >= (3, 13) else (700, 10, 10)
-_GC_DEFAULT_INCREMENTAL = (2000, 10, 0)  # the incremental collector of Python 3.14 has no third one
+GC_DEFAULT = (2000, 10, 10)
 # The raised threshold: Python collects when allocations exceed deallocations by this many objects.
 GC_ALLOCATIONS = 50_000
 
@@ -65,7 +63,7 @@ class Collector:
         """Collects inside the block. A threshold that the program has set is kept."""
         before, closed = gc.get_threshold(), threading.Event()
         threading.Thread(target=self._serve, args=[closed], name="tocsin-gc", daemon=True).start()
-        if is_default := before in (GC_DEFAULT, _GC_DEFAULT_INCREMENTAL):
+        if is_default := before == GC_DEFAULT:
             gc.set_threshold(GC_ALLOCATIONS, *before[1:])
         try:
             yield

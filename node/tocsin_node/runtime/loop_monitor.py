@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import gc
 import logging
 import math
 import sys
@@ -167,15 +166,8 @@ class LoopMonitor:
 
 
 def _stack_of(thread_id: int) -> str:
-    # On Python 3.11, a collection inside `_current_frames` can deadlock (CPython gh-106883).
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        frames = traceback.walk_stack(sys._current_frames().get(thread_id))
-        return " < ".join(
-            f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}"
-            for frame, _ in islice(frames, FRAMES_LOGGED)
-        )
-    finally:
-        if was_enabled:
-            gc.enable()
+    frames = traceback.walk_stack(sys._current_frames().get(thread_id))
+    return " < ".join(
+        f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}"
+        for frame, _ in islice(frames, FRAMES_LOGGED)
+    )

@@ -316,7 +316,6 @@ class Pool:
         try:
             while True:
                 waiting = link.waiting(expected_in) if watch else contextlib.nullcontext()
-                # Not wait_for: on Python 3.11 it loses a cancellation that comes with a result.
                 async with asyncio.timeout(within), waiting:
                     message = await call.read()
                 if message is grpc.aio.EOF:

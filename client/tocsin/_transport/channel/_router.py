@@ -78,7 +78,9 @@ class BaseRouter(ABC):
         """Asks for the shards and some owners. Any shard may answer, so home is not needed."""
         request, hurry = GetDirectoryRequest(namespaces=namespaces), asyncio.Event()
 
-        async def ask(shard: int | None, delay: float) -> tuple[int | None, Any]:
+        async def ask(
+            shard: int | None, delay: float
+        ) -> tuple[int | None, GetDirectoryResponse | ApiError]:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay):
                     await hurry.wait()
@@ -87,7 +89,6 @@ class BaseRouter(ABC):
             except self.refusals as refusal:
                 return shard, refusal
 
-        found: GetDirectoryResponse | ApiError
         tasks = [asyncio.create_task(ask(*each)) for each in self.lookup_delays().items()]
         try:
             for answer in asyncio.as_completed(tasks):

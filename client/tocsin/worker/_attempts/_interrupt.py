@@ -6,20 +6,15 @@ returns first. It is raised at most once, and never after `close`.
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
 import threading
-import time
 
 from tocsin.context import Control
 from tocsin.errors import ControlFlow
 
 raise_in = ctypes.pythonapi.PyThreadState_SetAsyncExc
 raise_in.argtypes = (ctypes.c_ulong, ctypes.py_object)
-
-
-class _Withdrawn(BaseException):
-    """Overwrites an interrupt that is still pending in a thread. `Interrupt.close` catches it."""
+_NO_EXCEPTION: ctypes.py_object[object] = ctypes.py_object()  # NULL, which clears a pending one
 
 
 class Interrupt:
@@ -44,12 +39,5 @@ class Interrupt:
         with self._lock:
             was_raised, self._open = not self._open, False
         if was_raised:
-            # Replace the pending exception with `_Withdrawn`, and wait to catch that. The
-            # documented way to clear a pending exception, passing NULL to
-            # `PyThreadState_SetAsyncExc`, leaves a flag set in Python 3.11, and any function that
-            # is then called under a debugger or a coverage tracer hangs.
-            with contextlib.suppress(_Withdrawn):
-                raise_in(self._thread, _Withdrawn)
-                while True:
-                    time.sleep(0)
+            raise_in(self._thread, _NO_EXCEPTION)
         self._forget()

@@ -278,7 +278,7 @@ class OverviewService(ServiceBase):
         marks = not caller.has(Role.ADMIN) and tuple(
             access.offboarded_ms(each[:-1]) for each in prefixes
         )
-        key = type(request), prefixes, caller.scopes[Role.OPERATOR], caller.closed, marks
+        key = request.DESCRIPTOR, prefixes, caller.scopes[Role.OPERATOR], caller.closed, marks
         return await self._scans.result(key, compute)
 
 

@@ -86,16 +86,16 @@ async def job(view: View) -> Response:
             raise
         return await view.render("history", 404, changes=changes, is_deleted=True)
     # These are small, and a follower may not have a job that was just created.
-    timeline, runs, filling, preview, explanations, grid, listing = await asyncio.gather(
+    timeline, runs, preview, explanations, grid, listing = await asyncio.gather(
         view.get(times),
         _recent_runs(view, found.job),
-        view.get(job_pb2.GetBackfillRequest(name=name)),
         _preview(view, found.job),
         _explain(view),
         _grid(view, found.job),
         undone.read(view, name),
     )
-    timers, durations, changes, trouble = await asyncio.gather(
+    filling, timers, durations, changes, trouble = await asyncio.gather(
+        view.get(job_pb2.GetBackfillRequest(name=name)),
         _timers(view, found.job),
         _durations(view),
         history.recent(view),

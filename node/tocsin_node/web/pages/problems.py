@@ -59,9 +59,8 @@ async def read(view: View, namespace: str = "") -> job_pb2.ListProblemsResponse:
     if not (view.has("viewer") or view.has("monitor")):
         return job_pb2.ListProblemsResponse()
     request = job_pb2.ListProblemsRequest(parent=namespace)
-    found: job_pb2.ListProblemsResponse
     try:
-        found = await view.get(request)
+        found: job_pb2.ListProblemsResponse = await view.get(request)
     except Unimplemented:  # The leader has an earlier release.
         return job_pb2.ListProblemsResponse()
     return found
