@@ -1,6 +1,6 @@
 # From the repository root: docker build -f deploy/Dockerfile -t tocsin:local .
-# BASE can be any Debian or Ubuntu image with Python 3.11 or later and its venv module.
-ARG BASE=python:3.11-slim-bookworm
+# BASE can be any Debian or Ubuntu image with Python 3.15 or later and its venv module.
+ARG BASE=python:3.15-slim-trixie
 
 FROM $BASE
 # Group 0 owns the data directory, so that the container can run with any user id.

@@ -4,7 +4,7 @@ x-tocsin: &tocsin
   build:
     context: ..
     dockerfile: deploy/Dockerfile
-    args: {BASE: "${TOCSIN_BASE:-python:3.11-slim-bookworm}", TOCSIN_UID: "${TOCSIN_UID}"}
+    args: {BASE: "${TOCSIN_BASE:-python:3.15-slim-trixie}", TOCSIN_UID: "${TOCSIN_UID}"}
   user: "${TOCSIN_UID:?run compose-up.sh, or set it to the user id that owns the prod folder}:0"
   restart: unless-stopped
   cap_drop: [ALL]
