@@ -54,7 +54,7 @@ VARIABLES = {
     "TOCSIN_LOG_FORMAT": "The default for a worker's `--log-format`.",
     "TOCSIN_ECHO_OUTPUT": "`true` or `1` turns on a worker's `--echo-output`.",
     "TOCSIN_PROXY_CONNECTIONS": "A worker's most connections through a load balancer, 1 to 9.",
-    "TOCSIN_PREFETCH": "`true` or `1` turns on a worker's `--prefetch`.",
+    "TOCSIN_PREFETCH": "`false` or `0` has the effect of a worker's `--no-prefetch`.",
     "TOCSIN_DEBUG": "Any non-empty value makes a failed command also print its Python traceback.",
 }
 

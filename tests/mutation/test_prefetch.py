@@ -28,7 +28,7 @@ MUTATIONS = (
     *(
         Mutation(f"a run is prefetched despite: {kind}", function, old, new, _by(kind))
         for kind, function, old, new in (
-            ("last attempt", may_wait, "attempt < run", "attempt <= run"),
+            ("two attempts", may_wait, ">= ATTEMPTS_MIN", ">= 2"),
             ("key", may_wait, "not spec.concurrency_key", "True"),
             ("job limit", may_wait, "not state.run_indexes[run.job].max_held", "True"),
             ("part limit", may_wait, "not spec.max_parallel", "True"),
@@ -37,6 +37,13 @@ MUTATIONS = (
             ("queue limit", Placement._fill, "room < UNLIMITED or ", ""),
             ("slow or unknown handler", Placement._may_prefetch, "session.prefetch_", "session."),
         )
+    ),
+    Mutation(
+        "a retry is prefetched",
+        may_wait,
+        "attempt == 1",
+        "attempt < run.max_attempts",
+        tests.test_a_retry_is_never_prefetched,
     ),
     Mutation(
         "only the first run of a turn is checked",
@@ -48,7 +55,7 @@ MUTATIONS = (
     Mutation(
         "a run fails without having started",
         may_wait,
-        "attempt < run.max_attempts",
+        "run.max_attempts >= ATTEMPTS_MIN",
         "True",
         _by_seeds(prefetching.NoRunFailsUnstarted),
     ),

@@ -1,7 +1,7 @@
-"""Adds rollouts and prefetching workers to the usual histories, on one group or on shards.
+"""Adds rollouts and bursts to the usual histories, on one group or on shards.
 
-Every seed has rollouts. In odd seeds, the workers also prefetch, have few slots, and get bursts of
-short runs. Two of every four seeds have shards.
+Every seed has rollouts. In odd seeds, the workers have few slots and get bursts of short runs,
+which they prefetch. Two of every four seeds have shards.
 """
 
 import asyncio
@@ -54,10 +54,10 @@ def play(seed, *, verbose=False):
 
 
 def drains(sim, job):
-    """The feature that all these seeds have. Only overlapping runs with retries are prefetched."""
+    """The feature that all these seeds have. Only overlapping runs of 3 attempts are prefetched."""
     choice = sim.rng.choice
-    attempts = choice((1, 2, 2, 2, 3) if sim.prefetches else (1, 1, 2))
-    overlap = OverlapPolicy.ALLOW if sim.prefetches else job.overlap_policy
+    attempts = choice((1, 2, 3, 3, 3, 4) if sim.has_bursts else (1, 1, 2))
+    overlap = OverlapPolicy.ALLOW if sim.has_bursts else job.overlap_policy
     return {
         "uncounted_drains": choice((0, 1, 1, 2)),
         "retry_policy": replace(job.retry_policy, max_attempts=attempts),
@@ -120,7 +120,7 @@ def crash_busy_worker(sim):
 
 def _is_plain(life):
     job = life.definition
-    has_retries = job.retry_policy.max_attempts > 1
+    has_retries = job.retry_policy.max_attempts >= 3
     return job.overlap_policy == "ALLOW" and has_retries and not job.each_host
 
 
@@ -128,8 +128,7 @@ class _Process(HostProcess):
     is_draining = False
 
     def __init__(self, sim, host):
-        super().__init__(sim, host, **{"slots": FEW_SLOTS} if sim.prefetches else {})
-        self.worker.prefetch = sim.prefetches
+        super().__init__(sim, host, **{"slots": FEW_SLOTS} if sim.has_bursts else {})
 
 
 class _Rollouts(simulation.Simulation):
@@ -138,11 +137,11 @@ class _Rollouts(simulation.Simulation):
 
     def __init__(self, seed, checks, verbose):
         super().__init__(seed, checks, verbose)
-        self.prefetches = seed % 2 == 1
+        self.has_bursts = seed % 2 == 1
         self.features.append("drains")
-        self.actions += [roll_out, burst, burst] if self.prefetches else [roll_out, roll_out]
-        self.behaviours += [] if self.prefetches else [take_time] * 3
-        if self.prefetches:
+        self.actions += [roll_out, burst, burst] if self.has_bursts else [roll_out, roll_out]
+        self.behaviours += [] if self.has_bursts else [take_time] * 3
+        if self.has_bursts:
             self.limits["pending_runs"] = 1_000
             self.config = site.config(self.limits)
         self.bursts_left = BURSTS
@@ -191,7 +190,7 @@ class _Sharded(_Rollouts, busy.Simulation):
 class ProgressWithFewSlots(Progress):
     def tick(self):
         """A run may wait while a worker of its queue is full."""
-        if self.sim.prefetches:
+        if self.sim.has_bursts:
             full = [each for each in self.sim.workers if len(self.sim.calls_on(each)) >= FEW_SLOTS]
             queues = {queue for worker in full for queue in worker.queues}
             for life in self.history.jobs.values():
@@ -250,7 +249,8 @@ class Attempts(Check):
         is_prefetched = (run.name, token) in self.sim.prefetched
         if is_prefetched:
             self.sim.seen["prefetched"] += 1
-            assert account.used + 1 < most, f"the last attempt of {run} was prefetched"
+            assert not account.used, f"a retry of {run} was prefetched"
+            assert most >= 3, f"{run} was prefetched although it has {most} attempts"
             assert not run.definition.start_deadline, f"{run} was prefetched despite its deadline"
         if shown.cancel_requested or run.state == "SUCCEEDED":
             return

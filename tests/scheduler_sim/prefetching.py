@@ -1,7 +1,6 @@
 """Histories in which workers prefetch, and what must hold in them."""
 
 import asyncio
-import os
 from datetime import timedelta
 from unittest import mock
 
@@ -20,7 +19,8 @@ SHORT_S = 0.002
 class PrefetchesOnlyPlainRuns(Check):
     def prefetched(self, run):
         spec = run.template
-        assert run.attempt_count < run.max_attempts, f"{run.name} has no attempt to spare"
+        assert run.attempt_count == 1, f"{run.name} is a retry"
+        assert run.max_attempts >= 3, f"{run.name} has too few attempts to spare"
         assert not spec.concurrency_key, f"{run.name} has a concurrency key"
         assert spec.start_deadline_ms is None, f"{run.name} has a start deadline"
 
@@ -54,7 +54,7 @@ OWN_CHECKS = PrefetchesOnlyPlainRuns, NoRunFailsUnstarted, FewWait
 
 
 def play_prefetching(seed, script=None, checks=(*CHECKS, *OWN_CHECKS)):
-    """Plays a seed with `TOCSIN_PREFETCH` set. Returns the runs that were prefetched, as leased."""
+    """Plays a seed, and returns the runs that were prefetched, as leased."""
     sims, prefetched = [], []
     assign, start_waiting = SessionStream.assign, Session._start_waiting
 
@@ -85,7 +85,6 @@ def play_prefetching(seed, script=None, checks=(*CHECKS, *OWN_CHECKS)):
         tell("waits", session)
 
     with (
-        mock.patch.dict(os.environ, TOCSIN_PREFETCH="1"),
         mock.patch.object(SessionStream, "assign", on_assign),
         mock.patch.object(Session, "_start_waiting", on_start_waiting),
     ):
@@ -93,7 +92,7 @@ def play_prefetching(seed, script=None, checks=(*CHECKS, *OWN_CHECKS)):
     return prefetched
 
 
-def job(name, attempts=2, **fields):
+def job(name, attempts=3, **fields):
     retry = RetryPolicy(max_attempts=attempts, initial_backoff=timedelta(seconds=0.1))
     usual = {"handler": "one", "queue": "red", "retry_policy": retry}
     usual |= {"overlap_policy": OverlapPolicy.ALLOW, "lease_duration": timedelta(seconds=3)}
@@ -138,9 +137,14 @@ def random_steps(sim):
 
     async def define(sim, _):
         await sim.client.apply_job(job("a"))
-        await sim.client.apply_job(job("b", 3, handler="two"))
+        await sim.client.apply_job(job("b", 4, handler="two"))
         odd = sim.rng.choice(
-            ({"concurrency_key": "k"}, {"start_deadline": timedelta(seconds=2)}, {"attempts": 1})
+            (
+                {"concurrency_key": "k"},
+                {"start_deadline": timedelta(seconds=2)},
+                {"attempts": 1},
+                {"attempts": 2},
+            )
         )
         await sim.client.apply_job(job("c", **odd))
 

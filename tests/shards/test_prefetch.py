@@ -51,7 +51,7 @@ async def test_every_shard_prefetches_through_one_follower(tmp_path, monkeypatch
         monkeypatch.setattr(
             _pool, "open_channel", lambda to, **_: dial(to if to == way_in else closed)
         )
-        async with Counting([way_in], slots=2, prefetch=True) as counting:
+        async with Counting([way_in], slots=2) as counting:
             await until(lambda: len(counting.order) == 100)
             assert any(server.relay.count for server in cluster.servers())
         assert Counter(counting.order) == {"s0": 50, "s1": 50}
@@ -61,7 +61,7 @@ async def test_every_shard_prefetches_through_one_follower(tmp_path, monkeypatch
 async def test_one_shards_prefetched_runs_do_not_starve_another(tmp_path, prefetched):
     async with sharded(tmp_path, 2) as cluster:
         await backlog(cluster, 0, 900)
-        async with Counting(ports(cluster), run_s=0.02, slots=2, prefetch=True) as counting:
+        async with Counting(ports(cluster), run_s=0.02, slots=2) as counting:
             await until(lambda: prefetched)
             await backlog(cluster, 1, 2, attempts=1)
             before = len(counting.order)

@@ -1,4 +1,4 @@
-"""How prefetching is turned on, and the order in which a worker starts what it holds."""
+"""How prefetching is turned off, and the order in which a worker starts what it holds."""
 
 from types import SimpleNamespace
 
@@ -9,6 +9,7 @@ from tocsin import Worker
 from tocsin.cli import cli
 from tocsin.errors import ConfigError
 from tocsin.v1 import worker_pb2
+from tocsin.worker import Retry
 from tocsin.worker._lease import Lease, LeaseTable
 from tocsin.worker._link._flow_control import StartWindow
 from tocsin.worker._link._prefetch import OVERRUN, Prefetch
@@ -16,13 +17,25 @@ from tocsin.worker._link._unstarted import Unstarted
 
 
 def asks(worker):
+    worker.add_handler(f"handler-{len(worker._handlers)}", print)
     return worker._identity().hello([], "", 0).prefetches
 
 
 def test_the_argument_overrides_the_variable(monkeypatch):
-    assert (asks(Worker()), asks(Worker(prefetch=True))) == (False, True)
-    monkeypatch.setenv("TOCSIN_PREFETCH", "true")
     assert (asks(Worker()), asks(Worker(prefetch=False))) == (True, False)
+    monkeypatch.setenv("TOCSIN_PREFETCH", "false")
+    assert (asks(Worker()), asks(Worker(prefetch=True))) == (False, True)
+
+
+def test_a_handler_whose_own_rule_allows_under_three_attempts_is_not_prefetched():
+    worker = Worker()
+    for attempts in None, 1, 2, 3:
+        worker.add_handler(f"up-to-{attempts}".lower(), print, retry=Retry(max_attempts=attempts))
+    identity = worker._identity()
+    prefetch = Prefetch(8, identity.prefetchable)
+    for name in identity.handlers:
+        start(prefetch, name)(0.001)
+    assert prefetch.handlers == {"up-to-none", "up-to-3"}
 
 
 def test_invalid_values_are_named(monkeypatch):
@@ -41,8 +54,9 @@ def test_commands_take_the_option(kind, monkeypatch, tmp_path):
     found = []
     monkeypatch.setattr(Worker, "run", lambda worker: found.append(asks(worker)))
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
-    result = CliRunner().invoke(cli, ["-e", "127.0.0.1:1", "worker", *kind.split(), "--prefetch"])
-    assert found == [True], result.output
+    for options in [], ["--no-prefetch"]:
+        result = CliRunner().invoke(cli, ["-e", "127.0.0.1:1", "worker", *kind.split(), *options])
+    assert found == [True, False], result.output
 
 
 def start(prefetch, handler, now=1.0):
@@ -53,14 +67,14 @@ def start(prefetch, handler, now=1.0):
 
 @pytest.mark.parametrize(("took", "depth"), [(0, 100), (0.003, 53), (0.019, 8), (0.021, 0)])
 def test_eight_slots_hold_20_ms_of_work(took, depth):
-    prefetch = Prefetch(8)
+    prefetch = Prefetch(8, ["a", "b"])
     assert prefetch.depth(1.0) == 0
     start(prefetch, "a")(took)
     assert prefetch.depth(2.0) == depth
 
 
 def test_none_is_held_beside_an_unknown_or_overrunning_attempt():
-    prefetch = Prefetch(8)
+    prefetch = Prefetch(8, ["a", "b"])
     start(prefetch, "a")(0.001)
     end = start(prefetch, "b")
     assert prefetch.depth(1.0) == 0
@@ -71,7 +85,7 @@ def test_none_is_held_beside_an_unknown_or_overrunning_attempt():
 
 
 def test_a_handler_is_judged_by_its_recent_attempts():
-    prefetch, is_short = Prefetch(8), []
+    prefetch, is_short = Prefetch(8, ["a", "b"]), []
     for took in [0.001] * 100 + [3_600] + [0.001] * 20:
         start(prefetch, "a")(took)
         is_short.append("a" in prefetch.handlers)

@@ -73,8 +73,8 @@ def serving_options(command: _F) -> _F:
         option(
             "--prefetch/--no-prefetch",
             default=None,
-            help="Hold up to 100 short runs beyond the slots. Each uses an attempt if the worker "
-            "dies.  [default: $TOCSIN_PREFETCH, or no]",
+            help="Hold about 20 ms of short runs beyond the slots.  "
+            "[default: $TOCSIN_PREFETCH, or yes]",
         ),
         option(
             "--echo-output/--no-echo-output",

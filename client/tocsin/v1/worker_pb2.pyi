@@ -787,6 +787,7 @@ class Welcome(_message.Message):
     HOST_REFUSAL_FIELD_NUMBER: _builtins.int
     PACE_FIELD_NUMBER: _builtins.int
     ALLOWS_PREFETCH_FIELD_NUMBER: _builtins.int
+    PREFETCHES_FIRST_ATTEMPTS_FIELD_NUMBER: _builtins.int
     READS_LOGS_FIELD_NUMBER: _builtins.int
     QUEUES_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
@@ -815,6 +816,10 @@ class Welcome(_message.Message):
     """
     allows_prefetch: _builtins.bool
     """The node reads `Credit.prefetch`. Set only if Hello sets `prefetches`."""
+    prefetches_first_attempts: _builtins.bool
+    """The node prefetches only the first attempt of a run that has at least three. Without this, it may
+    prefetch any attempt but the last. Set only with `allows_prefetch`.
+    """
     reads_logs: _builtins.bool
     """The node reads `Completions.logs`, and has a log store."""
     @_builtins.property
@@ -861,12 +866,13 @@ class Welcome(_message.Message):
         host_refusal: _builtins.str = ...,
         pace: Global___Pace | None = ...,
         allows_prefetch: _builtins.bool = ...,
+        prefetches_first_attempts: _builtins.bool = ...,
         reads_logs: _builtins.bool = ...,
         queues: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat_interval", b"heartbeat_interval", "pace", b"pace", "shards", b"shards"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_prefetch", b"allows_prefetch", "heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "queues", b"queues", "reads_groups", b"reads_groups", "reads_logs", b"reads_logs", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_prefetch", b"allows_prefetch", "heartbeat_interval", b"heartbeat_interval", "host_refusal", b"host_refusal", "incarnation", b"incarnation", "kept", b"kept", "lost", b"lost", "max_batch", b"max_batch", "node_id", b"node_id", "pace", b"pace", "prefetches_first_attempts", b"prefetches_first_attempts", "queues", b"queues", "reads_groups", b"reads_groups", "reads_logs", b"reads_logs", "relayed", b"relayed", "sends_confirmations", b"sends_confirmations", "shard", b"shard", "shards", b"shards", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

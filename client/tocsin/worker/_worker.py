@@ -58,6 +58,7 @@ from tocsin.worker._declaring._application import Application
 from tocsin.worker._garbage import Collector
 from tocsin.worker._link._handler_loop import HandlerLoop
 from tocsin.worker._link._identity import Identity
+from tocsin.worker._link._prefetch import ATTEMPTS_MIN
 from tocsin.worker._link._recycling import Lifetime
 from tocsin.worker._link._shards import ShardSessions
 
@@ -121,8 +122,8 @@ class Worker(Application):
             `tocsin.output`. Default: `TOCSIN_ECHO_OUTPUT`, or else False.
         drain_timeout: Stop the attempts that still run this long after SIGTERM, SIGINT or `drain`,
             such as `"25s"`. At most 30 days. Default: `TOCSIN_DRAIN_TIMEOUT`, or else no limit.
-        prefetch: Hold up to 100 runs of short handlers beyond `slots`, which makes them faster. If
-            the worker dies, each uses an attempt. Default: `TOCSIN_PREFETCH`, or else False.
+        prefetch: False stops the worker from holding about 20 ms of short runs beyond `slots`.
+            Default: `TOCSIN_PREFETCH`, or else True.
         proxy_connections: The most lasting connections through a load balancer for each shard, 1
             to 9. One per node gives a large fleet the fastest failover. Default:
             `TOCSIN_PROXY_CONNECTIONS`, or else as the cluster's `workers.proxy_standbys` decides.
@@ -702,10 +703,20 @@ class Worker(Application):
             slots=self.slots,
             labels=self.labels,
             host=self.host or "",
-            prefetches=bool(_settings.effective("prefetch", self.prefetch)),
+            prefetchable=self._prefetchable(),
             proxy_connections=_settings.effective("proxy_connections", self.proxy_connections),
             sdk=f"tocsin-python/{importlib.metadata.version('tocsin')}",
         )
+
+    def _prefetchable(self) -> list[str]:
+        """The leader knows how many attempts a job has, but not what a handler's `Retry` allows."""
+        if _settings.effective("prefetch", self.prefetch) is False:
+            return []
+        return [
+            name
+            for name, handler in self._handlers.items()
+            if (handler.retry.max_attempts or ATTEMPTS_MIN) >= ATTEMPTS_MIN
+        ]
 
     def _session_main(self, session: ShardSessions, finished: asyncio.Future[None]) -> None:
         """Runs the sessions on this thread, then completes `finished` on that future's own loop."""

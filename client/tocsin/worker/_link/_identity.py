@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from tocsin import _parts
@@ -31,7 +31,7 @@ class Identity:
     labels: Mapping[str, str]
     sdk: str
     host: str = ""
-    prefetches: bool = False
+    prefetchable: Collection[str] = ()  # the handlers that may be prefetched while they are short
     listing_handlers: Sequence[str] = ()  # those that have a `parts` function
     proxy_connections: int | None = None  # not sent; see `Worker`
 
@@ -57,7 +57,7 @@ class Identity:
             reads_pace=True,
             reads_standbys=True,
             reads_ready_in=True,
-            prefetches=self.prefetches,
+            prefetches=bool(self.prefetchable),
             features=(*FEATURES, _parts.FEATURE) if self.listing_handlers else FEATURES,
             listing_handlers=self.listing_handlers,
             forgotten_token=forgotten_token,

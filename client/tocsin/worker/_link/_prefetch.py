@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from tocsin.worker._attempts._assigned import Assigned
 from tocsin.worker._attempts._reports import Ended
@@ -11,6 +11,7 @@ from tocsin.worker._lease import Lease
 
 AHEAD = 0.02  # seconds of work to hold; a handler that takes longer is not prefetched
 RUNS_MAX = 100
+ATTEMPTS_MIN = 3  # that a handler must allow, as the leader requires of a job
 OVERRUN = 0.04  # prefetched runs go back once an attempt has run, or one of them waited, this long
 WEIGHT = 1 / 8  # of the newest attempt in an average
 
@@ -19,11 +20,12 @@ class Prefetch:
     """Measures how long attempts keep their slots. All sessions of a worker share it.
 
     Attributes:
-        handlers: the handlers whose recent attempts were short.
+        handlers: those of `prefetchable` whose recent attempts were short.
     """
 
-    def __init__(self, slots: int) -> None:
+    def __init__(self, slots: int, prefetchable: Collection[str]) -> None:
         self.handlers: set[str] = set()
+        self._prefetchable = frozenset(prefetchable)
         self._slots = slots
         self._averages: dict[str, float] = {}  # seconds by handler
         self._average = 0.0  # of all attempts of `handlers`
@@ -38,7 +40,7 @@ class Prefetch:
             took = min(now - (lease.started or now), 1.0)  # so that one outlier is soon forgotten
             average = self._averages.get(handler, took)
             self._averages[handler] = average = average + WEIGHT * (took - average)
-            if average > AHEAD:
+            if average > AHEAD or handler not in self._prefetchable:
                 self.handlers.discard(handler)
             else:
                 self.handlers.add(handler)

@@ -211,7 +211,8 @@ class Session(Leaseholder):
         if self.stopping.attempts or self._worker.stuck_count():
             self._heartbeats.hurry()
         self._reports.welcomed(welcome, self._worker.logs)
-        self._credit.allows_prefetch = welcome.allows_prefetch
+        # A leader of 0.9.0 would also prefetch retries, and runs that have only two attempts.
+        self._credit.allows_prefetch = welcome.prefetches_first_attempts
         self.table.proven(hello_sent)
         if self._incarnation and welcome.incarnation != self._incarnation:
             self._discard_incarnation()

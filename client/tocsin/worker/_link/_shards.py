@@ -67,7 +67,8 @@ class ShardSessions:
     ) -> None:
         self.sharing: Sharing | None = None
         self.start_window = StartWindow(identity.slots)
-        self.prefetch = Prefetch(identity.slots) if identity.prefetches else None
+        prefetchable = identity.prefetchable
+        self.prefetch = Prefetch(identity.slots, prefetchable) if prefetchable else None
         self.logs: Uploader | None = None
         self._new_pool = new_pool
         self._pool = new_pool()
