@@ -1,7 +1,7 @@
 """The work of `bench.ordinary`, and the processes that do it outside the built-in workers.
 
 python -m bench._ordinary site PORT [PEM]            answers every request with "ok"
-python -m bench._ordinary worker CONFIG SLOTS KIND   runs the plain functions
+python -m bench._ordinary worker CONFIG SLOTS        runs the plain functions
 python -m bench._ordinary bare KIND COUNT SLOTS URL PEM   does the work without Tocsin
 """
 
@@ -26,6 +26,7 @@ from urllib.parse import urlsplit
 COMMAND = "echo hi"
 SHELL = "/bin/bash", "-eo", "pipefail"  # what the shell worker starts by default
 SLOW_S = (0.05, 0.5)
+SLEEPS_S = {"2ms": 0.002, "50ms": 0.05}
 # The HTTPS key exchange is P-256. A machine's OpenSSL settings may prefer a much slower one.
 CURVE = "prime256v1"
 
@@ -39,6 +40,10 @@ def function() -> None:
 
 def logs() -> None:
     log.info("done")
+
+
+def _sleeping(seconds: float) -> Callable[[object], None]:
+    return lambda context: time.sleep(seconds)
 
 
 def slow(number: int) -> float:
@@ -68,6 +73,8 @@ def _bare(kind: str, count: str, slots: str, url: str, pem: str) -> None:
     work: Callable[[], object] = logs if kind == "logs" else function
     if kind == "command":
         work = functools.partial(subprocess.run, [*SHELL, "-c", COMMAND], capture_output=True)
+    elif kind in SLEEPS_S:
+        work = functools.partial(time.sleep, SLEEPS_S[kind])
     elif kind in ("http", "https", "reuse"):
         work = functools.partial(
             _get, url, ssl.create_default_context(cafile=pem), keeps=kind == "reuse"
@@ -78,14 +85,13 @@ def _bare(kind: str, count: str, slots: str, url: str, pem: str) -> None:
     print(sum(os.times()[:4]) - used)
 
 
-def _worker(config: str, slots: str, kind: str) -> None:
+def _worker(config: str, slots: str) -> None:
     import tocsin  # noqa: PLC0415 - the bare work runs without it
 
     worker = tocsin.Worker(config, slots=int(slots))
-    if kind == "prefetch":  # Older releases lack the option.
-        worker.prefetch = True
     worker.add_handler("function", lambda context: function())
-    worker.add_handler("prefetch", lambda context: function())
+    for name, seconds in SLEEPS_S.items():
+        worker.add_handler(name, _sleeping(seconds))
     worker.add_handler("logs", lambda context: logs())
     worker.add_handler("slow", lambda context, number: slow(number))
     worker.run()

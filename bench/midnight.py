@@ -45,7 +45,7 @@ def main() -> None:
     add("--teams", type=int, default=2_000)
     add("--workers", type=int, default=2_000, help="each has 8 slots")
     add("--handlers", type=parse_handlers, default=INSTANT, help="their time, such as 0.2-2s")
-    add("--prefetch", action="store_true", help="the workers prefetch")
+    add("--prefetch", action=argparse.BooleanOptionalAction, help="default: as their library does")
     add("--real-workers", action="store_true", help="instead of stand-ins")
     add("--shards", type=int, default=1, help="including home")
     add("--kill", type=float, metavar="S", help="kill the leader S seconds into the herd")

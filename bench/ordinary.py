@@ -2,9 +2,9 @@
 
 The cluster uses TLS and tokens, and stores run logs. A shape is KIND:WORKERSxSLOTS. Each round runs
 every shape on a new cluster, and the same work without Tocsin. With `--against`, it also runs them
-on the Tocsin of another checkout, in turns. bench/README.md explains the output.
+on the Tocsin of another commit or checkout, in turns. bench/README.md explains the output.
 
-    python -m bench.ordinary [SHAPE ...] [--jobs 2000] [--rounds 3] [--against CHECKOUT] [--json]
+    python -m bench.ordinary [SHAPE ...] [--jobs 2000] [--rounds 3] [--against VERSION] [--json]
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import os
 import re
 import signal
 import subprocess
@@ -25,6 +26,7 @@ from typing import Any
 
 from bench import _access, _cluster, _load, _ordinary
 from bench._cluster import COMPILED, Cluster, tree_cpu_s, until, used_s
+from bench.fleet.company import source_of
 from tests.support.http_site import self_signed
 from tocsin import AsyncClient, At, Job, Run, RunState
 from tocsin.workers.http_payload import HttpPayload
@@ -32,7 +34,7 @@ from tocsin.workers.shell_payload import ShellPayload
 from tocsin_node.runtime.ports import free_ports
 
 SHAPES = ("function:1x8", "function:10x8", "command:1x8", "http:1x8", "http:1x200", "https:1x8")
-SHAPES += ("reuse:1x8", "logs:1x8", "slow:1x8", "prefetch:1x8")
+SHAPES += ("reuse:1x8", "logs:1x8", "slow:1x8", "2ms:1x8")
 TEAMS = 50
 SLOW_SHARE = 10  # `slow` runs this many times fewer jobs
 STARTED_CORES = 0.5  # below this, the processes have finished starting
@@ -40,7 +42,7 @@ QUIET_CORES = 0.08  # within this of the idle load, the uploads of logs have end
 SAMPLE_S = 0.5
 LOGS = {"logs": b"done\n", "command": b"hi\n"}
 LOGS_CHECKED = 20
-_SHAPE = re.compile(r"(function|prefetch|logs|command|https?|reuse|slow):([1-9]\d?)x([1-9]\d{0,3})")
+_SHAPE = re.compile(r"(function|2ms|50ms|logs|command|https?|reuse|slow):([1-9]\d?)x([1-9]\d{0,3})")
 
 Rounds = dict[str, list[dict[str, float]]]  # the figures of each round, for "this" and "other"
 
@@ -48,7 +50,7 @@ Rounds = dict[str, list[dict[str, float]]]  # the figures of each round, for "th
 def main() -> None:
     parser = _cluster.parser(__doc__, jobs=2_000, rounds=3)
     parser.add_argument("shapes", nargs="*", default=SHAPES, metavar="SHAPE")
-    parser.add_argument("--against", type=Path, help="a checkout in which `make venv` has run")
+    parser.add_argument("--against", metavar="VERSION", help="a commit or checkout to compare with")
     parser.add_argument("--once", action="store_true", help="only one measurement of one shape")
     options = parser.parse_args()
     if min(options.jobs, options.rounds) < 1 or not all(map(_SHAPE.fullmatch, options.shapes)):
@@ -72,15 +74,15 @@ def main() -> None:
 
 def _rounds(options: argparse.Namespace) -> dict[str, Rounds]:
     """The results of each shape. Every other round reverses the order, to cancel drift."""
-    pythons = {"this": Path(sys.executable)}
+    versions = {"this": ""}
     if options.against:
-        pythons["other"] = options.against.absolute() / ".venv/bin/python"
-    results = {shape: {name: [] for name in pythons} for shape in options.shapes}
-    turns = [(shape, name) for shape in results for name in pythons]
+        versions["other"] = options.against
+    results = {shape: {name: [] for name in versions} for shape in options.shapes}
+    turns = [(shape, name) for shape in results for name in versions]
     sizes = options.jobs, options.nodes
     for number in range(options.rounds):
         for shape, name in reversed(turns) if number % 2 else turns:
-            figures = run_once(shape, *sizes, pythons[name], archive=options.archive)
+            figures = run_once(shape, *sizes, versions[name], archive=options.archive)
             results[shape][name].append(figures)
             print(f"{shape}, {name}: {json.dumps(figures)}", file=sys.stderr, flush=True)
     return results
@@ -93,26 +95,29 @@ def _summary(results: Rounds) -> dict[str, Any]:
     }
     if "other" not in results:
         return medians["this"]
-    pairs = zip(results["this"], results["other"], strict=True)
-    ratios = [this["overhead_us"] / other["overhead_us"] for this, other in pairs]
-    return {**medians, "overhead_ratio": _cluster.spread(ratios)}
+    pairs = list(zip(results["this"], results["other"], strict=True))
+    ratios = {
+        name: _cluster.spread([this[figure] / other[figure] for this, other in pairs])
+        for name, figure in (("rate_ratio", "runs_per_s"), ("overhead_ratio", "overhead_us"))
+    }
+    return medians | ratios
 
 
 def run_once(
     shape: str,
     jobs: int,
     nodes: int = 3,
-    python: Path = Path(sys.executable),
+    version: str = "",
     *,
     archive: bool = True,
 ) -> dict[str, float]:
-    """Measures one shape in a process of its own, with the Tocsin that `python` has installed."""
+    """Measures one shape in a process of its own, with the Tocsin of a commit or checkout."""
     options = [shape, f"--jobs={jobs}", f"--nodes={nodes}", "--once", "--json"]
     options.append("--archive" if archive else "--no-archive")
     # On a signal, `subprocess.run` would kill it before it has stopped its nodes.
-    with subprocess.Popen(
-        [python, "-m", "bench.ordinary", *options], stdout=subprocess.PIPE
-    ) as run:
+    command = [sys.executable, "-m", "bench.ordinary", *options]
+    environment = os.environ | source_of(version)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment) as run:
         output, _ = run.communicate()
     if run.returncode:
         raise RuntimeError(f"bench.ordinary failed for {shape}")
@@ -162,8 +167,8 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
 
 
 def _worker_command(kind: str, config: str, slots: str, pem: Path) -> list[str]:
-    if kind in ("function", "prefetch", "logs", "slow"):
-        return ["-m", "bench._ordinary", "worker", config, slots, kind]
+    if kind in ("function", "logs", "slow", *_ordinary.SLEEPS_S):
+        return ["-m", "bench._ordinary", "worker", config, slots]
     http = ["http", "--allow-network", "127.0.0.1/32", "--ca", str(pem)]
     if kind == "reuse":
         http.append("--reuse-connections")

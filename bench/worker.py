@@ -5,7 +5,7 @@ leader that is busy. The handler does nothing but note when it was called. CPU i
 process alone, all threads, from the first run to the last answer.
 
     python -m bench.worker [--runs 20000] [--per-second 3300] [--frame 126] [--answer-ms 300]
-    python -m bench.worker --prefetch --slots 8 --frame 8 --answer-ms 2
+    python -m bench.worker --slots 8 --frame 8 --answer-ms 2
 """
 
 from __future__ import annotations
@@ -91,6 +91,7 @@ class Leader:
             if kind == "hello":
                 welcome = worker_pb2.Welcome(node_id="n1", term=1, max_batch=250, reads_groups=True)
                 welcome.allows_prefetch = frame.hello.prefetches
+                welcome.prefetches_first_attempts = frame.hello.prefetches
                 self._send(welcome=welcome)
             elif kind == "credit":
                 self._take_credit(frame.credit)
@@ -202,7 +203,7 @@ def main() -> None:
     parser.add_argument("--frame", type=int, default=126, help="runs in one frame")
     parser.add_argument("--answer-ms", type=int, default=300, help="until a report is answered")
     parser.add_argument("--slots", type=int, default=5_000)
-    parser.add_argument("--prefetch", action="store_true", help="the worker prefetches")
+    parser.add_argument("--prefetch", action=argparse.BooleanOptionalAction, default=True)
     parser.add_argument("--json", action="store_true", help="one JSON line")
     options = parser.parse_args()
     if options.frame > options.slots:

@@ -90,6 +90,11 @@ def _parks(version: str) -> bool:
     return "Park" in (_root_of(version) / "client/tocsin/v1/worker_pb2_grpc.py").read_text()
 
 
+def _prefetches_by_default(version: str) -> bool:
+    stubs = _root_of(version) / "client/tocsin/v1/worker_pb2.pyi"
+    return "prefetches_first_attempts" in stubs.read_text()
+
+
 def _root_of(version: str) -> Path:
     return Path(source_of(version)["PYTHONPATH"].split(":")[0]).parent if version else ROOT
 
@@ -214,7 +219,7 @@ class Company:
         teams: Sequence[int] = (),
         *,
         version: str | None = None,
-        prefetch: bool = False,
+        prefetch: bool | None = None,
         queue: str = "",
     ) -> Fleet:
         """As `start_real_workers`, but starts scripted workers that keep standbys.
@@ -227,6 +232,8 @@ class Company:
         ]
         shards = [(s.id, list(s.api_addresses.values())) for s in await self.client.list_shards()]
         library = self.version if version is None else version
+        if prefetch is None:
+            prefetch = _prefetches_by_default(library) and _prefetches_by_default(self.version)
         plan = {"slots": SLOTS, "per_s": 0, "shards": shards, "prefetch": prefetch}
         plan["parks"] = _parks(library) and _parks(self.version)
         sessions = len(workers) * len(shards)
@@ -244,7 +251,7 @@ class Company:
         version: str | None = None,
         hosts: bool = False,
         logs: bool = False,
-        prefetch: bool = False,
+        prefetch: bool | None = None,
         queue: str = "",
         per_s: float = 0.0,
         endpoints: Sequence[str] = (),
@@ -256,6 +263,7 @@ class Company:
             version: of the library. Default: that of the nodes.
             hosts: they join the roster.
             logs: each run of `work` logs a line.
+            prefetch: Default: as the library does.
             queue: for all of them. Default: each team's own.
             per_s: how fast they arrive. Default: as fast as the leader answers.
             endpoints: the only addresses that they can reach.

@@ -16,7 +16,7 @@ bench/README.md explains the comparisons.
 
 *Ordinary* is the plain function of bench.ordinary, in one worker with 8 slots.
 graphile-worker has its default batching and polls every 100 ms. Celery's Redis syncs each write.
-Tocsin also runs with prefetching, and graphile-worker with its fast preset, on the same slots.
+Tocsin prefetches by default. graphile-worker does not, so it also runs with its fast preset.
 
     make bench-peers [SIZES='--mixed 100000 --rounds 5 --own 0']
 """
@@ -74,8 +74,7 @@ ROWS = (
 ORDINARY_ROWS = (
     ("tocsin", "graphile"),
     ("tocsin", "celery"),
-    ("tocsin_prefetch", "graphile"),
-    ("tocsin_prefetch", "graphile_fast"),
+    ("tocsin", "graphile_fast"),
 )
 JOBS_TABLE = "graphile_worker._private_jobs"
 SKIP_BACKOFF = f"UPDATE {JOBS_TABLE} SET run_at = now() WHERE run_at > now() AND locked_at IS NULL"  # noqa: S608
@@ -129,15 +128,14 @@ def main() -> None:
 def ordinary(jobs: int, rounds: int) -> dict[str, Any]:
     """Plain functions on 8 slots: three nodes against each peer's single server, in turns."""
 
-    def own(kind: str) -> dict[str, Any]:
-        found = run_ordinary(f"{kind}:1x{SLOTS}", jobs)
+    def own() -> dict[str, Any]:
+        found = run_ordinary(f"function:1x{SLOTS}", jobs)
         took_s = jobs / found["runs_per_s"]
         return {"jobs_per_s": jobs / took_s, "drained_s": took_s, "cpu_us_per_job": found["all_us"]}
 
     systems: dict[str, Callable[[], dict[str, Any]]] = {
-        "tocsin": lambda: own("function"),
+        "tocsin": own,
         "graphile": lambda: herd(functools.partial(graphile, slots=SLOTS), jobs, workers=1),
-        "tocsin_prefetch": lambda: own("prefetch"),
         "graphile_fast": lambda: herd(functools.partial(graphile, slots=SLOTS, fast=True), jobs, 1),
         "celery": lambda: herd(functools.partial(celery, slots=SLOTS), jobs, workers=1),
     }

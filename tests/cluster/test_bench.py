@@ -142,7 +142,7 @@ async def test_a_scripted_session_reports_only_confirmed_leases(confirmed_by):
     assert sent[-1].completions.credit.slots == 5
 
 
-@pytest.mark.parametrize("shape", ["function:2x8", "prefetch:1x8", "https:1x8"])
+@pytest.mark.parametrize("shape", ["function:2x8", "2ms:1x8", "https:1x8"])
 def test_ordinary_work_is_measured_with_and_without_tocsin(monkeypatch, shape):
     monkeypatch.chdir(ROOT)
     found = ordinary.run_once(shape, jobs=50, nodes=1)

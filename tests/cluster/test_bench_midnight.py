@@ -31,7 +31,7 @@ def test_slow_attempts_outlast_a_killed_leader():
 
 
 def test_each_shard_reports_the_cpu_of_its_processes():
-    *shards, _, found = midnight("--shards=2", "--prefetch")
+    *shards, _, found = midnight("--shards=2")
 
     assert not any(found[name] for name in WRONG)
     assert len({shard["leader"] for shard in shards}) == 2
