@@ -42,7 +42,7 @@ class History:
         if changes.index <= self._index:
             return
         self._index, self.state = changes.index, changes.state
-        runs = changes.latest_runs
+        runs = [run for run in changes.latest_runs if run.job in self.state.jobs]  # not erased
         granted = Counter()
         for run in runs:
             self._sim.note(f"entry {changes.index}: {run.name} {run.state} {run.reason}")
