@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pytest
 
-from tests.docs.pages import blocks
+from tests.docs.pages import block, blocks
 from tests.support import team as teams
 from tocsin import Calendar, Worker
 from tocsin.errors import SyncError
@@ -211,13 +211,13 @@ def test_a_cluster_without_outlooks_fails_on_warnings(tocsin, client):
 async def test_the_guide_shows_how_to_state_an_intent(team):
     for region in "eu", "us":
         await team.create(f"shop/import-{region}")
-    *_, job = blocks("docs/guide/deploy-checks.md")
-    team.tocsin("job apply -f -", job.text.partition("labels:")[0], 1)
-    team.tocsin("job apply -f - --fail-on-warning", job.text)
+    job = block("reference/deploys.md", "tocsin.intended: after-each")
+    team.tocsin("job apply -f -", job.partition("labels:")[0], 1)
+    team.tocsin("job apply -f - --fail-on-warning", job)
 
 
 async def test_the_guide_shows_what_a_refused_deploy_prints(team, tmp_path, monkeypatch):
-    command, output, _ = (each.text for each in blocks("docs/guide/deploy-checks.md"))
+    command, output, *_ = (each.text for each in blocks("docs/reference/deploys.md"))
     monkeypatch.chdir(tmp_path)
     (tmp_path / "jobs").mkdir()
     (tmp_path / "jobs/tidy.yaml").write_text(

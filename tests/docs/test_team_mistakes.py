@@ -16,7 +16,7 @@ from tocsin.errors import NotAllowed, SyncError
 
 pytestmark = pytest.mark.slow
 RENAMED = edited(edited(GOOD, "def bill(", "def charge("), "after=[bill]", "after=[charge]")
-SHORTER = edited(GOOD, '"attempt_timeout": "1h"', '"attempt_timeout": "5m"')
+SHORTER = edited(GOOD, "parts=customers,", 'parts=customers, attempt_timeout="5m",')
 SYNC = "job sync billing:worker"
 
 

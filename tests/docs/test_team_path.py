@@ -70,7 +70,8 @@ class Shop:
 
     def __init__(self):
         self.charges, self.reports, self.reminders = Counter(), [], []
-        self.expired, self.hanging = set(), set()
+        self.welcomed, self.events = [], []
+        self.expired, self.hanging, self.unreachable = set(), set(), set()
         self.released = threading.Event()
         self.cluster, self.loop = None, asyncio.get_running_loop()
 
@@ -94,6 +95,14 @@ class Shop:
 
     def send_reminder(self, customer, key):
         self.reminders.append(customer)
+
+    def send_welcome(self, customer, key):
+        self.welcomed.append(customer)
+
+    def post_event(self, customer, event, key):
+        if customer in self.unreachable:
+            raise ConnectionError("the customer's server is down")
+        self.events.append((customer, event))
 
     def refresh_prices(self):
         """Has no effect to count."""
@@ -240,6 +249,23 @@ async def test_one_night_has_both_a_failed_and_a_hung_customer(team, waits):
     team.shop.released.set()
     await team.cluster.advance("1m")
     team.assert_billed_once([2, 3], but=["2027-01-03/globex"])
+
+
+async def test_a_customers_events_keep_their_order_through_a_failure(team):
+    team.shop.unreachable.add("acme")
+    for customer in "acme", "globex":
+        await asyncio.to_thread(team.billing.sign_up, customer)
+    await asyncio.to_thread(team.billing.webhook.trigger, "acme", "paid")
+    await team.cluster.advance("6h")
+    team.shop.unreachable.clear()
+    await team.cluster.advance("1h")
+    assert team.shop.events == [("globex", "signed-up")]
+
+    await team.follow(("tocsin job repair webhook", None))
+    await team.cluster.advance("1m")
+    assert team.shop.events[1:] == [("acme", "signed-up"), ("acme", "paid")]
+    assert sorted(team.shop.welcomed) == ["acme", "globex"]
+    assert list(team.client().list_undone("pay")) == []
 
 
 async def test_real_commands_and_a_real_worker_send_a_reminder(tmp_path):

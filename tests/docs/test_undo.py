@@ -12,14 +12,25 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.docs.pages import blocks
+from tests.docs.pages import block
 from tests.docs.reader import _execute, run
 from tests.support.cluster import running
 from tests.support.waiting import until
 from tocsin import Client
 
-STEPS = "".join(each.text for each in blocks("docs/guide/undo.md") if each.language == "sh")
-STOP, APPLY, SYNC, PLAN, RECONCILE, RESUME, AUDIT, FILL, REPAIR = STEPS.splitlines()
+
+def for_shop(command):
+    """A command of the guide, for this test's team."""
+    return command.strip().replace(" pay", " shop").replace("billing:", "shop:")
+
+
+STOP = for_shop(block("guide/deploying.md", "namespace pause"))
+RESUME = for_shop(block("guide/deploying.md", "namespace resume"))
+SYNC = "tocsin job sync shop:worker"
+APPLY = block("reference/deploys.md", "--prune").strip()
+PLAN, RECONCILE = block("reference/deploys.md", "reconcile shop/ --dry-run").splitlines()
+AUDIT = block("reference/deploys.md", "job audit").strip()
+FILL, REPAIR = block("reference/deploys.md", "--gap --yes").splitlines()
 SECOND = timedelta(seconds=1)
 GOOD = {"report": "good", "remind": "good", "backup": "good"}
 BAD = {"report": "bad", "remind": "bad", "purge": "bad"}

@@ -188,13 +188,13 @@ class Cancellations(Check):
         return is_asked and (is_listing or not run.is_running)
 
     def _is_reconciled(self, run, before):
-        """undo.md: the waiting runs of a removed job, but no timer."""
+        """deploys.md: the waiting runs of a removed job, but no timer."""
         is_removed = run.life.paused and run.life.name in self._pruned
         is_spared = run.root.shown.origin.is_deferred or run.is_running
         return is_removed and not is_spared and self.history.asked(run.name, "reconcile_runs")
 
     def _is_unwanted(self, run, before):
-        """undo.md, "What is decided again"."""
+        """deploys.md, "What is decided again"."""
         is_asked = self.history.asked(run.name, "reconcile_runs")
         if before.lease or not (is_asked or self.history.schema >= 13):
             return False

@@ -155,7 +155,7 @@ def _is_met(run, need, upstream, time_ms, *, is_strict):
     if result is None and (time_ms in upstream.excluded or is_to_come):
         return True  # retention.md, "When a need is met"
     if result == "CANCELLED" and is_left_out(upstream.definition, time_ms):
-        return True  # undo.md, "What is decided again"
+        return True  # deploys.md, "What is decided again"
     if result is None and time_ms in upstream.times:
         return need.if_skipped == "ignore"
     return result == "SUCCEEDED"

@@ -205,7 +205,7 @@ class Silences(Check):
             self._silences[request.name] = self.history.now_ms, ms(request.until)
 
     def entry_applied(self):
-        """undo.md: the hold of a reconcile replaces a job's timed pause, and so its silence."""
+        """deploys.md: the hold of a reconcile replaces a job's timed pause, and so its silence."""
         for life in self.history.jobs.values():
             if life.name in self._newest and self.history.asked(life.name, "reconcile_runs"):
                 self._forget(life)

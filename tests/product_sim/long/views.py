@@ -81,7 +81,7 @@ class Grid(View):
                 self._judge_cell(row.job, cell, times)
 
     def _judge_gap(self, life, cell, times):
-        """undo.md: a time from before the job came back, which hides no failure."""
+        """deploys.md: a time from before the job came back, which hides no failure."""
         time = life.times.get(ms(cell.time))
         assert life.returned_ms >= ms(cell.time), f"{life.name} was not deleted at {cell.time}"
         assert time is None or time.state != "succeeded", f"{time} is shown as a gap"

@@ -1,4 +1,4 @@
-"""undo.md and deleting.md: a team undoes a deploy or removes a task, among other actions.
+"""deploys.md and deleting.md: a team undoes a deploy or removes a task, among other actions.
 
 `Cancellations` judges that no timer is lost, and `Executions` that each keeps its own input.
 """

@@ -1,4 +1,4 @@
-"""A bad edit of every job field, the bad removals of a job, and how docs/guide/undo.md undoes each.
+"""A bad edit of every job field, the bad removals of a job, and how deploys.md undoes each.
 
 To add a field, list an edit that a handler would notice, or else any edit.
 """

@@ -1,4 +1,4 @@
-"""A team follows docs/guide/undo.md to its end. It knows only what its bad deploy has changed."""
+"""A team follows deploys.md to its end. It knows only what its bad deploy has changed."""
 
 import re
 from datetime import datetime
