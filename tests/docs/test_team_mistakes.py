@@ -1,13 +1,11 @@
 """What the commands report when the team of the five pages makes a mistake, and undoes it."""
 
 import shlex
-import sys
-from types import ModuleType
 
 import pytest
 from click.testing import CliRunner
 
-from tests.docs.test_team_path import GOOD, RELIST, edited, team  # noqa: F401
+from tests.docs.test_team_path import GOOD, RELIST, edited, import_billing, team  # noqa: F401
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
 from tocsin.errors import NotAllowed, SyncError
@@ -32,9 +30,7 @@ def tocsin(team, line, code=0, token=None):
 
 def sync(team, source, **options):
     """Stores the jobs of `source`, and leaves the workers as they are."""
-    module = sys.modules["billing"] = ModuleType("billing")
-    exec(compile(source, "billing.py", "exec"), vars(module))  # noqa: S102 - our page
-    return module.worker.sync(team.client(), **options)
+    return import_billing(source).worker.sync(team.client(), **options)
 
 
 async def deploy(team, source):

@@ -7,7 +7,8 @@ import sys
 import threading
 from collections import Counter, defaultdict
 from datetime import date, timedelta
-from types import ModuleType, SimpleNamespace
+from importlib.util import module_from_spec, spec_from_file_location
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -55,6 +56,14 @@ def steps(page):
 def edited(text, old, new):
     assert text.count(old) == 1
     return text.replace(old, new)
+
+
+def import_billing(source):
+    """Makes `source` the module `billing`. It has a spec, which tracebacks expect."""
+    module = module_from_spec(spec_from_file_location("billing", "billing.py"))
+    sys.modules["billing"] = module
+    exec(compile(source, "billing.py", "exec"), vars(module))  # noqa: S102 - our page
+    return module
 
 
 GOOD = f"{code('guide/jobs.md')}\n\n{code('guide/schedules.md')}"
@@ -123,8 +132,7 @@ class Team:
     async def deploy(self, source, sync):
         """Checks out `source`, syncs it and restarts the worker."""
         earlier = self.billing
-        self.billing = sys.modules["billing"] = ModuleType("billing")
-        exec(compile(source, "billing.py", "exec"), vars(self.billing))  # noqa: S102 - our page
+        self.billing = import_billing(source)
         self.billing.worker.before_attempt(self._note_key)
         output = await self.follow(sync)
         if earlier:
