@@ -294,7 +294,8 @@ $(BIN)/pip:
 	$(PYTHON) -m venv $(@D)/venv
 	$(@D)/venv/bin/python $(PIP_INSTALL) -r $(@D)/requirements.lock \
 	  && $(@D)/venv/bin/python -m pip check --quiet \
-	  || { rm -rf $(@D)/venv; echo "Celery and Redis could not be installed" >&2; }
+	  || { rm -rf $(@D)/venv; echo "Celery could not be installed" >&2; }
+	$(CONDA_CREATE) --prefix $(abspath $(@D))/redis redis-server=8.8.0 || echo "Redis could not be installed" >&2
 	if command -v npm >/dev/null; then cd $(@D) && npm ci --ignore-scripts --no-audit --no-fund \
 	  || echo "graphile-worker could not be installed" >&2; fi
 	@touch $@
