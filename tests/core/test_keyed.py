@@ -69,7 +69,7 @@ def test_a_replacement_works_at_the_pending_limit_and_a_refusal_keeps_the_timer(
         lambda m, run: m.fail(run, m.grant(run)),
         lambda m, run: m.succeed(run, m.grant(run)),
         lambda m, run: m.done(c.Release(run, m.grant(run), "")),
-        lambda m, run: m.done(c.Release(run, m.grant(run), "", withdrawn=True)),
+        lambda m, run: [m.done(c.Release(run, m.grant(run), "", each)) for each in (False, True)],
         lambda m, run: m.done(cancel(m)),
         lambda m, run: m.apply(cancel(m), c.RetryRuns(m.request(), (run,))),
     ],
@@ -80,6 +80,16 @@ def test_a_run_that_was_granted_or_ended_is_never_replaced(m, history):
     found = [(run.payload, run.origin.is_superseded) for run in m.runs()]
     assert found == [(b"old", True), (b"new", False)]
     assert keyed.newest(m.state, NAME, "k") == new
+
+
+def test_a_run_whose_grants_were_all_withdrawn_stays_replaceable(m):
+    name = m.done(timer(m, b"old")).name
+    for _ in range(2):
+        m.done(c.Release(name, m.grant(name), "", withdrawn=True))
+    m.done(timer(m, b"new"))
+    assert [(run.name, run.payload) for run in m.runs()] == [(name, b"new")]
+    m.grant(name)
+    assert m.done(timer(m, b"newer")).name != name
 
 
 def test_a_run_that_was_moved_to_another_queue_stays_replaceable(m):

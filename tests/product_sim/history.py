@@ -219,7 +219,8 @@ class History:
         outcome = next((each.outcome for each in run.shown.attempts if each.token == token), None)
         run.releases += outcome == "RELEASED"
         run.may_have_started |= outcome not in (None, "RELEASED")
-        if run.releases >= 4 and not run.may_have_started:
+        is_only_withdrawn = self.schema >= 13 and not run.shown.attempts
+        if is_only_withdrawn or (run.releases >= 4 and not run.may_have_started):
             run.was_assigned = False
 
     def _set_again(self, run, *, is_for_now):

@@ -64,7 +64,7 @@ class Run:
         self.times = []  # of its own job, that it stands for
         self.calls = []
         self.request = None  # the trigger or backfill that created it
-        self.was_assigned = False  # False again from the fourth release, if it never started
+        self.was_assigned = False  # False again after a withdrawal or four releases, if unstarted
         self.may_have_started = False
         self.releases = 0  # since its last manual retry
         self.is_stopped = False  # a parent, by `stop_on_failure`

@@ -76,7 +76,7 @@ class Timers(Check):
 
     def requeued(self, run):
         is_newest = self._newest.get(_place(run)) is run
-        if is_newest and run.releases and not (run.was_assigned or run in self._ended):
+        if is_newest and run.shown.stage.releases and not (run.was_assigned or run in self._ended):
             self._replaceable[_place(run)] = run
             self._note_answers()
 

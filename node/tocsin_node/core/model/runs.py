@@ -379,7 +379,10 @@ class Run(Record, frozen=True):
 
     @property
     def is_unassigned(self) -> bool:
-        """Whether the run was never granted, or was often released and has never started."""
+        """Whether the run was never granted, or has never started and counts as if it had not been.
+
+        That is so if all its grants were withdrawn, or if it was often released.
+        """
         stage = self.stage
         if stage.releases is None:
             return not stage.last_token

@@ -53,15 +53,19 @@ def _release_before_schema_11(state: State, run: Run, reason: str) -> Run:
 
 
 def withdraw(state: State, run: Run, reason: str) -> Run:
-    """Undoes a grant because the worker has used the slot for another shard's run instead.
+    """Undoes a grant that found no slot: it was prefetched, or another shard's run took the slot.
 
     That is no fault of the run or the worker, so the attempt is not counted or recorded, and does
-    not count toward `RELEASES_MAX`. A run that is being cancelled ends instead.
+    not count toward `RELEASES_MAX`. A run that was unassigned before the grant is so again. A run
+    that is being cancelled ends instead.
     """
     if lease.is_unwanted(run):
         return release(state, run, reason)
     if state.schema >= schemas.UNCOUNTED_RELEASES:
         run = _note_release(run)
+    if state.schema >= schemas.WITHDRAWN_RUNS_ARE_UNASSIGNED and not run.attempts:
+        assert run.stage.releases is not None, f"the release of {run.name} was not noted"
+        run = changed(run, releases=replace(run.stage.releases, unassigned_token=run.last_token))
     return _ready_again(state, changed(run, lease=None, revision=state.index), reason)
 
 
