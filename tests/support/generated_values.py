@@ -101,8 +101,6 @@ class Generator:
                 options["default"] = make()
             if self.random.random() < 0.04:
                 options["exclude"] = self.may_be_refused = True
-            if kind is SHORT_BYTES:  # pydantic 2.0 allows only one `Field`
-                kind, options["max_length"] = bytes, 9
             fields[name] = (kind, Field(**options))
             inputs.append((key, make, is_optional))
         config = {"extra": self.random.choice(["ignore", "forbid"])}

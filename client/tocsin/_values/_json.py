@@ -44,7 +44,7 @@ def decode(value: object, annotation: Any) -> Any:
     import msgspec  # noqa: PLC0415
 
     if needs_pydantic(annotation):
-        return _validate(pydantic_adapter(annotation).validate_json, value)
+        return pydantic_adapter(annotation).validate_json(json.dumps(value))
     if has_alias(annotation):  # msgspec overflows the stack on a recursive one
         return _decode_parts(value, annotation, TypeError("it is a recursive alias"))
     try:
@@ -53,13 +53,6 @@ def decode(value: object, annotation: Any) -> Any:
         raise ValueError(str(error)) from None
     except (TypeError, NameError) as error:
         return _decode_parts(value, annotation, error)
-
-
-def _validate(validate_json: Callable[[str], Any], value: object) -> Any:
-    try:
-        return validate_json(json.dumps(value))
-    except NotImplementedError as error:  # pydantic 2.0 cannot read a secret from JSON
-        raise ValueError(f"this version of pydantic cannot read the type: {error}") from None
 
 
 def _decode_parts(value: object, annotation: Any, unsupported: Exception) -> Any:
@@ -124,7 +117,7 @@ def _is_instance(value: object, module: str, name: str) -> bool:
 
 def _decode_other(kind: Any, value: Any) -> Any:
     if hasattr(kind, "model_validate_json"):
-        return _validate(kind.model_validate_json, value)
+        return kind.model_validate_json(json.dumps(value))
     if isinstance(kind, type) and issubclass(kind, PurePath):
         return kind(value)
     return value  # msgspec rejects it unless it is an instance of `kind`

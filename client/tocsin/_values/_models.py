@@ -1,7 +1,6 @@
 """Writes pydantic models in the form that validates back to the same model.
 
 A model's usual dump is for output: it has serialization aliases, computed fields and defaults.
-This module works with every release of pydantic 2, which `make check-oldest` tests.
 """
 
 from __future__ import annotations
@@ -57,9 +56,8 @@ def is_left_to_default(model: Any, name: str) -> bool:
     # Any other factory, such as `date.today`, may return another value on the worker.
     if not isinstance(value, list | dict | set | frozenset | tuple) or value:
         return False
-    takes_data = hasattr(type(model), "__pydantic_fields__")  # both came with pydantic 2.10
-    options = {"validated_data": vars(model)} if takes_data else {}
-    return are_equal(value, field.get_default(call_default_factory=True, **options))
+    default = field.get_default(call_default_factory=True, validated_data=vars(model))
+    return are_equal(value, default)
 
 
 def are_equal(one: Any, other: Any) -> bool:
