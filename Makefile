@@ -111,7 +111,7 @@ check-javascript: .tools/interop/.installed .tools/biome/.installed ## format, l
 	rm -rf build/proto-types
 	.tools/interop/node_modules/.bin/proto-loader-gen-types --keepCase --longs=String --enums=String --defaults --oneofs \
 	  -I proto --grpcLib=@grpc/grpc-js --outDir=build/proto-types tocsin/v1/worker.proto
-	.tools/typescript/node_modules/.bin/tsc --project examples/javascript/tocsin-worker
+	.tools/biome/node_modules/.bin/tsc --project examples/javascript/tocsin-worker
 
 # Fails if the committed stubs differ from those generated from proto/.
 check-stubs: .venv/.installed .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
@@ -123,12 +123,11 @@ check-stubs: .venv/.installed .tools/grpcio-tools/.installed .tools/mypy-protobu
 
 # The client, the CLI and workers, with every dependency at its lower bound, against a real node.
 # Then tests for each library of the node extra, with its oldest version ahead of the locked one.
-# Last, arguments with the oldest pydantic that applications may use.
 OLDEST_TESTS := leader/test_metrics.py inputs/test_ics.py config/test_config.py schedule/test_cron_cases.py \
   client/test_convert.py core/test_compat.py web/test_sessions.py web/test_api.py::test_the_http_api_page \
-  web/test_pages.py::test_a_team_sees_nothing_of_another \
+  apps/test_arguments.py web/test_pages.py::test_a_team_sees_nothing_of_another \
   api/test_tls.py::test_every_listener_serves_a_renewed_certificate_without_a_restart
-check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.installed .tools/oldest-pydantic/.installed
+check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.installed
 	rm -rf build/oldest
 	$(BIN)/python -m hatchling build --target wheel --directory build/oldest
 	PIP_PYTHON=.tools/oldest $(BIN)/python $(PIP_INSTALL) --force-reinstall build/oldest/*.whl
@@ -137,8 +136,6 @@ check-oldest: .venv/.installed .tools/oldest/.installed .tools/oldest-node/.inst
 	PIP_PYTHON=.tools/oldest-node $(BIN)/python -m pip check
 	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-node/lib/*/site-packages)" \
 	  $(BIN)/python -m pytest -q -W ignore::DeprecationWarning:dateutil.tz.tz $(addprefix tests/,$(OLDEST_TESTS))
-	PYTHONPATH="$$(echo "$$PWD"/.tools/oldest-pydantic/lib/*/site-packages)" \
-	  $(BIN)/python -m pytest -q --tier=quick tests/apps/test_arguments.py tests/apps/test_generated_arguments.py
 
 proto: .venv/.installed .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed ## regenerate the gRPC stubs, also those of the JavaScript worker
 	scripts/generate_stubs.sh client
@@ -305,7 +302,6 @@ $(BIN)/pip:
 .tools/schemathesis/.installed: tests/openapi/requirements.lock
 .tools/oldest/.installed: proto/oldest.lock
 .tools/oldest-node/.installed: proto/oldest-node.lock proto/oldest.lock
-.tools/oldest-pydantic/.installed: proto/oldest-pydantic.lock
 .tools/zensical/.installed: scripts/site/requirements.lock
 .tools/%/.installed: | $(BIN)/pip
 	rm -rf $(@D)

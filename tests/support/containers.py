@@ -27,6 +27,7 @@ IMAGE = "localhost/tocsin:local"
 UID = 1234  # the user who runs Compose
 NETWORK = "tocsin"  # its containers resolve each other's names and aliases
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+BASE_PATH = f"/usr/local/bin:{SYSTEM_PATH}"
 LOCKED_DOWN = "--read-only --read-only-tmpfs=false --cap-drop ALL --security-opt no-new-privileges"
 
 # crun refuses a mix of cgroup versions, so it sees only version 2, and cannot write to it.
@@ -79,7 +80,7 @@ def build():
         script = f"""{_MOUNTS}
             podman image prune --all --force --filter until=24h
             podman image exists {BASE} ||
-              podman import --change ENV=PATH={SYSTEM_PATH} .tools/containers/base.tar {BASE}
+              podman import --change ENV=PATH={BASE_PATH} .tools/containers/base.tar {BASE}
             podman build --layers --format docker --pull=never --isolation chroot --network host \\
               --volume {folder}/pip.conf:/etc/pip.conf:ro --volume {bundle}:/etc/pip.crt:ro \\
               --build-arg BASE={BASE} --build-arg TOCSIN_UID={UID} \\

@@ -166,4 +166,5 @@ class Attempt {
   }
 }
 
-module.exports = { Attempt, currentAttempt };
+exports.Attempt = Attempt;
+exports.currentAttempt = currentAttempt;

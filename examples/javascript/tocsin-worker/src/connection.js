@@ -75,4 +75,4 @@ class Connection {
 
 const timeLimit = () => ({ deadline: Date.now() + CALL_TIMEOUT_MS });
 
-module.exports = { Connection };
+exports.Connection = Connection;

@@ -80,8 +80,13 @@ function parse(text) {
   return { clusterId: String(file.cluster_id), token: String(file.token), ca: String(file.ca), endpoints, serverName };
 }
 
-/** @type {(value: unknown) => value is string} */
-const isWord = (value) => typeof value === 'string' && /^[!-~]{1,512}$/.test(value);
+/**
+ * @param {unknown} value
+ * @returns {value is string}
+ */
+function isWord(value) {
+  return typeof value === 'string' && /^[!-~]{1,512}$/.test(value);
+}
 
 /** @param {string} pem */
 function isCertificate(pem) {
@@ -93,4 +98,5 @@ function isCertificate(pem) {
   }
 }
 
-module.exports = { CredentialFile, NODE_NAME };
+exports.CredentialFile = CredentialFile;
+exports.NODE_NAME = NODE_NAME;

@@ -1,25 +1,15 @@
 // JSON whose integers keep their digits. One that a Number would change is a BigInt.
 'use strict';
 
-const { randomUUID } = require('node:crypto');
 const { format } = require('node:util');
 
 const MAY_HAVE_LARGE_INTEGER = /\d{16}/;
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 const LONG_INTEGER = /^-?\d{16,}$/;
-const BIGINT_MARK = randomUUID(); // no handler's string contains it
-const MARKED_BIGINT = new RegExp(`"${BIGINT_MARK}(-?\\d+)"`, 'g');
 
-/**
- * Before Node.js 21, `JSON.parse` cannot show a number's digits. So this parses the text again, with
- * the large integers in quotes, and takes their digits from there.
- * @param {string} text
- */
+/** @param {string} text */
 function parse(text) {
-  const rounded = JSON.parse(text);
-  if (!MAY_HAVE_LARGE_INTEGER.test(text)) return rounded;
-  const quoted = text.replace(STRING_OR_NUMBER, (token) => (needsBigInt(token) ? `"${token}"` : token));
-  return withBigInts(rounded, JSON.parse(quoted));
+  if (!MAY_HAVE_LARGE_INTEGER.test(text)) return JSON.parse(text); // A reviver is much slower.
+  return JSON.parse(text, (_, value, { source = '' }) => (needsBigInt(source) ? BigInt(source) : value));
 }
 
 /**
@@ -32,14 +22,6 @@ function needsBigInt(token) {
   return String(number) !== token || BigInt(number) !== BigInt(token);
 }
 
-/** @type {(rounded: any, quoted: any) => any} */
-function withBigInts(rounded, quoted) {
-  if (typeof rounded === 'number' && typeof quoted === 'string') return BigInt(quoted);
-  if (rounded === null || typeof rounded !== 'object') return rounded;
-  for (const key of Object.keys(rounded)) rounded[key] = withBigInts(rounded[key], quoted[key]);
-  return rounded;
-}
-
 /**
  * Like `JSON.stringify`, but writes a BigInt as an integer.
  * @param {unknown} value
@@ -47,10 +29,9 @@ function withBigInts(rounded, quoted) {
  * @returns {string | undefined}
  */
 function stringify(value, replacer = (_, each) => each) {
-  const marked = JSON.stringify(value, function (key, each) {
-    return typeof each === 'bigint' ? `${BIGINT_MARK}${each}` : replacer.call(this, key, each);
+  return JSON.stringify(value, function (key, each) {
+    return typeof each === 'bigint' ? JSON.rawJSON(String(each)) : replacer.call(this, key, each);
   });
-  return marked?.replace(MARKED_BIGINT, '$1');
 }
 
 /**

@@ -116,4 +116,4 @@ class RunLog {
   }
 }
 
-module.exports = { RunLog };
+exports.RunLog = RunLog;

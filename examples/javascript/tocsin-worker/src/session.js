@@ -120,4 +120,4 @@ class Session {
   }
 }
 
-module.exports = { Session };
+exports.Session = Session;

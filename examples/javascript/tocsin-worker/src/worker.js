@@ -325,4 +325,4 @@ class Worker {
   }
 }
 
-module.exports = { Worker };
+exports.Worker = Worker;
