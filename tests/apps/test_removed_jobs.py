@@ -302,6 +302,29 @@ async def test_a_removed_job_that_returns_repeats_none_of_its_runs(shop, schedul
     assert shop.labels("bonus") == hours
 
 
+@pytest.mark.parametrize(
+    ("schedules", "absence", "hours"),
+    [
+        ([{"every": "4h"}], "1h", [4, 8, 12, 16]),
+        ([{"every": "4h"}], "9h", [4, 8, 12, 16]),
+        ([{"every": "4h"}, {"every": "6h"}], "9h", [4, 6, 8, 12, 16, 18]),
+        ([{"every": "4h"}, {"cron": "0 13 * * *"}], "9h", [4, 8, 12, 13, 16]),
+    ],
+)
+async def test_a_removed_interval_that_returns_keeps_its_phase(shop, schedules, absence, hours):
+    bill = {"schedules": schedules, "latest_only": False}
+    await shop.serve("bill")
+    await shop.deploy(bill=bill)
+    await shop.cluster.advance("5h")
+    assert (await shop.deploy()).deleted == ("shop/bill",)
+    await shop.cluster.advance(absence)
+    await shop.deploy(bill=bill)
+    await shop.client.repair_undone("shop/", gap=True)
+    await shop.cluster.advance(f"{14 - int(absence[0])}h")
+    assert shop.labels("bill") == hours
+    assert await shop.rows() == []
+
+
 @pytest.mark.parametrize("by_name", [True, False])
 async def test_a_job_starts_afresh_after_a_deletion_by_name_or_with_another_schedule(shop, by_name):
     await shop.serve("bonus")

@@ -84,9 +84,13 @@ async def stop_after_two_parts(shop, billing, is_triggered):
     return run.name
 
 
-@pytest.mark.usefixtures("runs_keep_definitions")
 @pytest.mark.parametrize("is_triggered", [False, True])
-async def test_the_advice_of_reconcile_bills_only_the_right_customers(shop, billing, is_triggered):
+@pytest.mark.parametrize("follows_edits", [False, True])
+async def test_the_advice_of_reconcile_bills_only_the_right_customers(
+    shop, billing, request, is_triggered, follows_edits
+):
+    if not follows_edits:
+        request.getfixturevalue("runs_keep_definitions")
     await stop_after_two_parts(shop, billing, is_triggered)
     billing.deploy("abc", cron="0 9 * * *" if is_triggered else "31 0 * * *")
     advice = shop.tocsin("job reconcile shop/", code=1).splitlines()
@@ -97,6 +101,41 @@ async def test_the_advice_of_reconcile_bills_only_the_right_customers(shop, bill
             await shop.cluster.advance(60)
     assert billing.billed == ["a", "x", "b", "c"]
     assert shop.seen() == [("report", "good", "")]
+
+
+@pytest.mark.parametrize("is_listing", [False, True])
+async def test_a_rollback_holds_a_run_whose_list_the_bad_deploy_made(shop, billing, is_listing):
+    if is_listing:
+        billing.deploy("axyz", cron="0 9 * * *")
+        await shop.client.trigger("shop/bill")
+        await shop.cluster.advance(0.2)
+        shop.stop()
+    else:
+        await stop_after_two_parts(shop, billing, is_triggered=True)
+    assert "held and listed" in billing.deploy("abc", cron="0 9 * * *")
+    await shop.resume()
+    billing.deploy("abc", cron="0 9 * * *", max_attempts=2)
+    await shop.cluster.advance(60)
+    assert billing.billed == ([] if is_listing else ["a", "x"])
+    (row,) = await shop.client.list_undone("shop/")
+    assert row.kind == "held"
+    for command in re.findall(r"tocsin ([^,;]*)", str(row.advice)):
+        shop.tocsin(command + " --no-wait" * command.startswith("job repair"))
+        await shop.cluster.advance(60)
+    assert billing.billed == list("abc" if is_listing else "axbc")
+
+
+async def test_a_rollback_continues_a_list_from_before_the_bad_deploy(shop, billing):
+    await stop_after_two_parts(shop, billing, is_triggered=True)
+    shop.tocsin("job pause shop/bill")
+    await shop.resume()
+    billing.deploy("abc", cron="0 9 * * *")
+    await shop.cluster.advance(1)
+    shop.stop()
+    billing.deploy("axyz", cron="0 9 * * *")
+    shop.tocsin("job resume shop/bill")
+    await shop.resume()
+    assert billing.billed == list("axyz")
 
 
 async def test_a_repair_keeps_the_list_and_warns_until_it_lists_again(shop, billing):

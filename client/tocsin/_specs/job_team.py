@@ -62,6 +62,15 @@ def with_queues_kept(
     ]
 
 
+def team_jobs(client: Client, documents: Sequence[Document]) -> dict[str, Job]:
+    """The stored jobs that `with_queues_kept` needs for job files."""
+    unnamed = {each.name for each in documents if not each.job.queue}
+    namespace = client._own_namespace() if unnamed else ""
+    if not namespace:
+        return {}
+    return {job.name: job for job in client.list_jobs(namespace) if job.name in unnamed}
+
+
 def _implies_queue(client: Client, job: Job) -> bool:
     probe = replace(job, queue="", etag=0)
     try:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import lcm
+
 from msgspec.structs import replace
 
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind
@@ -49,6 +51,16 @@ def continued(state: State, name: str, spec: JobSpec) -> Removed | None:
     if found is None or found.schedule_digest != retiring.schedule_digest(spec):
         return None
     return found
+
+
+def anchor_ms(earlier: Removed | None, spec: JobSpec, now_ms: int) -> int:
+    """The latest anchor that keeps a continued job's intervals in phase; 0 if none is needed."""
+    intervals = [
+        each.every_ms for each in spec.schedules if each.every_ms and not each.start_time_ms
+    ]
+    if earlier is None or not earlier.anchor_time_ms or not intervals:
+        return 0
+    return now_ms - max(0, now_ms - earlier.anchor_time_ms) % lcm(*intervals)
 
 
 def undecided(state: State, name: str, spec: JobSpec) -> JobSpec:

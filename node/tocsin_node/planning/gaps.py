@@ -211,7 +211,9 @@ def _of_schedules(
     after_ms = deletions.gap_after_ms(deletion)
     is_restored = anchor_ms <= min(after_ms, deletion.time_ms)
     intervals = [each.every_ms for each in schedules if each.every_ms and not each.start_time_ms]
-    if len(intervals) == len(schedules) and not is_restored:
+    if intervals and deletion.anchor_time_ms and deletions.continued(state, name, spec):
+        anchor_ms, source = deletion.anchor_time_ms, ""
+    elif len(intervals) == len(schedules) and not is_restored:
         # The new job counts from its own creation, so these are the deleted job's times.
         anchor_ms = deletion.next_time_ms - min(intervals) if deletion.next_time_ms else after_ms
         source = ""

@@ -61,10 +61,13 @@ class Backlog(Exception):
 
 
 def first(
-    name: str, spec: JobSpec, now_ms: int, calendars: Calendars = ()
+    name: str, spec: JobSpec, now_ms: int, calendars: Calendars = (), *, anchor_ms: int = 0
 ) -> tuple[tuple[Decision, ...], Plan]:
     """Plans a new job. It starts strictly after now, but past `at` times run at once."""
-    plan = plan_after(name, spec, anchor_time_ms=now_ms, mark_time_ms=now_ms, calendars=calendars)
+    anchor_ms = anchor_ms or now_ms
+    plan = plan_after(
+        name, spec, anchor_time_ms=anchor_ms, mark_time_ms=now_ms, calendars=calendars
+    )
     past_ms = past_times(spec, now_ms)
     if not past_ms:
         return (), plan

@@ -26,6 +26,7 @@ from tocsin_node.core.rules.undone_work.undone_jobs import current_source
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, Remainder, Source, overlaps
+from tocsin_node.planning import deletions
 from tocsin_node.planning.downstream import RUNS_MAX
 from tocsin_node.planning.states import JobStates
 from tocsin_node.schedule import Timetable, exclusion_of
@@ -134,12 +135,14 @@ class UndoneTimes:
 
     def _scheduled(self, period: Period, source: Source) -> Iterator[int]:
         only = source.schedules[0] if len(source.schedules) == 1 else None
+        # An interval without a start counts from the job's anchor, which a deletion changes.
+        anchor_ms = source.anchor_time_ms
         if only and only.kind is ScheduleKind.EVERY and not only.start_time_ms:
-            # Such an interval counts from the job's creation, which a deletion changes.
-            step_ms = only.every_ms
-            if (period.from_ms - source.anchor_time_ms) % step_ms:
-                return iter(range(period.from_ms, period.to_ms + 1, step_ms))
-        table = Timetable.build(source.schedules, anchor_time_ms=source.anchor_time_ms)
+            if period.from_ms <= anchor_ms or (period.from_ms - anchor_ms) % only.every_ms:
+                anchor_ms = period.from_ms - only.every_ms
+        elif earlier := deletions.continued(self._state, self._job.name, self._job.template):
+            anchor_ms = earlier.anchor_time_ms or anchor_ms
+        table = Timetable.build(source.schedules, anchor_time_ms=anchor_ms)
         times = table.between(period.from_ms - 1, min(period.to_ms, self._job.mark_time_ms))
         if not source.calendars:
             return times

@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import json
 
 import pytest
+from click.testing import CliRunner
 
 from tests.support import access
 from tests.support.async_waiting import until
@@ -11,6 +13,7 @@ from tests.support.web_cluster import working
 from tocsin import AsyncClient, Calendar, Cron, Job, Trigger, Worker
 from tocsin._team import own_namespace, own_queue
 from tocsin.access import AccessPolicy, Principal
+from tocsin.cli import cli
 from tocsin.errors import NotAllowed, NotFound, SyncError
 from tocsin_node.service import _filters
 from tocsin_node.service.access import bare_names
@@ -233,6 +236,26 @@ async def test_a_further_queue_moves_no_job_of_an_unchanged_application(site, te
     assert len((await worker.sync_async()).unchanged) == 4
     for name in "red/bill", "red/new":
         assert (await site.admin.get_job(name)).queue == "red"
+
+
+@pytest.mark.parametrize("further", ["big", "default"])
+async def test_a_further_queue_moves_no_job_of_unchanged_files(site, teams, further):
+    credential = await site.credential("deploy", "editor:red")
+
+    async def tocsin(command, *names):
+        files = json.dumps([{"job": name, "handler": "h"} for name in names])
+        line = ["--credentials", str(credential), "job", command, "-f", "-"]
+        result = await asyncio.to_thread(CliRunner().invoke, cli, line, input=files)
+        assert result.exit_code == 0, result.output
+
+    await site.work("red")
+    await tocsin("apply", "bill")
+    await teams.policy("red", ["red", further])
+    await tocsin("diff", "bill")
+    await tocsin("apply", "bill", "new")
+    for name in "red/bill", "red/new":
+        await site.admin.trigger(name)
+    await site.called(("red", "red/bill"), ("red", "red/new"))
 
 
 async def test_an_application_syncs_triggers_and_prunes_in_its_namespace(site):

@@ -38,7 +38,14 @@ from tocsin._specs.job_documents import (
 from tocsin._specs.job_mistakes import Judge
 from tocsin._specs.job_outlook import Outlooks
 from tocsin._specs.job_stranded import is_edit, review_edits
-from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, is_bare
+from tocsin._specs.job_team import (
+    displaced,
+    duplicates,
+    in_own_namespace,
+    is_bare,
+    team_jobs,
+    with_queues_kept,
+)
 from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_variables import Variables
 from tocsin._specs.times import shown_duration, shown_instant
@@ -189,7 +196,7 @@ def apply(
     began = datetime.now(UTC)
     with settings.client() as client:
         with _mistakes.shown_on_error(read):
-            documents = placed(client, read).good
+            documents = _deployed(client, read).good
             _prune.check_namespace(documents, namespace, prune=prune, has_variables=has_variables)
             _note_folders(documents)
             plan = _plan_of(client, documents, _validated(client, documents))
@@ -424,7 +431,7 @@ def diff(
     has_variables = bool(var or var_file)
     with settings.client() as client:
         with _mistakes.shown_on_error(read):
-            read = placed(client, read)
+            read = _deployed(client, read)
             _prune.check_namespace(read.good, namespace, prune=prune, has_variables=has_variables)
             answers = list(_validated(client, read.good))
         plan = _plan_of(client, read.good, answers)
@@ -672,6 +679,12 @@ def placed(client: Client, read: Documents) -> Documents:
     if read.faults:
         raise BadInput(BadDocuments(read.faults).format_message())
     return read
+
+
+def _deployed(client: Client, read: Documents) -> Documents:
+    """Like `placed`, and a team's jobs that name no queue stay on theirs."""
+    read = placed(client, read)
+    return replace(read, good=with_queues_kept(client, read.good, team_jobs(client, read.good)))
 
 
 def _change_json(change: Change) -> dict[str, Any]:

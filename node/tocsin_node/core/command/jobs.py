@@ -43,6 +43,7 @@ class CreateJob(Command, frozen=True, tag=2):
         tuple[str, ...], Since(12)
     ] = ()  # some jobs that the deleting deploy created
     run_count: Annotated[int, Since(13)] = 0  # of the removed job that this one continues
+    anchor_time_ms: Annotated[int, Since(13)] = 0  # keeps that job's intervals in phase
 
 
 class UpdateJob(Command, frozen=True, tag=3):

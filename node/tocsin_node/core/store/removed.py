@@ -36,6 +36,7 @@ class Removed(Record, frozen=True):
     schedule_digest: Annotated[bytes, Since(13)] = b""
     run_count: Annotated[int, Since(13)] = 0
     mark_time_ms: Annotated[int, Since(13)] = 0
+    anchor_time_ms: Annotated[int, Since(13)] = 0
 
 
 class RemovedJobs:

@@ -241,7 +241,7 @@ class Diagnosis:
                     len(runs),
                     tuple(run.name for run in runs[:EXAMPLES]),
                     min(run.due_time_ms for run in runs),
-                    fix=Advice(edits.MISFIT_FIX if stop is stops.MISFIT else ""),
+                    fix=advice.for_held(state, runs[0]) if stop is stops.MISFIT else Advice(),
                 )
 
     def _of_runs(self, job: Job, spec: JobSpec) -> Iterator[Stall]:

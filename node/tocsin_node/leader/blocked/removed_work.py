@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from tocsin.diagnostics import Advice
 from tocsin_node.core.model import Job, Run, utc_text
 from tocsin_node.core.rules.by_request import edits
 from tocsin_node.core.rules.pauses import holds
@@ -81,5 +80,5 @@ class RemovedWork:
                 run.origin.period,
                 name,
                 quiet=run.due_time_ms > self._now_ms,
-                fix=Advice(edits.MISFIT_FIX),
+                fix=advice.for_held(state, run),
             )

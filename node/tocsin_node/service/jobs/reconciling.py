@@ -14,7 +14,7 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine, schemas
-from tocsin_node.core.model import Job, Overlap, Run
+from tocsin_node.core.model import Job, Misfit, Overlap, Run
 from tocsin_node.core.rules.by_request import edits, reconciling, relisting, updating
 from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.kernel import checks
@@ -264,6 +264,8 @@ class _JobPass:
             return None
         is_defined = not holds.is_removed(state, self.job)
         objection = self._objection(run, job, judge) if is_defined else None
+        if objection is None and is_defined and run.stage.misfit is Misfit.LIST:
+            return _Finding(run, edits.MISFITS[Misfit.LIST])
         if objection is None:
             if not reconciling.is_affected(state, run):
                 return None

@@ -16,11 +16,8 @@ MISFITS = {
     Misfit.PAYLOAD: "its trigger gave it a payload or variables that the job can no longer take",
     Misfit.PARTS: "the job's parts or hosts have changed",
     Misfit.SIZE: "its input would grow beyond the limit on payloads",
+    Misfit.LIST: "a definition that was rolled back has listed its parts",
 }
-MISFIT_FIX = (
-    "deploy a definition that can take it, which releases it; otherwise do its work by hand, and "
-    "then dismiss it"
-)
 
 
 def job_edited(state: State, job: Job, spec: JobSpec) -> None:

@@ -10,7 +10,7 @@ cannot start. The leader names them in batches, the earliest first, and each has
 
 A running attempt continues. Its run stays stale until the attempt ends, and the `Update` stays
 until no run is stale. An edit in a paused namespace is a "rollback". The earlier definition may
-then be harmful, so no run keeps it.
+then be harmful, so no run keeps it, or continues with a list of parts that it made.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ from tocsin_node.core.model import (
 )
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.auth import offboarding
-from tocsin_node.core.rules.by_request import params, updating
+from tocsin_node.core.rules.by_request import params, relisting, updating
 from tocsin_node.core.rules.events import notifications
-from tocsin_node.core.rules.fan_out import children
+from tocsin_node.core.rules.fan_out import children, listings
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.policies import start_deadlines
 from tocsin_node.core.rules.resources import capacity
@@ -97,6 +97,8 @@ def _decide(state: State, job: Job, update: Update, run: Run) -> None:
         _keep(state, job, update, run, Misfit.NONE)
     elif misfit := misfit_for(state, job, run):
         _keep(state, job, update, run, misfit)
+    elif (is_rollback or run.stage.misfit is Misfit.LIST) and has_other_list(state, job, run):
+        _keep(state, job, update, run, Misfit.LIST)
     else:
         _take(state, job, update, run)
 
@@ -150,6 +152,16 @@ def _is_split_otherwise(state: State, job: Job, run: Run) -> bool:
     if run.stage.family is not None:
         return not children.may_take(state, run, job.template)
     return not run.is_unassigned and not run.is_parent and job.template.fan_out is not None
+
+
+def has_other_list(state: State, job: Job, run: Run) -> bool:
+    """Whether another definition of the listing has named a run's parts, or is naming them now."""
+    if run.stage.family is None or run.origin.only or not job.template.is_listed:
+        return False
+    listing = listings.of_parent(state, run) if run.lacks_list else None
+    if listing is not None and listing.lease is not None:
+        return listing_of(state.spec_of(listing)) != listing_of(job.spec)
+    return relisting.is_outdated(state, job, run, None)
 
 
 def misfit_for(state: State, job: Job, run: Run) -> Misfit:
