@@ -85,6 +85,44 @@ async def test_a_rollback_lists_the_runs_that_its_function_cannot_take(cluster, 
     assert client.get_run(run.name).payload == b'{"order_id": 7}'
 
 
+@pytest.mark.parametrize("way", ["force", "rollback"])
+@pytest.mark.parametrize("options", [{}, {"parts": ["a", "b"]}], ids=["whole", "parts"])
+async def test_a_run_that_the_new_function_refuses_is_held_until_one_takes_it(
+    cluster, client, way, options
+):
+    calls, same = [], {"name": "remind", "handler": "shop.remind", "overlap": "queue_all"} | options
+
+    def old(order_id: int): ...
+
+    def new(order: int):
+        calls.append(order)
+
+    def both(order: int = 0, order_id: int = 0):
+        calls.append(order or order_id)
+
+    worker, job = declaring(old, **same)
+    worker.sync(client)
+    run = job.using(client).trigger(7)
+    worker, job = declaring(new, **same)
+    if way == "rollback":
+        client.pause_queue("default", kind="NAMESPACE")
+    worker.sync(client, force=way == "force")
+    if way == "rollback":
+        client.resume_queue("default", kind="NAMESPACE")
+    await cluster.serve(worker)
+    job.using(client).trigger(8)
+    await cluster.advance(5)
+    assert [(row.kind, row.run) for row in client.list_undone()] == [("held", run.name)]
+    assert options or calls == [8]  # A run whose parts have started keeps its turn.
+    await cluster.advance("2h")
+    worker, _ = declaring(both, **same)
+    worker.sync(client)
+    await cluster.serve(worker)
+    await cluster.advance("2m")
+    assert sorted(calls) == sorted([7, 8] * (2 if options else 1))
+    assert list(client.list_undone()) == []
+
+
 async def test_a_function_that_cannot_take_a_failed_run_is_refused(cluster, client):
     def remind(order_id: int):
         raise ConnectionError

@@ -254,6 +254,42 @@ async def test_a_retired_follower_does_not_run_and_gets_each_missed_time_once(sh
     assert shop.labels("bill") == shop.labels("report") == [1, 2, 3]
 
 
+@pytest.mark.parametrize("is_retired", [False, True])
+@pytest.mark.parametrize("kept_count", [100, 2])
+async def test_a_follower_that_returns_gets_the_triggered_runs_that_it_missed(
+    shop, is_retired, kept_count
+):
+    followed = []
+    worker = Worker()
+    worker.add_handler("mail", lambda ctx: followed.append(ctx.upstream_run[-1]))
+    await shop.cluster.serve(worker)
+    await shop.serve("refund")
+
+    async def refund(*orders):
+        for order in orders:
+            await shop.client.trigger("shop/refund", request_id=order)
+            await shop.cluster.advance(5)
+
+    jobs = {"refund": {"keep_runs": kept_count}, "mail": {"after": "shop/refund"}}
+    await shop.deploy(**jobs)
+    await refund("a")
+    if is_retired:
+        await shop.client.trigger("shop/mail", delay="30d")
+    await shop.deploy(refund=jobs["refund"])
+    await refund("b", "c", "d")
+    assert "did not follow" in str(await shop.deploy(**jobs))
+    await refund("e")
+    await shop.client.repair_undone("shop/")
+    await shop.cluster.advance(5)
+    assert followed == ["a", "e"]
+    for _ in range(2):
+        await shop.client.repair_undone("shop/", gap=True)
+        await shop.cluster.advance(5)
+    is_complete = kept_count > 2
+    assert sorted(followed) == list("abcde" if is_complete else "acde")
+    assert await shop.rows() == ([] if is_complete else [("older", False)])
+
+
 async def test_a_rename_with_waiting_work_is_refused_and_its_advice_keeps_the_job(shop):
     await shop.deploy(refund={})
     await shop.refunds([1], delay="1h")

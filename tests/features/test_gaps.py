@@ -237,3 +237,30 @@ async def test_without_an_archive_keeping_the_history_deletes_nothing(shop):
     shop.deploy("good", backup={})
     assert "needs the archive" in shop.tocsin("job delete shop/backup --keep-history", code=1)
     shop.tocsin("job get shop/backup")
+
+
+async def test_the_row_of_a_run_that_needs_a_dismissed_time_advises_no_repair(shop):
+    def deploy(version, name):
+        report = {"cron": HOURLY, "needs": f"shop/{name}", "max_attempts": 1}
+        report["args"] = {"version": version, "who": "fails"}
+        return shop.deploy("good", report=report, **{name: BACKUP})
+
+    run = "shop/report/20270101T020000Z"
+    deploy("good", "backup")
+    await shop.cluster.advance("1h")
+    deploy("bad", "copy")
+    await shop.cluster.advance("1h")
+    shop.stop()
+    deploy("good", "backup")
+    await shop.resume()
+    shop.tocsin("job dismiss shop/backup --from 2027-01-01T02:00Z --to 2027-01-01T02:00Z")
+    await shop.client.repair_undone("shop/")
+    await shop.cluster.advance(60)
+    (row,) = await shop.client.list_undone("shop/")
+    assert (row.run, row.advice.command) == (run, "")
+    assert "--ignore-needs" in row.advice.check
+    for view in "job list shop/ --undone", "job get shop/report", f"run get {run}":
+        assert "tocsin job repair" not in shop.tocsin(view)
+    shop.tocsin(f"run retry {run} --ignore-needs")
+    await shop.cluster.advance(60)
+    assert shop.seen() == [("report", "good", "fails")]

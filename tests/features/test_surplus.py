@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.support.deploys import HOURLY, shop  # noqa: F401
+from tocsin import Calendar
 
 # ruff: noqa: F811
 
@@ -213,3 +214,70 @@ async def test_a_started_run_of_a_fixed_delay_that_only_the_bad_deploy_had_is_ca
     await shop.cluster.advance("1h")
     shop.follow(output, "job reconcile")
     assert await repair_and_finish(shop) == []
+
+
+@pytest.mark.parametrize("way", ["job", "calendar", "waiting run"])
+async def test_a_repair_runs_the_times_that_a_bad_calendar_excluded(shop, way):
+    async def exclude(hours):
+        await shop.client.apply_calendar(Calendar(name="shop/off", crons=[f"* {hours} * * *"]))
+        await shop.cluster.advance(1)
+
+    closed = GOOD | {"exclude": "shop/off"}
+    good = closed if way == "calendar" else GOOD
+    await exclude("23" if way == "calendar" else "1,3")
+    shop.deploy("good", report=good)
+    if way == "waiting run":
+        shop.stop()
+    await shop.cluster.advance("40m" if way == "waiting run" else 1)
+    if way == "calendar":
+        await exclude("1,3")
+    shop.deploy("good", report=closed)
+    shop.stop()
+    await shop.cluster.advance("3h" if way == "waiting run" else "4h")
+    await exclude("23")
+    shop.follow(shop.deploy("good", report=good), "job reconcile")
+    assert "listed" not in shop.tocsin("job reconcile shop/")
+    assert await repair_and_finish(shop) == ["01:00", "02:00", "03:00", "04:00"]
+
+
+@pytest.mark.parametrize(
+    ("bad", "expected"),
+    [
+        ({}, "02:00"),
+        ({"at": "2027-02-01T02:00:00Z"}, "02:00"),
+        ({"at": "2027-01-01T03:00:00Z"}, "03:00"),
+    ],
+    ids=["dropped", "postponed", "moved"],
+)
+async def test_a_one_off_time_that_a_rollback_restores_runs_once(shop, bad, expected):
+    good = {"at": "2027-01-01T02:00:00Z"}
+    shop.deploy("good", bonus=good)
+    await shop.cluster.advance(1)
+    shop.deploy("bad", bonus=bad)
+    shop.stop()
+    await shop.cluster.advance("4h")
+    output = shop.deploy("good", bonus=good)
+    assert "backfill" not in output
+    if expected == "02:00":
+        shop.follow(output, "job reconcile")
+    shop.tocsin("job reconcile shop/")
+    assert await repair_and_finish(shop) == [expected]
+
+
+@pytest.mark.parametrize("bad", [{}, {"after": "shop/idle"}, {"after": "shop/bill:failure"}])
+async def test_a_repair_runs_the_followers_that_a_bad_after_did_not_start(shop, bad):
+    others, good = {"bill": GOOD, "idle": {}}, {"after": "shop/bill"}
+    shop.deploy("good", mail=good, **others)
+    await shop.cluster.advance("1h")
+    shop.deploy("good", mail=bad, **others)
+    await shop.client.trigger("shop/bill", request_id="extra")
+    await shop.cluster.advance("2h")
+    shop.stop()
+    assert "listed 3" in shop.follow(shop.deploy("good", mail=good, **others), "job reconcile")
+    assert "listed" not in shop.tocsin("job reconcile shop/")
+    await shop.resume()
+    shop.tocsin("job repair shop/ --yes --no-wait")
+    await shop.cluster.advance(60)
+    followed = sorted(call.context.upstream_run.rpartition("/")[2] for call in shop.calls)
+    assert followed == ["20270101T020000Z", "20270101T030000Z", "manual-extra"]
+    assert list(await shop.client.list_undone("shop/")) == []

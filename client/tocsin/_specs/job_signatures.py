@@ -22,16 +22,23 @@ DEPTH_MAX = 6  # of nested types, which can be recursive
 
 def with_signature(job: Job, function: Parameters) -> Job:
     """Adds the label, unless the function takes nothing or the job has no room for it."""
-    parameters = function.signature.parameters.values()
-    if not parameters or len(job.labels) >= LABELS_MAX:
+    digest = digest_of(function)
+    if not digest or len(job.labels) >= LABELS_MAX:
         return job
+    return replace(job, labels={**job.labels, SIGNATURE_LABEL: digest})
+
+
+def digest_of(function: Parameters) -> str:
+    """Identifies a function's parameters. It is empty if there are none."""
+    parameters = function.signature.parameters.values()
+    if not parameters:
+        return ""
     shapes = sorted(
         f"{each.name}{'?' * (each.default is not Parameter.empty)}:"
         + _shape(function.annotation_of(each.name), DEPTH_MAX)
         for each in parameters
     )
-    digest = hashlib.blake2b(" ".join(shapes).encode(), digest_size=6).hexdigest()
-    return replace(job, labels={**job.labels, SIGNATURE_LABEL: digest})
+    return hashlib.blake2b(" ".join(shapes).encode(), digest_size=6).hexdigest()
 
 
 def _shape(annotation: object, depth: int) -> str:

@@ -120,12 +120,8 @@ def _refusal(problem: str) -> str:
 
 
 def _consequence(problem: str) -> str:
-    outcome = "they will be listed as undone, with their input"
-    if not problem.startswith(_DROPPED):
-        outcome = (
-            "until an hour after the edit, those that are due keep retrying, which holds up a job "
-            "that forbids overlap; then they fail, and are listed as undone with their input"
-        )
+    when = "" if problem.startswith(_DROPPED) else "once due, "
+    outcome = f"{when}they will be held and listed as undone, with their input"
     return f"{outcome}; to run them, {_fix(problem)}"
 
 

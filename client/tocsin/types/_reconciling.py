@@ -25,7 +25,7 @@ class ReconciledJob:
         listed: Those of `held` that have listed their parts. Once cancelled, they need a repair
             with `relist`.
         row_count: The rows of undone work that lost times which the current schedule lacks.
-        displaced_count: The times that were listed as undone, because a bad schedule lacked them.
+        displaced_count: The times and `after` runs that a bad definition lacked, now listed.
     """
 
     job: str

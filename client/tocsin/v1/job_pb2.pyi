@@ -1987,7 +1987,7 @@ class ReconciledJob(_message.Message):
     row_count: _builtins.int
     """The rows of undone work that lost times which the job's current schedule lacks."""
     displaced_count: _builtins.int
-    """The times that were listed as undone, because a bad schedule lacked them."""
+    """The times and `after` runs that were listed as undone, because a bad definition lacked them."""
     @_builtins.property
     def changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of up to 20 of them. A repeated request leaves out those of its earlier tries."""

@@ -1458,6 +1458,7 @@ class Completions(_message.Message):
         WITHDRAWN_FIELD_NUMBER: _builtins.int
         SNOOZE_FIELD_NUMBER: _builtins.int
         SNOOZE_MESSAGE_FIELD_NUMBER: _builtins.int
+        SIGNATURE_FIELD_NUMBER: _builtins.int
         result: _builtins.bytes
         """The attempt succeeded with this result. One larger than `limits.result`, which defaults to
         16 KiB, is not stored, and `details.result_error` says so.
@@ -1474,6 +1475,11 @@ class Completions(_message.Message):
         """
         snooze_message: _builtins.str
         """For `snooze`: what the run waits for. If it exceeds 4 KiB, only its start and end are kept."""
+        signature: _builtins.str
+        """For an `error` of the kind `arguments-invalid`: the `tocsin.signature` label that a sync of
+        this worker's code gives the job, or empty if it gives none. If the job has the same, a run
+        from before its last edit is held instead of retried. At most 64 characters are used.
+        """
         @_builtins.property
         def lease(self) -> Global___Lease:
             """The attempt's lease."""
@@ -1520,13 +1526,19 @@ class Completions(_message.Message):
             withdrawn: _builtins.bool = ...,
             snooze: _duration_pb2.Duration | None = ...,
             snooze_message: _builtins.str = ...,
+            signature: _builtins.str | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "snooze", b"snooze"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_signature", b"_signature", "cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "signature", b"signature", "snooze", b"snooze"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "snooze", b"snooze", "snooze_message", b"snooze_message", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_signature", b"_signature", "cancelled", b"cancelled", "details", b"details", "error", b"error", "lease", b"lease", "outcome", b"outcome", "parts", b"parts", "released", b"released", "result", b"result", "retry_after", b"retry_after", "retryable", b"retryable", "signature", b"signature", "snooze", b"snooze", "snooze_message", b"snooze_message", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType__signature: _TypeAlias = _typing.Literal["signature"]  # noqa: Y015
+        _WhichOneofArgType__signature: _TypeAlias = _typing.Literal["_signature", b"_signature"]  # noqa: Y015
         _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["result", "error", "cancelled", "released", "parts"]  # noqa: Y015
         _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__signature) -> _WhichOneofReturnType__signature | None: ...
+        @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType_outcome) -> _WhichOneofReturnType_outcome | None: ...
 
     @_typing.final

@@ -112,6 +112,8 @@ class Entry(Record, frozen=True):
     upstream_dates: Annotated[tuple[RunDate, ...], Since(13)] = ()
     # Its one time is not in the ledger, because a bad schedule lacked it; see planning/surplus.py.
     is_displaced: Annotated[bool, Since(13)] = False
+    # Its run was never created, so the entry has all its input; see planning/missed_followers.py.
+    is_missed_follower: Annotated[bool, Since(13)] = False
 
     @property
     def is_triggered(self) -> bool:

@@ -18,6 +18,7 @@ from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store.state import State
 from tocsin_node.planning import advice
 from tocsin_node.planning.needs import Gap, Judge, Why, time_text
+from tocsin_node.planning.undone import Row
 
 EXAMINED_MAX = 200  # runs whose needs one search reads; a cause beyond them is not found
 _REPAIRED = Why.FAILED, Why.CANCELLED, Why.SKIPPED  # the causes that `job repair` removes
@@ -164,6 +165,15 @@ class Causes:
             Why.UNKNOWN: override,
             Why.PAUSED: Advice(command=f"tocsin job resume {gap.job}"),
         }.get(gap.why, Advice())
+
+    def for_row(self, row: Row, sees: Sees) -> Advice:
+        """Like `advice.for_row`, but no repair helps a run that waits for dismissed work."""
+        run = self.state.runs.get(row.run)
+        if run is not None and run.name in self.state.waiting and run.awaits_needs:
+            blockage = self.of_run(run, sees)
+            if blockage is not None and self._is_dismissed(blockage.gap):
+                return self.fix(blockage)
+        return advice.for_row(self.state, row)
 
     def _is_dismissed(self, gap: Gap) -> bool:
         job = self.state.job(gap.job)

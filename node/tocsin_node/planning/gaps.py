@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from tocsin._advice import counted
 from tocsin_node.core.model import SECOND_MS, Condition, Job, JobSpec, ScheduleKind, namespace_of
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import undone
@@ -181,12 +182,14 @@ def return_warnings(
         return (FINISHED.format(time=time_text(deletion.time_ms)),)
     anchor_ms = now_ms if stored is None else stored.anchor_time_ms
     gap = of_returning_job(state, name, spec, anchor_ms=anchor_ms, now_ms=now_ms)
-    if gap is None:
-        return ()
-    gap = dataclasses.replace(
-        gap, created=created, listed=_intervals(entries), rivals=advice.rivals(state, name)
-    )
-    return gap.report().notes
+    rivals, notes = advice.rivals(state, name), list[str]()
+    if gap is not None:
+        gap = dataclasses.replace(gap, created=created, listed=_intervals(entries), rivals=rivals)
+        notes += gap.report().notes
+    if count := sum(entry.is_missed_follower for entry in entries):
+        fact = f"it was deleted, so it did not follow {counted(count, 'triggered run')}"
+        notes.append(f"{fact}; {advice.for_gap(name, created, rivals)}")
+    return tuple(notes)
 
 
 def _gap(

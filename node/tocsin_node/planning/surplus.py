@@ -3,17 +3,19 @@
 Cancelling that work leaves no row, so the search is narrow. A definition counts as bad only if it
 was replaced during the pause that is still in force, and only the times that it decided count.
 
-It also finds the "displaced" times: those that the current schedule has, and a bad one lacked.
+It also finds the "displaced" times: those that the current schedule has, and a bad one lacked or
+bad calendars excluded.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import date
 from functools import cached_property
-from itertools import chain, islice, repeat, takewhile
+from itertools import chain, dropwhile, islice, repeat, takewhile
 from math import inf
+from operator import attrgetter
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -24,6 +26,7 @@ from tocsin_node.core.model import (
     Cause,
     Job,
     JobSpec,
+    OnExcluded,
     Period,
     Run,
     RunState,
@@ -50,12 +53,16 @@ TOO_MANY = "the job has had more runs than max_runs now allows"
 _SAME_DAY_MS = (23 * 3_600 - 1) * SECOND_MS
 COMPARED_MAX = 1_000  # the times of one schedule that are looked up in another
 _ON_SCHEDULE = Cause.SCHEDULE, Cause.MISFIRE
+_SCHEDULES = attrgetter("written_schedules")
+
+type Setting = Callable[[JobSpec], object]
 
 
-class _Version(NamedTuple):
+class Version(NamedTuple):
     spec: JobSpec
     after_ms: int  # it decided the times in (after_ms, until_ms]
     until_ms: int
+    index: int  # of the edit that began it
     end_index: int  # of the edit that replaced it
 
 
@@ -74,23 +81,28 @@ class Surplus:
 
     def __init__(self, state: State, job: Job, spec: JobSpec, *, now_ms: int = 0) -> None:
         self._state, self._job, self._spec = state, job, spec
-        self._bad: list[_Version] = []
-        self._is_return = False  # to a schedule from before the bad ones
+        self._bad: list[Version] = []
+        self._versions: list[Version] = []  # newest first; none without an edit during a pause
+        self._since_index = 0
+        self.is_return = False  # to a schedule from before the bad ones
         self._excess_count = 0  # of the job's times, beyond `max_runs`
         self._lacks_delay = False  # after an edit during the pause
         if (since_index := pause_index(state, job)) is None:
             return
         if spec is not job.template or job.version > since_index:
             self._lacks_delay = not spec.fixed_delay_ms
-            versions = list(_versions(state, job, now_ms))
-            self._bad = _bad_versions(versions, spec, since_index)
-            self._is_return = bool(self._bad) and any(
-                each.end_index < self._bad[-1].end_index
-                and each.spec.written_schedules == spec.written_schedules
-                for each in versions
-            )
+            self._versions = list(_versions(state, job, now_ms))
+            self._since_index = since_index
+            self._bad = _bad_versions(self._versions, spec, since_index, _SCHEDULES)
+            self.is_return = bool(self.rolled_back(_SCHEDULES))
             if spec.max_runs and not self._bad:  # Bad times would have counted too.
                 self._excess_count = max(0, job.run_count - spec.max_runs)
+
+    def rolled_back(self, setting: Setting) -> list[Version]:
+        """The bad versions, newest first, if the job has returned to a setting from before them."""
+        bad = _bad_versions(self._versions, self._spec, self._since_index, setting)
+        earlier = (each for each in self._versions if bad and each.end_index < bad[-1].end_index)
+        return bad if any(setting(each.spec) == setting(self._spec) for each in earlier) else []
 
     def reason(self, run: Run) -> str:
         """Why the definition would not have created a scheduled run; "" if it would have."""
@@ -133,11 +145,12 @@ class Surplus:
         room = self._room()
         if len(self._unlisted) > room:
             return self._unlisted[room] - SECOND_MS
-        if not (self._is_return and self._spec.needs_every_time):
+        versions = max(self.rolled_back(_SCHEDULES), self._bad_calendars, key=len)
+        if not self._spec.needs_every_time:
             return None
         with suppress(BadSchedule):
             times = chain.from_iterable(
-                self._times(self._spec, bad.after_ms + 1, bad.until_ms) for bad in self._bad[::-1]
+                self._times(self._spec, bad.after_ms + 1, bad.until_ms) for bad in versions[::-1]
             )
             beyond_ms = next(islice(times, COMPARED_MAX, None), None)
             return None if beyond_ms is None else beyond_ms - SECOND_MS
@@ -166,23 +179,65 @@ class Surplus:
     def _displaced(self) -> list[int]:
         """The first times that the bad schedules lacked, unless one of theirs stands in."""
         state, spec = self._state, self._spec
-        if state.schema < schemas.RUNS_FOLLOW_EDITS or not self._lacked:
+        if state.schema < schemas.RUNS_FOLLOW_EDITS or not (self._lacked or self._bad_calendars):
             return []
         after_ms = self._needed_after_ms()
-        # An edit prints how to run an `at` time that has passed.
-        repeating = tuple(each for each in spec.schedules if each.kind is not ScheduleKind.AT)
-        times = [
-            each
-            for each in self._lacked
-            if each > after_ms
-            and not (self._has_stand_in(each) or is_excluded(state, spec, each))
-            and any(self._times(replace(spec, schedules=repeating), each, each))
-        ]
+        lacked = (each for each in self._lacked if each > after_ms and not self._has_stand_in(each))
+        found = {*lacked, *self._excluded(), *self._cancelled_as_excluded()}
+        times = sorted(each for each in found if not is_excluded(state, spec, each))
         return times[: max(0, spec.max_runs - self._job.run_count)] if spec.max_runs else times
+
+    @cached_property
+    def _bad_calendars(self) -> list[Version]:
+        return self.rolled_back(self._skipping) if self._owed.schedules else []
+
+    def _skipping(self, spec: JobSpec) -> object:
+        return self._state.calendars_of(spec) if spec.on_excluded is OnExcluded.SKIP else ()
+
+    def _excluded(self) -> list[int]:
+        """The first times of both schedules that bad calendars excluded."""
+        times = chain.from_iterable(
+            zip(self._times(self._owed, bad.after_ms + 1, bad.until_ms), repeat(bad.spec))
+            for bad in reversed(self._bad_calendars)
+        )
+        with suppress(BadSchedule):
+            return [
+                each
+                for each, bad in islice(times, COMPARED_MAX)
+                if is_excluded(self._state, bad, each) and any(self._times(bad, each, each))
+            ]
+        return []
+
+    def _cancelled_as_excluded(self) -> list[int]:
+        """The earlier times whose waiting runs were cancelled because of those calendars."""
+        state, name = self._state, self._job.name
+        if not self._bad_calendars:
+            return []
+        stored = (run.nominal_time_ms for run in state.ordinary_runs(name))
+        times = {*filter(None, stored), *state.retention.of(name).times()}
+        results = ResultReader(state, self._job)
+        with suppress(BadSchedule):
+            return [
+                each
+                for each in sorted(times)[-COMPARED_MAX:]
+                if results.at(each) is RunState.CANCELLED
+                and any(is_excluded(state, bad.spec, each) for bad in self._bad_calendars)
+                and any(self._times(self._owed, each, each))
+                and undone.entry_at(state, name, each) is None
+            ]
+        return []
+
+    @cached_property
+    def _owed(self) -> JobSpec:
+        """The definition, with only the schedules whose times no later one makes up for."""
+        if self._spec.needs_every_time:
+            return self._spec
+        one_off = (each for each in self._spec.schedules if each.kind is ScheduleKind.AT)
+        return replace(self._spec, schedules=tuple(one_off))
 
     def _needed_after_ms(self) -> float:
         """A schedule that the job never had owes only the times since its work began to wait."""
-        if self._is_return:
+        if self.is_return:
             return 0
         runs = (self._state.runs[name] for name in unfinished(self._state, self._job.name))
         times = (run.covers_from_ms for run in runs if self.reason(run))
@@ -216,10 +271,8 @@ class Surplus:
 
     @cached_property
     def _lacked(self) -> list[int]:
-        """The first times that a job which needs every time did not get from its bad schedules."""
-        if not self._spec.needs_every_time:
-            return []
-        pairs = ((bad, self._spec, bad.spec) for bad in reversed(self._bad))
+        """The first times that a job needs, and did not get from its bad schedules."""
+        pairs = ((bad, self._owed, bad.spec) for bad in reversed(self._bad))
         return self._unshared(pairs)
 
     @cached_property
@@ -236,7 +289,7 @@ class Surplus:
         extra = self._unshared((bad, bad.spec, self._spec) for bad in daily)
         return set(extra[: len(self._daily_lacked)])
 
-    def _unshared(self, pairs: Iterable[tuple[_Version, JobSpec, JobSpec]]) -> list[int]:
+    def _unshared(self, pairs: Iterable[tuple[Version, JobSpec, JobSpec]]) -> list[int]:
         """The first times that one definition has and another lacks, while each version lasted."""
         times = chain.from_iterable(
             zip(self._times(one, bad.after_ms + 1, bad.until_ms), repeat(other))
@@ -247,7 +300,7 @@ class Surplus:
             return [each for each, other in first if not any(self._times(other, each, each))]
         return []
 
-    def _is_daily(self, bad: _Version) -> bool:
+    def _is_daily(self, bad: Version) -> bool:
         with suppress(BadSchedule):
             first_ms = next(self._times(bad.spec, bad.after_ms + 1, bad.until_ms), None)
             return first_ms is not None and self._is_alone(bad.spec, first_ms)
@@ -261,7 +314,7 @@ class Surplus:
             return most > 0 and 0 < len(list(islice(since, most + 1))) <= most
         return False
 
-    def _version_of(self, period: Period) -> _Version | None:
+    def _version_of(self, period: Period) -> Version | None:
         """The bad version that decided the last time of a period, if bad ones decided them all."""
         if not self._bad or period.from_ms <= self._bad[-1].after_ms:
             return None
@@ -324,26 +377,26 @@ class Surplus:
             yield from windows.timetable(self._job, spec).between(from_ms - 1, to_ms)
 
 
-def _bad_versions(versions: list[_Version], spec: JobSpec, since_index: int) -> list[_Version]:
-    """The newest versions with another schedule than `spec`, newest first."""
-    written = spec.written_schedules
-    while versions and versions[0].spec.written_schedules == written:
-        del versions[0]
+def _bad_versions(
+    versions: list[Version], spec: JobSpec, since_index: int, setting: Setting
+) -> list[Version]:
+    """The newest versions in which a setting differs from that of `spec`, newest first."""
+    versions = list(dropwhile(lambda each: setting(each.spec) == setting(spec), versions))
     if not versions or versions[0].end_index <= since_index:
         return []
-    others = list(takewhile(lambda each: each.spec.written_schedules != written, versions))
+    others = list(takewhile(lambda each: setting(each.spec) != setting(spec), versions))
     if len(others) < len(versions):
-        return others  # The job has gone back to the schedule from before all of them.
-    last = others[0].spec.written_schedules
-    return list(takewhile(lambda each: each.spec.written_schedules == last, others))
+        return others  # The job has gone back to the setting from before all of them.
+    last = setting(others[0].spec)
+    return list(takewhile(lambda each: setting(each.spec) == last, others))
 
 
-def _versions(state: State, job: Job, now_ms: int) -> Iterator[_Version]:
+def _versions(state: State, job: Job, now_ms: int) -> Iterator[Version]:
     """A job's versions, newest first. The current one is taken to end now."""
     until_ms = max(job.mark_time_ms, state.time_ms, now_ms)
-    yield _Version(job.template, job.version_mark_time_ms, until_ms, state.index + 1)
+    yield Version(job.template, job.version_mark_time_ms, until_ms, job.version, state.index + 1)
     end_index = job.version
     for each in reversed(state.ledger[job.name].spans):
         spec = state.definition(job.name, each.version)
-        yield _Version(spec, each.from_ms, each.until_ms, end_index)
+        yield Version(spec, each.from_ms, each.until_ms, each.version, end_index)
         end_index = each.version

@@ -24,8 +24,8 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
 
     Run it when a rollback tells you to, before you resume. It cancels the runs that the current
     schedule or `after` would not have created, and the scheduled runs of removed jobs. Those times
-    leave no undone work. It lists the times that the bad schedule lacked, for a repair. It cancels
-    no triggered run, and is safe to repeat.
+    leave no undone work. It lists the times that the bad definition lacked, for a repair. It
+    cancels no triggered run, and is safe to repeat.
 
     It also updates the waiting runs that have kept an earlier definition, as all do during an
     upgrade. If it cannot, it names the run and exits with 1. During a pause, it then holds the job.
@@ -108,7 +108,9 @@ def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
         parts.append(f"{remove} times that its schedule lacks from {rows} of undone work")
     if job.displaced_count:
         times = counted(job.displaced_count, "time")
-        parts.append(f"{'would list' if dry_run else 'listed'} {times} that a bad schedule lacked")
+        parts.append(
+            f"{'would list' if dry_run else 'listed'} {times} that a bad definition lacked"
+        )
     if job.held_count and job.job_held and not dry_run:
         parts.append(f"held the job, for {_runs(job.held_count)}")
     elif job.held_count:

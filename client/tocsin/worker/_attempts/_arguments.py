@@ -22,6 +22,7 @@ RESULT_INVALID = "result-invalid"
 
 NO_ARGUMENTS = (b"{}", b"")
 DECODE = "_tocsin_decode"  # the attribute of a declared job's handler that converts its arguments
+DIGEST = "_tocsin_digest"  # likewise, it returns the digest of the function's parameters
 _scan_json = json.JSONDecoder().raw_decode
 _Function = Callable[..., Any]
 # Values that stand for work which has yet to be done.

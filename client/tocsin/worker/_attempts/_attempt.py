@@ -39,6 +39,8 @@ from tocsin.types import AttemptDetails
 from tocsin.v1 import run_pb2
 from tocsin.worker._attempts import _process, _returned
 from tocsin.worker._attempts._arguments import (
+    ARGUMENTS_INVALID,
+    DIGEST,
     NO_ARGUMENTS,
     call_arguments,
     encoded_result,
@@ -648,6 +650,9 @@ class Attempt(Control):
         )
         if retry_after is not None:
             item.retry_after.CopyFrom(_convert.wire_duration(retry_after))
+        function = self._handler.function if self._handler else None
+        if kind == ARGUMENTS_INVALID and (digest := getattr(function, DIGEST, None)):
+            item.signature = digest()
         return item
 
     def from_error(self, error: BaseException) -> Item:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 from tocsin import _values
 from tocsin._convert.params import CallPayload, keep_problem, to_key
 from tocsin._signature import Parameters, is_declared
+from tocsin._specs.job_signatures import digest_of
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
 from tocsin.client._later import later_request
@@ -25,7 +26,7 @@ from tocsin.errors import AttemptFailed, NotFound
 from tocsin.params import Param, allowed, default_on, text_of
 from tocsin.types import Job, OverlapPolicy, Run, Trigger
 from tocsin.v1 import job_pb2
-from tocsin.worker._attempts._arguments import ARGUMENTS_INVALID, DECODE
+from tocsin.worker._attempts._arguments import ARGUMENTS_INVALID, DECODE, DIGEST
 
 if TYPE_CHECKING:
     from tocsin.context import Context
@@ -466,6 +467,7 @@ def make_handler(parameters: Parameters) -> _Function:
         [first, *parameters.signature.parameters.values()]
     )
     setattr(handler, DECODE, decoded)
+    setattr(handler, DIGEST, functools.partial(digest_of, parameters))
     return handler
 
 

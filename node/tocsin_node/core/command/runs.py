@@ -11,7 +11,7 @@ from tocsin_node.core.model import (
     Ending,
     Record,
 )
-from tocsin_node.core.undone import Remainder
+from tocsin_node.core.undone import Entry, Remainder
 
 
 class CancelRuns(Command, frozen=True, tag=9):
@@ -53,6 +53,8 @@ class Complete(Command, frozen=True, tag=11):
     parts: Annotated[str | None, Since(11)] = None
     # If the success is already recorded, `details` are added to those of its attempt.
     amends: Annotated[bool, Since(13)] = False
+    # For `arguments-invalid`, the digest of the parameters of the worker's declared function.
+    signature: Annotated[str | None, Since(13)] = None
 
 
 class Release(Command, frozen=True, tag=12):
@@ -195,6 +197,8 @@ class ReconcileRuns(Command, frozen=True, tag=248):
     rows: Annotated[tuple[Remainder, ...], Since(13)] = ()
     # The times to list as undone, which the job at `version` has and a bad schedule lacked.
     displaced: Annotated[tuple[int, ...], Since(13)] = ()
+    # Likewise, the runs that its `after` would have started.
+    followers: Annotated[tuple[Entry, ...], Since(13)] = ()
 
 
 class FollowEdit(Command, frozen=True, tag=252):

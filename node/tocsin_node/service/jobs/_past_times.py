@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from tocsin_node.admission import refuse_field
+from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, JobSpec, ScheduleKind, utc_name
 from tocsin_node.core.store.baselines import is_shut
 from tocsin_node.core.store.state import State
-from tocsin_node.planning import deletions, windows
+from tocsin_node.planning import deletions, surplus, windows
 from tocsin_node.planning.needs import time_text
 from tocsin_node.schedule import BadSchedule, jitter_ms
 
@@ -57,11 +58,20 @@ def warnings(state: State, name: str, spec: JobSpec, now_ms: int) -> Iterator[st
         with suppress(BadSchedule):
             if job is not None and windows.decided_before(state, job, time_ms) == time_ms:
                 continue
+        if job is not None and _is_reconciled(state, job, spec, now_ms):
+            continue
         time = time_text(time_ms)
         yield (
             f"its time {time} has passed, and will not run; if that work is not done, run this "
             f"after you resume: tocsin job backfill {name} --from {time} --to {time} --again"
         )
+
+
+def _is_reconciled(state: State, job: Job, spec: JobSpec, now_ms: int) -> bool:
+    """Whether `job reconcile` decides the time, which a backfill could then run twice."""
+    if state.schema < schemas.RUNS_FOLLOW_EDITS:
+        return False
+    return surplus.Surplus(state, job, spec, now_ms=now_ms).is_return
 
 
 def _added(job: Job, spec: JobSpec, now_ms: int) -> Iterator[tuple[int, int]]:

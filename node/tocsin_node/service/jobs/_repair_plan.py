@@ -261,6 +261,8 @@ class JobPlanner:
             return Step(row, Action.REFUSE, advice.REMOVED)
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
+        if row.kind is Kind.GAP and not (self._gap or row.is_running):
+            return Step(row, Action.REFUSE, str(advice.for_row(self._state, row)))
         step = self._of_run(row)
         if step.action is not Action.RETRY:
             return step

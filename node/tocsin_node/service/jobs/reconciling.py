@@ -22,8 +22,8 @@ from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store.lines import rank_of
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Remainder
-from tocsin_node.planning import outdated, surplus
+from tocsin_node.core.undone import Entry, Remainder
+from tocsin_node.planning import missed_followers, outdated, surplus
 from tocsin_node.planning.outdated import Verdict
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -142,7 +142,7 @@ class _JobPass:
             if run.is_parent:
                 (cancelled_parents if unwanted else updated_parents).add(run.name)
         found.row_count = len(await self._surplus_rows())
-        found.displaced_count = len(self._displaced_times())
+        found.displaced_count = len(self._displaced_times()) + len(self._missed_followers())
         return found
 
     async def apply(self) -> job_pb2.ReconciledJob:
@@ -199,12 +199,23 @@ class _JobPass:
             return []
         return surplus.Surplus(state, job, job.template).displaced_times()
 
+    def _missed_followers(self) -> list[Entry]:
+        state = self.replica.state
+        job = state.job(self.job)
+        if job is None or not job.template.after or holds.is_removed(state, self.job):
+            return []
+        judge = surplus.Surplus(state, job, job.template)
+        return missed_followers.of_rollback(state, job, job.template, judge)
+
     async def _list_displaced(self, found: job_pb2.ReconciledJob) -> None:
-        if times := tuple(self._displaced_times()):
-            found.displaced_count = len(times)
+        times, followers = tuple(self._displaced_times()), tuple(self._missed_followers())
+        if times or followers:
+            found.displaced_count = len(times) + len(followers)
             command = commands.ReconcileRuns(self.key, self.job, (), last=False, hold=False)
             version = self.replica.state.jobs[self.job].version
-            await self._execute(replace(command, version=version, displaced=times))
+            await self._execute(
+                replace(command, version=version, displaced=times, followers=followers)
+            )
 
     async def _surplus_rows(self) -> list[Remainder]:
         state = self.replica.state

@@ -19,6 +19,7 @@ from tocsin_node.core.undone import Kind
 from tocsin_node.leader.blocked.stuck import Stuck, StuckRuns, Why
 from tocsin_node.leader.dispatch.sessions import Serving
 from tocsin_node.planning import advice, undone
+from tocsin_node.planning.causes import Causes
 from tocsin_node.planning.undone import Row
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -287,7 +288,7 @@ def _fix_of_stuck(state: State, stuck: list[Stuck]) -> Advice:
 
 
 def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
-    fix = row.fix or advice.for_row(state, row)
+    fix = row.fix or Causes(state).for_row(row, caller.sees)
     work = job_pb2.UndoneWork(
         job=row.job,
         kind=row.kind,

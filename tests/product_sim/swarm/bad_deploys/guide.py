@@ -4,7 +4,6 @@ import re
 from datetime import datetime
 from itertools import chain
 
-from tests.product_sim.definitions import LISTING
 from tests.product_sim.swarm.bad_deploys import edits
 from tests.product_sim.swarm.bad_deploys.edits import Undo
 from tests.product_sim.swarm.bad_deploys.handlers import AGAIN, REPEATING, labels_of, listed_names
@@ -116,18 +115,12 @@ class Undoing:
             sim.note(str(found))
             jobs = [job for job in found.jobs if not job.removed]
             held = {run: why for job in jobs for run, why in job.held.items()}
-            wrong = list(filter(self._has_wrong_list, found.kept_lists))
-            if not (held or wrong):
+            if not held:
                 return
-            self._listed.update(wrong, *(job.listed for job in jobs))
-            self._cancel(held | dict.fromkeys(wrong, "its list is wrong"))
+            self._listed.update(*(job.listed for job in jobs))
+            self._cancel(held)
         sim.fail("Undone: reconcile keeps holding the job")
         sim.run_for(0)
-
-    def _has_wrong_list(self, name):
-        calls = (call for call in self._sim.calls if call.run == name and call.part == LISTING)
-        is_changed = _names(self._plan.good) != _names(self._plan.bad)
-        return is_changed and any(call.phase == "bad" for call in calls)
 
     def _cancel_misfits(self):
         """The list names the runs that had started with other parts or hosts."""
@@ -246,8 +239,13 @@ class Undoing:
     def _ignore_needs_that_the_other_name_met(self):
         if not self._renamed_times or "needs" not in (self._plan.follower or {}):
             return
+        rows = {row.run: row for row in self._rows(FOLLOWER)}
         for run in list(self._client.list_runs(FOLLOWER, "state=PENDING")):
             if run.nominal_time in self._renamed_times:
+                if run.name in rows and rows[run.name].advice.command:
+                    self._sim.fail(
+                        f"Advice: no repair helps {run.name}, which needs dismissed work"
+                    )
                 self._run(f"run retry {run.name} --ignore-needs")
 
     def _dismiss_extra_times(self):

@@ -4,7 +4,7 @@ from collections import Counter
 from datetime import datetime
 
 from tests.product_sim.definitions import LISTING
-from tests.product_sim.swarm.bad_deploys.edits import RENAME, Undo
+from tests.product_sim.swarm.bad_deploys.edits import Undo
 from tests.product_sim.swarm.bad_deploys.handlers import REPEATING
 from tests.product_sim.swarm.bad_deploys.plan import FOLLOWER, JOB, OTHER_TEAM, RENAMED, Plan, at
 from tests.product_sim.swarm.bad_deploys.simulation import Play
@@ -76,20 +76,9 @@ def lost_work(plain, bad):
             continue
         if part == LISTING or not undoing.left.isdisjoint({(job, label), (JOB, label)}):
             continue
-        if job == FOLLOWER and _had_no_follower(bad, label):
-            continue
         is_in_bad_period = isinstance(label, datetime) and label <= at(plan.back_hour)
         if not (plan.edit.undo is Undo.BY_HAND and is_in_bad_period):
             yield job, label, part
-
-
-def _had_no_follower(bad, label):
-    """A gap has only times, so nothing lists a removed follower's run after a triggered one."""
-    if isinstance(label, datetime) or not bad.has_removed or bad.plan.edit.field == RENAME:
-        return False
-    calls = (call for call in bad.calls if call.job == JOB and label in call.labels)
-    phases = {call.phase for call in calls}
-    return "bad" in phases and "stopped" not in phases
 
 
 def repeated_work(plain, bad):

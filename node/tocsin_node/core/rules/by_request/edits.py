@@ -17,6 +17,7 @@ MISFITS = {
     Misfit.PARTS: "the job's parts or hosts have changed",
     Misfit.SIZE: "its input would grow beyond the limit on payloads",
     Misfit.LIST: "a definition that was rolled back has listed its parts",
+    Misfit.ARGUMENTS: "the job's function does not take its arguments",
 }
 
 

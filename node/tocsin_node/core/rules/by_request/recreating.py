@@ -37,7 +37,7 @@ def is_needed(run: Run | None) -> bool:
 
 def refusal(job: Job, entry: Entry) -> Reason | None:
     """Why an entry's run cannot be rebuilt; None if it can."""
-    if entry.is_triggered:
+    if entry.is_triggered and not entry.is_missed_follower:
         return Reason.RUN_NOT_FOUND  # Only the run had the input of its trigger.
     if entry.split != split_of(job.template):
         return Reason.PARTS_CHANGED
@@ -128,7 +128,9 @@ def _origin(state: State, job: Job, entry: Entry) -> Origin:
 
 
 def _dates(state: State, entry: Entry) -> dates.Dates:
-    if entry.upstream_dates and entry.period is not None:
+    if entry.upstream_dates:
+        if entry.period is None:
+            return entry.upstream_dates
         return dates.at(entry.upstream_dates, entry.period.nominal_time_ms)
     return dependants.dates_of(state, entry.upstream, entry.period)
 

@@ -273,6 +273,11 @@ def _is_ambiguous(state: State, job: Job, upstream: Run) -> bool:
     return False
 
 
+def missed_name(job: str, spec: JobSpec, upstream: Run) -> str:
+    """The name for a run that the end of `upstream` should have created."""
+    return run_name(job, upstream) + (_suffix(upstream.name) if len(spec.after) > 1 else "")
+
+
 def _suffix(text: str) -> str:
     return "-" + hashlib.blake2b(text.encode(), digest_size=6).hexdigest()
 

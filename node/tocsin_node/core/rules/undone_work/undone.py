@@ -152,6 +152,17 @@ def add(state: State, job: str, new: Entry) -> None:
     put(state, job, [*stored, new])
 
 
+def add_all(state: State, job: str, new: Iterable[Entry]) -> None:
+    """Adds the entries whose runs are not listed yet. A count among them joins the job's count."""
+    stored = all_entries(state, job)
+    listed = {entry.run for entry in stored if entry.run}
+    both = [*stored, *(entry for entry in new if entry.run not in listed)]
+    counts = [entry for entry in both if entry.is_count and entry.policy is None]
+    if len(counts) > 1:
+        both = [counted(counts), *(entry for entry in both if entry not in counts)]
+    put(state, job, both)
+
+
 def change(state: State, job: str, old: Entry, *new: Entry) -> None:
     """Replaces an entry with others, or with none."""
     changed: list[Entry] = []

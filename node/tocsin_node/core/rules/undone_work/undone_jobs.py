@@ -70,7 +70,7 @@ def returned(state: State, job: Job, gap: Sequence[Entry]) -> None:
     """Returns a deleted job's entries to the list, and adds the times since it was removed."""
     if gap or job.name in state.undone:
         missed = [replace(entry, time_ms=state.time_ms, uid=job.uid) for entry in gap]
-        undone.put(state, job.name, [*undone.all_entries(state, job.name), *missed])
+        undone.add_all(state, job.name, missed)
 
 
 def erase(state: State, name: str) -> None:

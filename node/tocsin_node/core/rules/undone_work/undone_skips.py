@@ -24,7 +24,7 @@ from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, outside
 _EDIT = "edit"  # The ledger has "pause" for these times, as for those of `resume --skip`.
 _REPLANNED = "replanned"  # The ledger has `BACKLOG` for these.
 _RETIRED = "retired"  # The ledger has either of those.
-_DISPLACED = "a schedule that was rolled back lacked this time"
+_DISPLACED = "a definition that was rolled back lacked this time"
 # The reasons of skipped times, by the ledger's reason. The ledger's other reasons add no entry.
 _SKIPS = {
     "misfire": "missed, and dropped by the misfire policy",
