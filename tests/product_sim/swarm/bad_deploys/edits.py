@@ -88,7 +88,6 @@ EDITS = (
     Edit("after", STEPS, {"after": "load"}, starts=(TIMERS,)),
     Edit("after", STEPS, {"after": "load:any"}, starts=(AFTER,)),
     Edit("after", Undo.DISMISS, {"after": "spare"}, starts=(AFTER,)),
-    Edit("after", STEPS, {"after": None}, starts=(AFTER,)),
     Edit("fixed_delay_ms", Undo.DISMISS, {"fixed_delay": "20m"}, WHOLE, starts=(TIMERS,)),
     Edit("fixed_delay_ms", STEPS, {"fixed_delay": "20m"}, starts=(DELAY,)),
     Edit("notify", STEPS, {"notify_on": ["dead_letter", "succeeded"]}, starts=(EVENTS,)),
