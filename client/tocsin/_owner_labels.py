@@ -5,7 +5,7 @@ from dataclasses import replace
 from tocsin.types import Job
 
 APP_LABEL = "tocsin.app"  # Its value is the application that owns the job.
-SIGNATURE_LABEL = "tocsin.signature"  # see _specs/job_signatures.py
+SIGNATURE_LABEL = "tocsin.signature"  # see _signature_label.py
 # Marks a job that no job file stored, unless an application declares it. Its value is one of these.
 OWNER_LABEL = "tocsin.owner"
 APPLICATION, USER = "application", "user"

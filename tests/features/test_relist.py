@@ -242,7 +242,7 @@ async def test_each_hint_for_an_outdated_list_lists_again(
     run = await stop_after_two_parts(shop, billing, is_triggered)
     warnings = billing.deploy("abc", cron="0 9 * * *" if is_triggered else "31 0 * * *")
     assert "tocsin job reconcile shop/" in warnings
-    advice = shop.tocsin("job reconcile shop/", code=0 if follows_edits else 1)
+    advice = shop.tocsin("job reconcile shop/", code=1)
     assert run in advice
     assert "after you resume" in advice
     hint = shop.tocsin(f"run cancel {run} {run}@y")

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from tocsin._losses import Losses
 from tocsin._owner_labels import APP_LABEL
+from tocsin._signature_label import with_signature
 from tocsin._specs import job_removals, losses
 from tocsin._specs.job_apply import refusals, validate_all
 from tocsin._specs.job_code import Declaration, check_arguments
@@ -31,7 +32,6 @@ from tocsin._specs.job_owners import (
     remove,
 )
 from tocsin._specs.job_renames import rename_hints
-from tocsin._specs.job_signatures import with_signature
 from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, with_queues_kept
 from tocsin._specs.job_undo import removal_warnings

@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tocsin._advice import counted
 from tocsin_node.core.model import SECOND_MS, Condition, Job, JobSpec, ScheduleKind, namespace_of
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.undone_work import undone
@@ -187,7 +186,8 @@ def return_warnings(
         gap = dataclasses.replace(gap, created=created, listed=_intervals(entries), rivals=rivals)
         notes += gap.report().notes
     if count := sum(entry.is_missed_follower for entry in entries):
-        fact = f"it was deleted, so it did not follow {counted(count, 'triggered run')}"
+        runs = "1 triggered run" if count == 1 else f"{count} triggered runs"
+        fact = f"it was deleted, so it did not follow {runs}"
         notes.append(f"{fact}; {advice.for_gap(name, created, rivals)}")
     return tuple(notes)
 

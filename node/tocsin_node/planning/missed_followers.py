@@ -52,11 +52,11 @@ def of_rollback(state: State, job: Job, spec: JobSpec, judge: Surplus) -> list[E
         return []
 
     def is_in_bad_period(ended: Run) -> bool:
-        return ended.end_index > bad[-1].index
+        return ended.end_index > bad[-1].start_index
 
     def is_missed(ended: Run) -> bool:
         version = next(
-            (each for each in bad if each.index < ended.end_index < each.end_index), None
+            (each for each in bad if each.start_index < ended.end_index < each.end_index), None
         )
         if version is None or ended.state in dependants.followed_ends(version.spec, ended.job):
             return False

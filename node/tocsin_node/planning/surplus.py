@@ -62,7 +62,7 @@ class Version(NamedTuple):
     spec: JobSpec
     after_ms: int  # it decided the times in (after_ms, until_ms]
     until_ms: int
-    index: int  # of the edit that began it
+    start_index: int  # of the edit that began it
     end_index: int  # of the edit that replaced it
 
 

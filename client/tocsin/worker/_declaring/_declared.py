@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
 from tocsin import _values
 from tocsin._convert.params import CallPayload, keep_problem, to_key
 from tocsin._signature import Parameters, is_declared
-from tocsin._specs.job_signatures import digest_of
+from tocsin._signature_label import digest_of
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client import AsyncClient, Client
 from tocsin.client._later import later_request
