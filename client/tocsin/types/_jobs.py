@@ -338,7 +338,7 @@ class Job:
         inferred: The settings that the definition left to the cluster, which sets this. If you
             change a job that you have read and store it, those that you left alone are inferred
             again.
-        has_earlier_defaults: The job has the defaults of a release before 0.10.0. It keeps them
+        has_earlier_defaults: The job has the defaults of an earlier release. It keeps them
             when you store it with this still set.
         outdated_defaults: Output only. With `has_earlier_defaults`, the keys whose values change
             if a definition without them replaces this one.

@@ -98,8 +98,8 @@ class RepairStep:
         job: The job's name.
         action: `restart` (stop a stuck attempt, and retry), `retry`, `relist` (retry with a new
             list of parts), `backfill` (times without a run), `wait` (it is already being done),
-            `refuse`, or `leave` (it is from before the upgrade to 0.9.0, or in the backoff that its
-            policy asked for).
+            `refuse`, or `leave` (it failed before the cluster kept this list, or is in the backoff
+            that its policy asked for).
         reason: Why it is refused or left alone, and what to do instead. Otherwise why it is undone.
         run: The run, if the work has had one.
         from_time, to_time: The first and last nominal time. None for a triggered run.

@@ -27,8 +27,8 @@ class UndoneWork:
         parts: Up to 100 unfinished parts or hosts. Empty once their names have been erased.
         part_count: The number of unfinished parts or hosts.
         quiet: It is shown, but neither pages nor fails `doctor`.
-        before_upgrade: It failed before every node ran 0.9.0. Such a time is quiet, unless it is
-            the job's newest result.
+        before_upgrade: It failed before the cluster kept this list. Such a time is quiet, unless
+            it is the job's newest result.
         running: A retry or repair of it is unfinished.
         since_time: When it entered the list, or last failed. For a stuck run, when it started.
         created_jobs: For a gap, up to 5 jobs that the deleting deploy created. They may have done
