@@ -101,13 +101,19 @@ def shown_as(language: str) -> list[str]:
 
 
 def test_the_program_is_the_example() -> None:
-    _, shown = shown_as("python")
+    _, _, shown = shown_as("python")
     assert (ROOT / "examples/hello.py").read_text().endswith(f'"""\n\n{shown}')
+
+
+def test_the_readmes_nightly_job_is_the_guides() -> None:
+    """test_team_path.py runs the guide's."""
+    guide = pages.block("guide/jobs.md", "# billing.py").splitlines()
+    assert [line for line in shown_as("python")[0].splitlines() if line not in guide] == []
 
 
 def test_each_make_command_installs_what_it_needs(tree: Path) -> None:
     """Only plans them, because CI runs the quick tests and the demo anyway."""
-    lines = pages.blocks("README.md")[0].text.splitlines()
+    lines = shown_as("sh")[0].splitlines()
     for line, last in zip(lines, ("tocsin demo", "-m pytest", "chaos_quick.sh"), strict=True):
         command = [*line.partition("#")[0].split(), "--dry-run"]
         plan = subprocess.check_output(command, cwd=tree, env=clean_environment(), text=True)
@@ -121,7 +127,7 @@ def test_the_first_screen_works_word_for_word(tree: Path) -> None:
 
 
 def run_the_first_job(tree: Path) -> None:
-    (tree / "jobs.py").write_text(shown_as("python")[0])
+    (tree / "jobs.py").write_text(shown_as("python")[1])
     (lines,) = blocks("README.md", "Your first job")
     shell = Shell(tree, "dev", lines)
     try:
