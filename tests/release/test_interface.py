@@ -43,7 +43,7 @@ def test_commands_and_flags_are_compatible(release):
 @pytest.mark.parametrize("name", sorted(WITHDRAWN))
 def test_the_changelog_has_a_step_for_each_withdrawn_name(name):
     changelog = (Path(__file__).parents[2] / "CHANGELOG.md").read_text()
-    steps = changelog.partition("### Before you upgrade")[2].partition("\n##")[0]
+    steps = changelog.partition("### Before you upgrade")[2].partition("\n### ")[0]
     assert name in steps
 
 
