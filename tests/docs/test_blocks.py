@@ -147,7 +147,7 @@ async def test_testing_guide() -> None:
 
 
 def test_the_fixture_and_its_settings(tmp_path: Path) -> None:
-    (tmp_path / "pyproject.toml").write_text(block("reference/handlers.md", "[tool.pytest"))
+    (tmp_path / "pyproject.toml").write_text(block("guide/testing.md", "[tool.pytest"))
     test = "import pytest\n\n" + block(
         "reference/handlers.md", "async def test_fires(tocsin_cluster)"
     )
