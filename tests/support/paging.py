@@ -7,6 +7,7 @@ import json
 import re
 import subprocess
 import threading
+import urllib.error
 import urllib.parse
 import urllib.request
 from contextlib import ExitStack, contextmanager
@@ -72,8 +73,12 @@ class Paging:
 
     def _get(self, path):
         url = f"http://{self._prometheus}/api/v1/{path}"
-        with urllib.request.urlopen(url, timeout=30) as response:
-            return json.load(response)["data"]
+        try:
+            with urllib.request.urlopen(url, timeout=30) as response:
+                return json.load(response)["data"]
+        except urllib.error.HTTPError as error:
+            error.close()
+            raise
 
 
 @contextmanager
