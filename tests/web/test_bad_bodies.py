@@ -7,6 +7,7 @@ import pytest
 from tests.support.web_cluster import web_cluster
 from tocsin._specs import job_data
 from tocsin_node.web import request_json
+from tocsin_node.web.pages.rendering import TEMPLATES
 
 JOB = {"job": "red/a", "queue": "red", "command": "true"}
 
@@ -38,6 +39,7 @@ async def test_invalid_json_gets_its_cause_and_position(site):
         (b'{"job": "\xff"}', "not valid UTF-8"),
         (b'{"job": "\\ud800"}', "surrogate"),
         (b"[" * 100_000, "nested too deeply"),
+        (b'{"args": ' + b"[" * 5_000 + b"]" * 5_000 + b"}", "the limit is 600 levels"),
         (b"[]", "must be a JSON object"),
     ):
         assert expected in await refusal(site, "CreateJob", body), body[:40]
@@ -97,3 +99,9 @@ async def test_a_batch_with_large_parameters_is_answered(site):
     await site.teams.root.create("red/a", params=[{"name": "text", "default": "y" * 8_000}])
     status, answer = await post(site, "TriggerJobs", {"triggers": [{"name": "red/a"}] * 1_000})
     assert (status, len({each["run"]["name"] for each in answer["results"]})) == (200, 1_000)
+
+
+def test_a_deeply_nested_result_is_shown_without_indentation():
+    pretty, deep = TEMPLATES.filters["pretty"], "[" * 2_000 + "]" * 2_000
+    assert pretty(b"[[1]]") == "[\n  [\n    1\n  ]\n]"
+    assert len(pretty(deep.encode())) == len(deep)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any, Never
 
+from tocsin._input.nesting import is_deeper_than
 from tocsin._specs.errors import SpecError
 from tocsin.params import BUILT_IN_HANDLERS
 from tocsin.types import Job
@@ -100,7 +101,8 @@ def _read_json(payload: bytes, option: str, advice: str) -> object:
 
     try:
         read = json.loads(payload, parse_constant=_no_constant, object_pairs_hook=members)
-        _check_depth(read)
+        if is_deeper_than(read, DEPTH_MAX):
+            raise RecursionError
     except RecursionError:
         raise SpecError(f"{option} {_TOO_DEEP}") from None
     except ValueError as error:
@@ -108,19 +110,6 @@ def _read_json(payload: bytes, option: str, advice: str) -> object:
     if twice:
         raise SpecError(f"{option} has {twice[0]!r} twice in one object; keys must be unique")
     return read
-
-
-def _check_depth(value: object) -> None:
-    """The depth at which `json` itself gives up depends on the Python version."""
-    level = [value]
-    for _ in range(DEPTH_MAX + 1):
-        parents = [item for item in level if isinstance(item, dict | list)]
-        if not parents:
-            return
-        level = [
-            item for one in parents for item in (one.values() if isinstance(one, dict) else one)
-        ]
-    raise RecursionError
 
 
 def _no_constant(name: str) -> Never:

@@ -11,11 +11,13 @@ from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from tocsin._input.nesting import is_deeper_than
 from tocsin._transport.addresses import is_loopback, join_address
 from tocsin._transport.credentials import SERVER_NAME
 from tocsin_node.web.errors import error_response
 
 BODY_BYTES_MAX = 6 * 1024 * 1024  # the largest gRPC message, in base64
+BODY_DEPTH_MAX = 600  # the deepest arguments, with room for the request around them
 PAGE_HEADER = "X-Tocsin-Request"
 HEALTH_PATH = "/healthz"
 SAFE_METHODS = ("GET", "HEAD")
@@ -24,7 +26,7 @@ _NO_OBJECT = "the request body must be a JSON object"
 _JSON_PROBLEMS: dict[type, str] = {
     UnicodeDecodeError: "it is not valid UTF-8",
     UnicodeEncodeError: "a string has half of a surrogate pair",
-    RecursionError: "it is nested too deeply",
+    RecursionError: f"it is nested too deeply; the limit is {BODY_DEPTH_MAX} levels",
 }
 _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::[0-9]{1,5})?")
 _RESPONSE_HEADERS = {
@@ -109,6 +111,9 @@ async def read_object(request: Request, limit_bytes: int = BODY_BYTES_MAX) -> di
 def object_of(body: bytes) -> dict[str, Any]:
     try:
         document = json.loads(body, object_pairs_hook=_object)
+        brackets = body.count(b"[") + body.count(b"{")  # Counting saves walking most bodies.
+        if brackets > BODY_DEPTH_MAX and is_deeper_than(document, BODY_DEPTH_MAX):
+            raise RecursionError
         json.dumps(document, ensure_ascii=False).encode()  # rejects lone surrogates
     except (ValueError, RecursionError) as error:
         raise HTTPException(400, f"{_NO_OBJECT}: {_json_problem(error)}") from None

@@ -16,11 +16,13 @@ from jinja2.runtime import Context
 from markupsafe import Markup
 
 from tocsin._display import ORDINARY, escape, last_line, params_text, render, shorten
+from tocsin._input.nesting import is_deeper_than
 from tocsin._input.sizes import shown_size
 from tocsin._specs.job_words import input_words
 from tocsin_node.core.endings import CHILDREN_FAILED
 from tocsin_node.web.pages import event_words, links, undone_buttons
 
+_INDENTED_DEPTH_MAX = 32  # Indentation grows with the square of the depth.
 _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 # A message may begin with the name of a job, node or host, so only these words are capitalised.
 _OPENING = re.compile(
@@ -166,7 +168,9 @@ def _counted(count: float, noun: str = "") -> str:
 
 def _pretty(content: bytes) -> str:
     try:
-        return json.dumps(json.loads(content), indent=2, ensure_ascii=False)
+        value = json.loads(content)
+        indent = None if is_deeper_than(value, _INDENTED_DEPTH_MAX) else 2
+        return json.dumps(value, indent=indent, ensure_ascii=False)
     except ValueError, RecursionError:
         return content.decode(errors="replace")
 
