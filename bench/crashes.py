@@ -61,12 +61,13 @@ async def compare(options: argparse.Namespace) -> dict[str, Counter[str]]:
     """Returns the totals of all rounds, for each fault and version."""
     versions = {"this": ""} | ({"other": options.against} if options.against else {})
     totals: dict[str, Counter[str]] = {}
-    for _, (name, version) in itertools.product(range(options.rounds), versions.items()):
-        async with running(options.nodes, version) as trial:
-            for kind in options.kinds or SIGNALS:
-                found = await trial.measure(kind, options.runs, options.faults, options.backoff)
-                print(f"{kind}, {name}: {json.dumps(found)}", file=sys.stderr, flush=True)
-                totals.setdefault(f"{kind}, {name}", Counter()).update(found)
+    for _, kind, name in itertools.product(
+        range(options.rounds), options.kinds or SIGNALS, versions
+    ):
+        async with running(options.nodes, versions[name]) as trial:
+            found = await trial.measure(kind, options.runs, options.faults, options.backoff)
+        print(f"{kind}, {name}: {json.dumps(found)}", file=sys.stderr, flush=True)
+        totals.setdefault(f"{kind}, {name}", Counter()).update(found)
     return totals
 
 
@@ -87,7 +88,7 @@ async def running(nodes: int, version: str = "") -> AsyncIterator[Trial]:
 
 
 class Trial:
-    """A cluster and its workers, on which backlogs are measured one after another."""
+    """A cluster and its workers, for one backlog. After a fault, it would prefetch no more."""
 
     def __init__(self, cluster: Cluster, client: AsyncClient) -> None:
         self._cluster = cluster
@@ -95,13 +96,12 @@ class Trial:
         self._scratch = cluster.scratch
         self._calls = cluster.scratch.folder / "calls"
         self._calls.touch()
-        self._numbers = itertools.count()
         self._thaw_times: dict[str, float] = {}  # by worker
 
     async def measure(self, kind: str, runs: int, faults: int, backoff_s: float) -> dict[str, int]:
         """Runs a backlog in which `faults` evenly spaced runs cause the fault."""
-        client, namespace = self._client, f"backlog{next(self._numbers)}"
-        plain, faulty = f"{namespace}/plain", f"{namespace}/faulty"
+        client = self._client
+        plain, faulty = "default/plain", "default/faulty"
         await client.apply_jobs([_job(plain, "", backoff_s), _job(faulty, kind, backoff_s)])
         jobs = [plain] * runs
         for number in range(1, faults + 1):
@@ -112,13 +112,13 @@ class Trial:
         await until("the workers are ready", self._are_ready)
         await client.resume_queue("default")
         await until("every run has ended", self._has_ended, patience_s=PATIENCE_S, every_s=0.1)
-        ended = [run async for run in client.list_runs(namespace)]
+        ended = [run async for run in client.list_runs()]
         rows = map(str.split, self._calls.read_text().splitlines())
         return _outcomes(ended, [(run, int(attempt)) for run, attempt in rows], runs)
 
     async def _are_ready(self) -> bool:
         self._supervise()
-        return not self._thaw_times and len(await self._client.list_workers()) == len(WORKERS)
+        return len(await self._client.list_workers()) == len(WORKERS)
 
     async def _has_ended(self) -> bool:
         self._supervise()

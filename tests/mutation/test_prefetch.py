@@ -46,6 +46,15 @@ MUTATIONS = (
         tests.test_a_retry_is_never_prefetched,
     ),
     Mutation(
+        "a queue prefetches while its workers crash",
+        Placement._may_prefetch,
+        "not sessions.prefetch_pauses.covers(ticket.spec.queue, state.time_ms)",
+        "True",
+        functools.partial(
+            tests.test_prefetching_pauses_for_a_queue_that_has_lost_a_busy_worker, "death"
+        ),
+    ),
+    Mutation(
         "only the first run of a turn is checked",
         Placement._fill,
         "1 if batch.takes or batch.refers else allowed",

@@ -18,7 +18,7 @@ from typing import Protocol
 
 from tocsin_node.core.command import JoinHost
 from tocsin_node.core.model import JobSpec, Run
-from tocsin_node.leader.dispatch import features
+from tocsin_node.leader.dispatch import features, prefetch
 from tocsin_node.leader.dispatch.backlogs import Backlogs
 from tocsin_node.leader.dispatch.departures import Departures
 from tocsin_node.leader.dispatch.failures import Failures
@@ -224,6 +224,7 @@ class Sessions:
         self.returns = returns
         self.departures = Departures()
         self.failures = Failures()
+        self.prefetch_pauses = prefetch.Pauses()
         self._ready = ready
         self._holders = holders
         self._leases = leases
@@ -306,6 +307,8 @@ class Sessions:
         del self._sessions[session.instance_id], fleet.ranks[session]
         fleet.changed.discard(session)
         self.departures.add(self.info(session))
+        if self._holders.count(session.instance_id) and not session.draining:
+            self.prefetch_pauses.begin(session.queues, session.last_heartbeat_time_ms)
         self.backlogs.forget(session, offer)
         for queue in session.queues if session.host else ():
             del self.by_host[queue, session.host][session]
