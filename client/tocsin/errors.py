@@ -345,6 +345,7 @@ class RetryLater(AttemptFailed):
         self, after: timedelta | float, message: str = "", *, kind: str | None = None
     ) -> None:
         wait = after if isinstance(after, timedelta) else timedelta(seconds=after)
+        message = message or f"the handler asked for a retry in {wait.total_seconds():g} s or later"
         super().__init__(message, kind=kind, retry_after=wait)
 
 

@@ -211,6 +211,53 @@ def test_a_queue_that_is_not_granted(team):
     team.deploy(queue="reports")
 
 
+@pytest.mark.parametrize("adviser", ["grant", "worker"])
+def test_a_second_queue_gets_a_worker(team, adviser):
+    queue = f"hooks-of-{team.name}"
+    refused = team.deploy(queue=queue, command="true", code=6)
+    printed = team.tocsin(advised(refused, "access grant"), who="admin").stderr
+    command = advised(team.deploy(queue=queue, command="true"), "worker")
+    if adviser == "worker":
+        printed = subprocess.run(
+            [
+                sys.executable,
+                "-m",
+                *command.split(),
+                "--credentials",
+                team.site.credential("worker"),
+            ],
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE_S,
+            check=False,
+        ).stderr
+    granted = team.tocsin(advised(printed, "access grant"), who="admin").stderr
+    assert f"--queue {queue} --queue {team.name}" in granted
+    team.site.start(command)
+    team.trigger(options="--wait --wait-timeout 50s")
+    team.deploy("b", fixed_delay="1h")
+    team.runs("b")
+
+
+def test_a_grant_creates_no_principal(team):
+    grant = f"access grant {team.name} --worker nobody"
+    assert "needs --queue" in team.tocsin(f"{grant} --max-jobs 9", 2, who="admin").stderr
+    assert "no principal nobody" in team.tocsin(f"{grant} --queue q", 2, who="admin").stderr
+
+
+def test_a_namespace_that_is_named_like_a_job_is_not_that_job(team):
+    team.deploy(fixed_delay="1h")
+    for line in ("job list a/", "run list a/", "run cancel --job a/ --filter '*' --yes"):
+        team.tocsin(line, 6)
+
+
+def test_a_job_without_times_is_not_called_latest_only(team):
+    team.deploy()
+    team.deploy("b", every="1h")
+    assert "latest only" not in team.tocsin("job get a").stdout
+    assert "latest only" in team.tocsin("job get b").stdout
+
+
 def test_the_first_worker_of_a_team(team):
     printed = team.deploy(command="true")
     assert "with a worker's credential: tocsin worker" in printed

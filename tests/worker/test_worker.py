@@ -28,6 +28,7 @@ from tocsin import Context, Worker
 from tocsin._transport.retry import BACKOFF_MIN
 from tocsin.v1 import worker_pb2
 from tocsin.worker import GC_ALLOCATIONS
+from tocsin.worker._attempts import _drain
 from tocsin.worker._attempts._arguments import call_arguments
 from tocsin.worker._attempts._assigned import Assignment
 from tocsin.worker._attempts._attempt import Attempt, Environment, WorkerServices
@@ -505,6 +506,32 @@ async def test_heartbeats_go_on_while_the_callers_loop_is_blocked(kit: Any) -> N
         worker.drain()
         await asyncio.to_thread(thread.join, kit.PATIENCE)
     assert not thread.is_alive()
+
+
+async def test_a_long_drain_names_its_runs_and_how_to_stop_them(
+    kit: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(_drain, "REMIND_AFTER", 0.0)
+    node = await kit.node()
+    worker = Worker([node.address])
+
+    @worker.handler
+    async def work(ctx: Context) -> None:
+        await asyncio.Event().wait()
+
+    task = asyncio.create_task(worker.serve())
+    stream = await node.accept()
+    stream.welcome()
+    stream.assign(kit.item(RUN, 9))
+    stream.confirm(9)
+    await kit.until(worker._session.running)
+    worker.drain()
+    await kit.until(lambda: f"the drain is waiting for {RUN}. " in caplog.text)
+    assert "Worker.abort()" in caplog.text
+    worker.abort()
+    stream.acknowledge((await stream.report(RUN, 9)).lease)
+    await task
+    assert caplog.text.count("the drain is waiting") == 1
 
 
 async def test_draining_takes_nothing_more_and_waits_for_handlers_and_acknowledgements(

@@ -59,7 +59,9 @@ class Settings:
         with _startup.importing():
             from tocsin.client import Client  # noqa: PLC0415 - neither help nor `up` needs gRPC
 
-        return Client(self.target, timeout=self.timeout_s, credentials=self.credentials)
+        client = Client(self.target, timeout=self.timeout_s, credentials=self.credentials)
+        client._use_exact_parents()
+        return client
 
     def at(self, endpoints: str) -> Settings:
         """The same cluster at other addresses, with credentials only if these settings use them."""

@@ -18,7 +18,7 @@ from tocsin._specs.access_file import access_document, read_access
 from tocsin._specs.errors import SpecError
 from tocsin._specs.times import shown_instant
 from tocsin.access import AccessEvent, AccessPolicy, NamespacePolicy, Principal
-from tocsin.cli import _output, _plan
+from tocsin.cli import _output, _plan, _queue_workers
 from tocsin.cli._files import BadInput, read_text
 from tocsin.cli._json import as_json
 from tocsin.cli._lazy import LazyGroup
@@ -154,6 +154,13 @@ def onboard(
 @click.argument("namespace")
 @_policy_options
 @click.option(
+    "--worker",
+    "workers",
+    multiple=True,
+    metavar="PRINCIPAL",
+    help="Also let this principal serve the queues, with the tokens that it has. Repeatable.",
+)
+@click.option(
     "--release-runs",
     is_flag=True,
     help="Let the waiting runs from before the namespace's offboarding start.",
@@ -162,7 +169,14 @@ def onboard(
 @global_options
 @pass_settings
 def grant(
-    settings: Settings, /, *, namespace: str, release_runs: bool, yes: bool, **fields: Any
+    settings: Settings,
+    /,
+    *,
+    namespace: str,
+    workers: tuple[str, ...],
+    release_runs: bool,
+    yes: bool,
+    **fields: Any,
 ) -> None:
     """Add grants to NAMESPACE, or set its quotas. To remove either, use `tocsin access apply`.
 
@@ -170,16 +184,21 @@ def grant(
 
     \b
     Examples:
-      tocsin access grant billing --queue reports
+      tocsin access grant billing --queue reports --worker billing-worker
       tocsin access grant billing --max-jobs 1000 --max-pending-runs 5000
     """
+    if workers and not fields["queues"]:
+        raise click.UsageError("--worker needs --queue")
     if not (release_runs or any(fields.values())) and fields["max_priority"] is None:
         raise click.UsageError("specify a queue, a fence prefix, a quota or a priority cap")
     with settings.client() as client:
-        policy = AccessPolicy(namespaces=[NamespacePolicy(namespace, **fields)])
+        principals = _queue_workers.with_queues(client, workers, fields["queues"])
+        policy = AccessPolicy(principals, [NamespacePolicy(namespace, **fields)])
         stored = _review(client, policy, yes=yes, merge=True)
         changes = client.apply_access(policy, merge=True, release_runs=release_runs)
     show_changes(settings, changes)
+    for note in _queue_workers.notes(stored, namespace, fields["queues"], workers):
+        _output.note(note)
     if release_runs and f"namespace {namespace}: earlier runs released" in changes:
         _output.note(
             "warning: withheld runs now start even if the team cancels or replaces them by key, or "

@@ -13,6 +13,7 @@ from tocsin._newer_fields import newest_field
 from tocsin._team import own_namespace
 from tocsin._transport.channel import Router, Stubs
 from tocsin._transport.directory import pinned
+from tocsin.client._filter_warnings import warn_of_job_name, why_empty
 from tocsin.errors import ApiError, FailedPrecondition, NotAllowed, NotFound
 from tocsin.v1 import access_pb2, cluster_pb2, job_pb2
 
@@ -30,6 +31,8 @@ class ServiceCalls:
 
     _pool: Router
     timeout: float
+    # A command resolves names itself, and may change what it lists, as a prune does.
+    _has_exact_parents = False
 
     @property
     def _schema(self) -> int:
@@ -79,6 +82,25 @@ class ServiceCalls:
             ).job.name
         except NotAllowed, NotFound:
             raise error from None
+
+    async def _listed_parent(self, name: str, *, stale_ok: bool = False) -> str:
+        """The API's parent for a list. A bare name is a job only if it is refused as a namespace.
+
+        A namespace that is merely empty stays one, because the caller may delete what it lists.
+        """
+        if not name or "/" in name or self._has_exact_parents or not self._pool.caller.token():
+            return name
+        jobs = job_pb2.ListJobsRequest(parent=name, page_size=1, stale_ok=True)
+        try:
+            await self._pool.call(lambda s: s.jobs.ListJobs, jobs, within=self.timeout)
+        except NotAllowed:
+            return await self._namespace_or_job(name, stale_ok=stale_ok)
+        return name
+
+    async def _explain_empty_list(self, parent: str, filter: str) -> None:
+        await why_empty(self._pool, parent, filter, within=self.timeout)
+        if parent and "/" not in parent and not self._has_exact_parents:
+            await warn_of_job_name(self._pool, parent, within=self.timeout)
 
     def _pages(
         self, method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Page]], request: _Req

@@ -13,3 +13,11 @@ def calling_run() -> str:
         return current().run
     except LookupError:
         return os.environ.get("TOCSIN_RUN", "")
+
+
+def is_in_handler() -> bool:
+    try:
+        current()
+    except LookupError:
+        return False
+    return True

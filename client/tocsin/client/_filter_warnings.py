@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from tocsin._named import names_in, terms_of
-from tocsin.errors import ApiError, NotAllowed, NotFound
+from tocsin.errors import ApiError, InvalidArgument, NotAllowed, NotFound
 from tocsin.v1 import job_pb2
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ log = logging.getLogger("tocsin.client")
 
 
 async def why_empty(pool: Router, parent: str, text: str, *, within: float) -> tuple[str, ...]:
-    """Logs and returns a warning for each unknown job, namespace or parameter in a filter."""
+    """Logs and returns a warning for each unknown name in a filter."""
     try:
         reasons = await _unknown_names(pool, parent, text, within)
         reasons = reasons or await _undeclared(pool, parent, terms_of(text), within)
@@ -32,11 +32,43 @@ async def why_empty(pool: Router, parent: str, text: str, *, within: float) -> t
     return warnings
 
 
+async def warn_of_job_name(pool: Router, name: str, *, within: float) -> None:
+    """Logs a warning if a namespace has no jobs, but a job has its name."""
+    try:
+        job = await _job_named(pool, name, within)
+        if job is not None and await _namespace_problem(pool, "", name, within):
+            log.warning("%s is read as a namespace; for the job, write %s", name, job.name)
+    except ApiError:  # The caller's own request has succeeded.
+        return
+
+
 async def _unknown_names(pool: Router, parent: str, text: str, within: float) -> list[str]:
     reasons = [await _job_problem(pool, parent, name, within) for name in names_in(text, "job")]
     for namespace in names_in(text, "namespace"):
         reasons.append(await _namespace_problem(pool, parent, namespace, within))
+    for handler in names_in(text, "handler"):
+        reasons.append(await _handler_problem(pool, handler, within))
     return list(filter(None, reasons))
+
+
+async def _job_named(pool: Router, name: str, within: float) -> job_pb2.Job | None:
+    request = job_pb2.GetJobRequest(name=name)
+    try:
+        return (await pool.call(lambda s: s.jobs.GetJob, request, within=within)).job
+    except InvalidArgument, NotAllowed, NotFound:
+        return None
+
+
+async def _handler_problem(pool: Router, handler: str, within: float) -> str:
+    """A declared function names its job, but its handler also has the application's name."""
+    job = None if handler.endswith("*") else await _job_named(pool, handler, within)
+    if job is None or not job.handler.endswith(f".{handler}"):
+        return ""
+    request = job_pb2.ListJobsRequest(filter=f"handler={handler}", page_size=1)
+    page = await pool.call(lambda s: s.jobs.ListJobs, request, within=within)
+    if page.jobs or page.next_page_token:
+        return ""
+    return f"no job has the handler {handler}; the handler of {job.name} is {job.handler}"
 
 
 async def _job_problem(pool: Router, parent: str, name: str, within: float) -> str:

@@ -20,8 +20,7 @@ from tocsin._tracing import propagation
 from tocsin._transport.retry import request_id_or_new
 from tocsin.client._base import PAGE_SIZE
 from tocsin.client._batch_errors import check_items
-from tocsin.client._calling_run import calling_run
-from tocsin.client._filter_warnings import why_empty
+from tocsin.client._calling_run import calling_run, is_in_handler
 from tocsin.client._handlers import job_of
 from tocsin.client._job_keys import JobFields, JobKeys, UpdateKeys, to_edit
 from tocsin.client._later import later_request, pause_end
@@ -30,7 +29,7 @@ from tocsin.client._runs import RunCalls
 from tocsin.client._script_requests import settle
 from tocsin.client._trigger_stream import Triggers
 from tocsin.client._triggered import AsyncTriggeredRun, AsyncTriggeredRuns, trigger_all
-from tocsin.errors import Conflict
+from tocsin.errors import Conflict, NotFound
 from tocsin.schedule import Cron, Schedule
 from tocsin.types import (
     Applied,
@@ -40,7 +39,7 @@ from tocsin.types import (
     Trigger,
 )
 from tocsin.types._jobs import before_edit, with_overlap_for_needs
-from tocsin.v1 import job_pb2, queue_pb2
+from tocsin.v1 import job_pb2, queue_pb2, run_pb2
 
 UPDATE_TRIES = 10  # when others change the job at the same time
 BATCH_JOBS = 500  # maximum jobs in one ApplyJobs call
@@ -304,7 +303,7 @@ class JobCalls(RunCalls):
         """Iterates over jobs by name, fetching them in pages.
 
         Args:
-            parent: A namespace, or empty for all.
+            parent: A namespace, or empty for all. A job is named as for `list_runs`.
             filter: Space-separated terms that must all match, such as `label.team=pay queue=slow
                 paused=true`.
 
@@ -312,6 +311,10 @@ class JobCalls(RunCalls):
             >>> [job.name for job in client.list_jobs(filter="paused=false")]
             ['default/report']
         """
+        parent = await self._listed_parent(to_name(parent), stale_ok=stale_ok)
+        if parent.count("/") == 1 and not parent.endswith("/"):
+            terms = "" if filter.strip() == "*" else filter
+            parent, filter = parent.partition("/")[0], f"job={parent} {terms}"
         request = job_pb2.ListJobsRequest(
             parent=parent, filter=filter, page_size=PAGE_SIZE, stale_ok=stale_ok
         )
@@ -321,7 +324,7 @@ class JobCalls(RunCalls):
                 is_empty = False
                 yield _convert.from_job(job)
         if is_empty and not stale_ok:  # The check needs a leader.
-            await why_empty(self._pool, parent, filter, within=self.timeout)
+            await self._explain_empty_list(parent, filter)
 
     async def delete_job(
         self,
@@ -485,7 +488,8 @@ class JobCalls(RunCalls):
 
         Raises:
             NotFound: The job does not exist. If `reason` is `RUN_NOT_FOUND`, the request ID has
-                already created a run, which is no longer kept.
+                already created a run, which is no longer kept. A handler instead gets that run's
+                name, with `repeated` set and the state `UNKNOWN`.
             InvalidArgument: The name or request ID is invalid, the ID was used for a different
                 request, the payload is too large, `at` or `delay` is out of range, a parameter
                 is unknown, missing or not allowed, or the job lacks a part or host in `only`.
@@ -534,7 +538,13 @@ class JobCalls(RunCalls):
             request.calling_run = calling_run()
         timed = request if at is None and delay is None else later_request(request, at, delay)
         await self._require_fields(timed)
-        run = await self._triggers.trigger(timed, within=self.timeout)
+        try:
+            run = await self._triggers.trigger(timed, within=self.timeout)
+        except NotFound as error:
+            if error.reason != "RUN_NOT_FOUND" or not is_in_handler():
+                raise
+            # The trigger has taken effect. An error would fail every retry of the calling run.
+            run = run_pb2.Run(name=error.metadata["run"], repeated=True)
         if not request_id:
             run.repeated = False  # Only this call's own retry can have repeated a random ID.
         return AsyncTriggeredRun._read(run, self)

@@ -81,7 +81,8 @@ class RunCalls(WorkerCalls):
         """Iterates over runs, newest first, fetching them in pages.
 
         Args:
-            parent: A job as `namespace/job`, a namespace, or empty for all jobs.
+            parent: A job as `namespace/job`, a namespace, or empty for all jobs. A bare name is a
+                job if the credential may not read a namespace of that name.
             filter: Space-separated terms that must all match, such as `state=FAILED queue=slow
                 label.team=pay` or `ended>=2026-11-29T07:00:00Z`.
             with_archived: Also list the runs that only the archive has.
@@ -95,8 +96,9 @@ class RunCalls(WorkerCalls):
             ['default/report/manual-1']
         """
         terms = "" if filter.strip() == "*" else filter
+        parent = await self._listed_parent(to_name(parent), stale_ok=stale_ok)
         request = run_pb2.ListRunsRequest(
-            parent=to_name(parent),
+            parent=parent,
             filter=filter if sort == "created" else f"sort={sort} {terms}",
             page_size=PAGE_SIZE,
             stale_ok=stale_ok,
@@ -109,7 +111,7 @@ class RunCalls(WorkerCalls):
                 is_empty = False
                 yield _convert.from_run(run)
         if is_empty and not stale_ok:  # The check needs a leader.
-            await why_empty(self._pool, parent, filter, within=self.timeout)
+            await self._explain_empty_list(parent, filter)
 
     async def watch_runs(
         self, parent: str = "", filter: str = "", from_revision: int = 0
@@ -134,7 +136,7 @@ class RunCalls(WorkerCalls):
             ...         break
             default/report/manual-1
         """
-        leaderless = False
+        leaderless, parent = False, await self._listed_parent(to_name(parent))
         async with contextlib.aclosing(self._watch(parent, filter, from_revision)) as frames:
             async for frame in frames:
                 if frame.runs or frame.caught_up or frame.leaderless != leaderless:
@@ -193,7 +195,7 @@ class RunCalls(WorkerCalls):
             FailedPrecondition: `with_archived` is set, and the archive is off or unavailable.
         """
         request = run_pb2.ExportRunsRequest(
-            parent=to_name(parent),
+            parent=await self._listed_parent(to_name(parent)),
             filter=filter,
             cursor=cursor,
             page_size=PAGE_SIZE,

@@ -148,6 +148,9 @@ class Client:
     def _pinned(self, shard: int) -> AbstractContextManager[None]:
         return self._async._pinned(shard)
 
+    def _use_exact_parents(self) -> None:
+        self._async._has_exact_parents = True
+
     def _own_namespace(self) -> str:
         return self._portal.run(self._async._own_namespace())
 

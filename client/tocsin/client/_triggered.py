@@ -11,7 +11,7 @@ import dataclasses
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Any, Protocol, Self
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from tocsin import _convert
 from tocsin._convert.params import default_args, put_input, put_key, repeats_key, to_only
@@ -35,6 +35,17 @@ BATCH_TRIGGERS = 250  # maximum triggers in one call
 BATCH_BYTES = 1024 * 1024  # approximate maximum size of one call
 BATCHES_MAX = 4  # maximum concurrent calls
 
+_RESULT = "wait(check=True).result_json"
+# The equivalent of each attribute of Celery's AsyncResult.
+_CELERY_ATTRIBUTES = {
+    "get": _RESULT,
+    "id": "name",
+    "task_id": "name",
+    "status": "client.get_run(run.name).state",
+    "ready": "client.get_run(run.name).state.is_final",
+    "revoke": "client.cancel_runs([run.name])",
+}
+
 
 @functools.lru_cache(maxsize=1_024)
 def _warn_of_retry(job: str) -> None:
@@ -53,6 +64,24 @@ class _Handle(Run):
     """
 
     _client: Any  # like `_message`, not a dataclass field, so not in repr or ==
+
+    @property
+    def result_json(self) -> Any:
+        """As `Run.result_json`. This object never changes, so read it from what `wait` returns.
+
+        Raises:
+            RuntimeError: The run had not ended when it was triggered.
+        """
+        if not self.state.is_final:
+            raise RuntimeError(f"{self.name} had not ended when it was triggered; use {_RESULT}")
+        return super().result_json
+
+    if not TYPE_CHECKING:  # A type checker would accept every attribute.
+
+        def __getattr__(self, name: str) -> Any:
+            if name in _CELERY_ATTRIBUTES:
+                raise AttributeError(f"a Tocsin run has no {name}; use {_CELERY_ATTRIBUTES[name]}")
+            return object.__getattribute__(self, name)
 
     @classmethod
     def _of(cls, run: _Handle, client: object) -> Self:

@@ -16,8 +16,10 @@ from typing import Protocol
 from tocsin._display import render
 from tocsin._transport.channel import Router
 from tocsin.client import _blocked_loop, _wait_reasons
+from tocsin.client._calling_run import is_in_handler
 from tocsin.errors import (
     DeadlineExceeded,
+    NotAllowed,
     NotFound,
     Overloaded,
     RevisionCompacted,
@@ -106,8 +108,23 @@ async def ends(
                 message += f"; {why}"
         raise WaitTimeout(message, runs=found) from None
     except BaseExceptionGroup as group:
-        raise group.exceptions[0] from None
+        error = group.exceptions[0]
+        if isinstance(error, NotAllowed) and error.reason == "PERMISSION_DENIED":
+            error.hint = _not_readable(names)
+        raise error from None
     return [known[name] for name in names]
+
+
+def _not_readable(names: list[str]) -> str:
+    subject = f"{names[0]} was" if len(names) == 1 else f"{len(names)} runs were"
+    hint = f"{subject} created, and only the wait was refused, so do not trigger again"
+    if is_in_handler():
+        hint += (
+            ". A worker's credential cannot wait: let that job trigger the next step or be "
+            "followed with after=, or give the handler a client with the role operator, as in "
+            "job.using(Client(credentials=...))"
+        )
+    return hint
 
 
 def _within(timeout: float | None, spent: float = 0.0) -> asyncio.Timeout:

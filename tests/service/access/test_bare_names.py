@@ -373,3 +373,20 @@ async def test_list_undone_takes_a_bare_name_and_refuses_an_unknown_one(site):
     with pytest.raises(NotFound):
         await site.admin.list_undone("bill")
     assert await site.admin.list_undone("bill/") == []
+
+
+async def test_a_list_takes_a_bare_name_for_a_job_if_the_namespace_is_refused(site):
+    client = await site.client("red", "editor:red")
+    for name in ("bill", "report"):
+        await client.apply_job(name, handler="h")
+    run = await client.trigger("bill")
+    await client.trigger("report")
+    assert [job.name async for job in client.list_jobs("bill")] == ["red/bill"]
+    assert [each.name async for each in client.list_runs("bill")] == [run.name]
+    async with contextlib.aclosing(client.watch_runs("bill")) as changes:
+        assert [each.name for each in (await anext(changes)).runs] == [run.name]
+    assert len([job async for job in client.list_jobs("red")]) == 2
+    with pytest.raises(NotAllowed, match="viewer:blue"):
+        await anext(client.list_runs("blue"))
+    with pytest.raises(NotAllowed, match=r'write red/NAME.*Worker\(namespace="red"\)'):
+        await client.get_job("default/bill")

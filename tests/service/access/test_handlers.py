@@ -179,6 +179,13 @@ async def test_a_retried_handler_triggers_once_with_the_workers_credential(teams
             await client.trigger_many([Trigger("receipt", args={"order_id": 4})])
         done.append("fan_out")
 
+    @worker.job
+    def impatient():
+        run = receipt.trigger(5)
+        with pytest.raises(NotAllowed, match=f"{run.name} was created.*after=") as refused:
+            run.wait(timeout=30)
+        done.append(refused.value)
+
     editor = await teams.admin.create_token("red-editor", ["editor:red"])
     (editors := tmp_path / "red-editor.cred").write_text(
         json.dumps(credential | {"token": editor.secret})
@@ -191,11 +198,12 @@ async def test_a_retried_handler_triggers_once_with_the_workers_credential(teams
         try:
             await client.trigger("charge", args={"order_id": 7})
             await client.trigger("fan_out")
-            await until(lambda: len(done) == 2 and len(sent) >= 5)
+            await client.trigger("impatient")
+            await until(lambda: len(done) == 3 and len(sent) >= 6)
             with pytest.raises(NotAllowed, match="only from a handler"):
                 await receipt.trigger_async(8)
         finally:
             stop.set()
             await serving
             worker._use_client(None)
-    assert sorted(sent) == [1, 2, 3, 4, 7]
+    assert sorted(sent) == [1, 2, 3, 4, 5, 7]

@@ -186,7 +186,9 @@ def _hold_key_field(job: Job) -> list[tuple[str, str]]:
 def _latest_only_field(job: Job) -> list[tuple[str, str]]:
     if job.latest_only is not None:
         return [("latest only", "yes" if job.latest_only else "no")]
-    if job.effective_latest_only is None:
+    # The setting concerns scheduled times, so it has no effect on a job that is only triggered.
+    has_times = job.schedules or job.fixed_delay or job.after
+    if job.effective_latest_only is None or not has_times:
         return []
     origin = _origin(job, "latest_only") or " (default)"
     return [("latest only", ("yes" if job.effective_latest_only else "no") + origin)]

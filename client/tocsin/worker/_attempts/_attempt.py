@@ -692,7 +692,8 @@ class Attempt(Control):
         info = (
             None if isinstance(error, AttemptFailed) else (type(error), error, error.__traceback__)
         )
-        arguments = (self.name, self._lease.attempt, what, loggable(_shortened(text_of(error))))
+        reason = loggable(_shortened(text_of(error) or type(error).__name__))
+        arguments = (self.name, self._lease.attempt, what, reason)
         record = log.makeRecord(
             log.name, logging.WARNING, __file__, 0, "%s: attempt %d %s: %s", arguments, info
         )

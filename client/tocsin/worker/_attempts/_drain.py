@@ -8,6 +8,9 @@ ABORT_WITHIN = 8.0  # seconds that an abort waits for handlers and acknowledgeme
 # Seconds that a draining worker, once its attempts have ended, waits for a silent leader to
 # acknowledge the last reports.
 REPORT_WITHIN = 20.0
+# Seconds of a drain until the worker names the runs that it waits for, and between repeats.
+REMIND_AFTER = 5.0
+REMIND_EVERY = 60.0
 # Kinds of error. During a drain, the first replaces the second.
 DRAINING = "draining"
 LEASE_LOST = "lease-lost"
@@ -22,6 +25,7 @@ class Drain:
         self._stop_time: float | None = None  # when attempts that are still running get stopped
         self._abort_time: float | None = None  # when the session ends, whatever still runs
         self._idle_since: float | None = None  # when the last attempt ended
+        self._remind_time: float | None = None
 
     def begin(self, reason: str, until: float | None) -> bool:
         """Begins the drain, or brings its deadline forward. Returns whether it has just begun."""
@@ -42,6 +46,17 @@ class Drain:
     def must_stop(self, now: float) -> bool:
         """Whether the deadline has passed, and the attempts have not been stopped yet."""
         return self._stop_time is not None and now >= self._stop_time and self._abort_time is None
+
+    def must_remind(self, now: float) -> bool:
+        """Whether it is time to name the runs that the drain waits for."""
+        if self.reason is None or self._abort_time is not None:
+            return False
+        if self._remind_time is None:
+            self._remind_time = now + REMIND_AFTER
+        if now < self._remind_time:
+            return False
+        self._remind_time = now + REMIND_EVERY
+        return True
 
     def stopped(self, now: float) -> None:
         self._abort_time = now + ABORT_WITHIN

@@ -132,6 +132,14 @@ class JobFunction(Protocol[_P, _R_co]):
 _METHODS = ("trigger", "trigger_async", "reschedule", "reschedule_async", "payload", "using")
 _TIMER_METHODS = ("prepare", "get", "get_async", "cancel", "cancel_async")
 _CELERY_METHODS = {"delay": "trigger(...)", "apply_async": "using(delay=...).trigger(...)"}
+_CELERY_OPTIONS = {
+    "countdown": "use delay=",
+    "eta": "use at=",
+    "task_id": "use request_id=, or key= for a timer that you may cancel",
+    "expires": "set it for the job, with @worker.job(start_deadline=...)",
+    "priority": "set it for the job, with @worker.job(priority=...)",
+    "queue": "set it for the job, with @worker.job(queue=...)",
+}
 
 
 @dataclass(frozen=True)
@@ -305,7 +313,7 @@ class Triggering:
         self, client: Client | AsyncClient | None = None, **options: Any
     ) -> JobFunction[..., Any]:
         if unknown := options.keys() - _trigger_options():
-            raise TypeError(f"{', '.join(sorted(unknown))} is not an option of a trigger")
+            raise TypeError(". ".join(map(_not_an_option, sorted(unknown))))
         self.parameters.forms(options.get("args") or {})
         options = {**self.options, **options}
         # Validate the options here, because the caller may defer `trigger` until its database
@@ -336,6 +344,11 @@ class Triggering:
 def _trigger_options() -> frozenset[str]:
     names = frozenset(inspect.signature(AsyncClient.trigger).parameters)
     return names - {"self", "name", "payload"}
+
+
+def _not_an_option(name: str) -> str:
+    advice = _CELERY_OPTIONS.get(name) or f"expected one of {', '.join(sorted(_trigger_options()))}"
+    return f"{name} is not an option of a trigger; {advice}"
 
 
 def _refuse(name: str, attribute: str, call: str, /, *args: Any, **kwargs: Any) -> None:

@@ -37,6 +37,7 @@ log = logging.getLogger("tocsin.worker")
 # Two shards can both assign a run for the same free slot. A confirmed run that finds its slot taken
 # waits this many seconds for another, and is then returned to its leader.
 CROSSED_WITHIN = 0.25
+AWAITED_SHOWN = 10  # runs that a draining worker names in one line
 
 
 class Leaseholder(abc.ABC):
@@ -322,6 +323,21 @@ class Leaseholder(abc.ABC):
             if self._running or self._shard == HOME:
                 log.info("the drain deadline has passed; stopping running attempts")
             self._stop_all()
+
+    def _name_awaited(self) -> None:
+        """Logs the runs that keep a drain from ending."""
+        if not self.draining.must_remind(self._clock()):
+            return
+        if runs := [key[0] for key in self._running if key not in self.stopping.stuck]:
+            more = f" and {len(runs) - AWAITED_SHOWN} more" if len(runs) > AWAITED_SHOWN else ""
+            log.warning(
+                "the drain is waiting for %s%s. To stop them and leave the rest to their retries, "
+                "send a second SIGTERM or call Worker.abort(). To give one up, run: "
+                "tocsin run cancel %s",
+                ", ".join(runs[:AWAITED_SHOWN]),
+                more,
+                runs[0],
+            )
 
     def _stop_all(self) -> None:
         self.draining.stopped(self._clock())

@@ -501,6 +501,7 @@ class Session(Leaseholder):
             self._notice_stall()
             self._stop_overdue()
             self._stop_drained()
+            self._name_awaited()
             self.find_stuck()
             if self._reports.unsent:
                 self._wake_if_due()

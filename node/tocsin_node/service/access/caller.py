@@ -122,7 +122,10 @@ class Caller:
         if not own or self.sees(DEFAULT_NAMESPACE):
             return ""
         if self.namespace:
-            return f"; for a job of its own namespace, write {self.namespace}/NAME"
+            return (
+                f"; for a job of its own namespace, write {self.namespace}/NAME or only NAME (a "
+                f'declared function\'s name needs Worker(namespace="{self.namespace}"))'
+            )
         return f"; it has roles in several namespaces, so write a full name, such as {own[0]}/NAME"
 
     @property

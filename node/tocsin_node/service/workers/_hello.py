@@ -9,6 +9,7 @@ from tocsin.v1 import worker_pb2
 from tocsin.workers import kubernetes_payload, notify_payload
 from tocsin_node.admission import Violations
 from tocsin_node.admission.fields import CHILD_NAME, CHILD_NAME_ALLOWED
+from tocsin_node.core.store.access import Access
 from tocsin_node.leader.dispatch.features import HOST_QUEUES_MAX, of_worker
 from tocsin_node.leader.dispatch.sessions import Session, WorkerStream
 from tocsin_node.service.access import leases as ownership
@@ -27,7 +28,7 @@ LABELS_MAX = 32
 
 
 def session_of(
-    hello: worker_pb2.Hello, caller: Caller, *, stream: WorkerStream, now_ms: int
+    hello: worker_pb2.Hello, caller: Caller, access: Access, *, stream: WorkerStream, now_ms: int
 ) -> Session:
     """Builds the session for a Hello frame.
 
@@ -72,9 +73,9 @@ def session_of(
         check_name(faults, "hello.sdk", hello.sdk)
     _check_labels(faults, hello.labels)
     faults.refuse_if_any()
-    own = " ".join(f"--queue {queue}" for queue in sorted(caller.scopes[Role.WORKER])[:5])
     for queue in queues:
-        caller.require(Role.WORKER, queue, own and f"for that queue; its roles allow {own}")
+        if not caller.has(Role.WORKER, queue):
+            raise caller.missing(Role.WORKER, queue, _queue_advice(caller, access, queue))
     return Session(
         worker_id=hello.worker_id,
         instance_id=ownership.instance_id(caller, hello.instance_id),
@@ -92,6 +93,20 @@ def session_of(
         reads_ready_in=hello.reads_ready_in,
         last_heartbeat_time_ms=now_ms,
     )
+
+
+def _queue_advice(caller: Caller, access: Access, queue: str) -> str:
+    """Advises a role only for a queue of the worker's own team, so it names no other namespace."""
+    served = caller.scopes[Role.WORKER]
+    if not served:
+        return ""
+    own = " ".join(f"--queue {each}" for each in sorted(served)[:5])
+    advice = f"for that queue; its roles allow {own}"
+    teams = [each for each in access.namespaces.values() if queue in each.queues]
+    if len(teams) == 1 and served.issubset(teams[0].queues) and caller.name in access.principals:
+        grant = f"tocsin access grant {teams[0].name} --queue {queue} --worker {caller.name}"
+        advice += f"; to add the role, ask an admin to run: {grant}"
+    return advice
 
 
 def _queues(hello: worker_pb2.Hello, caller: Caller) -> tuple[str, ...]:

@@ -65,7 +65,11 @@ class StandbyStreams:
         replica, standbys, caller = self._replica, self._standbys, context.caller
         standby = Standby(standbys, caller.name)
         standby.worker = session_of(
-            request.hello, caller, stream=standby, now_ms=replica.clock.now_ms()
+            request.hello,
+            caller,
+            replica.state.access,
+            stream=standby,
+            now_ms=replica.clock.now_ms(),
         )
         if len(request.node_ids) > NODE_IDS_MAX:
             raise refuse_field("node_ids", len(request.node_ids), f"at most {NODE_IDS_MAX} names")

@@ -72,12 +72,18 @@ def known_request(
             )
         return None
     if known.digest != key.digest:
-        return Rejected(
-            Reason.REQUEST_ID_REUSED,
-            f"request id {key.id} was used for a different request; use a new id",
-            {"subject": known.subject},
-        )
+        return id_reused(key, known.subject)
     return Applied(subjects.get(known.subject), repeated=True)
+
+
+def id_reused(key: RequestKey, subject: str = "") -> Rejected:
+    """The caller may be repeating its request, so a new id could do the work twice."""
+    return Rejected(
+        Reason.REQUEST_ID_REUSED,
+        f"request id {key.id} was used for a different request, which was accepted; a repeat must "
+        "be unchanged, and separate work needs an id of its own",
+        {"subject": subject} if subject else {},
+    )
 
 
 def remember(state: State, key: RequestKey, subject: str) -> None:
