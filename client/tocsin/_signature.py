@@ -168,9 +168,13 @@ class Parameters:
 
     def check_keys(self, payload: bytes) -> None:
         """Raises ValueError if the function would not receive a nested field of a payload."""
-        forms = json.loads(payload or b"{}")
+        self.check_values(json.loads(payload or b"{}"))
+
+    def check_values(self, forms: Mapping[str, Any]) -> None:
+        """Raises ValueError if a JSON value has the wrong type, or would lose a nested field."""
         for name, got in self.decode(forms).items():
-            _values.check_keys(forms[name], got, name)
+            if got is not forms[name]:
+                _values.check_keys(forms[name], got, name)
 
     def annotation_of(self, name: str) -> Any:
         """A parameter's type; `Any` if it has none, or that cannot be resolved."""

@@ -40,6 +40,17 @@ def test_a_sync_names_the_jobs_whose_arguments_no_longer_fit(client, handler):
         assert "unexpected keyword argument 'customer'" in warning
 
 
+def test_each_job_is_checked_although_a_similar_one_fits(client):
+    subscribe(client)
+    daily = Cron("0 8 * * *")
+    client.apply_job("e-manual", handler="shop.digest", args={"style": "long"})
+    client.apply_job("f-missing", handler="shop.digest", args={"style": "long"}, schedule=daily)
+    client.apply_job("g-number", handler="shop.digest", args={"customer": 7}, schedule=daily)
+    missing, number = declaring(digest)[0].sync(client).warnings
+    assert "1 other job (default/f-missing): missing a required argument" in missing
+    assert "1 other job (default/g-number): argument 'customer'" in number
+
+
 def test_every_sync_names_the_jobs_of_a_renamed_function(client):
     subscribe(client)
     for dry_run in True, False, False:

@@ -11,6 +11,8 @@ import pytest
 
 from bench import _cluster, _scripted, ordinary, punctual
 from bench._cluster import Start
+from bench.interfaces import rows, sites
+from bench.interfaces.__main__ import ratios
 from bench.mixed import FAULTS, run_once
 from bench.peers.__main__ import compare
 from tocsin.v1 import worker_pb2
@@ -83,6 +85,17 @@ def test_storing_and_listing_are_compared_on_one_shard_and_two():
     found = json.loads(_run("bench.shards", *sizes, "--bulk", "--json"))
     assert set(found["ratios"]) == {"store_s", "store_cpu_s", "list_s", "list_cpu_s"}
     assert found["sharded"]["move_elections"] == 0
+
+
+def test_every_interface_is_timed_and_the_targets_have_ratios(monkeypatch):
+    monkeypatch.setattr(sites, "SAMPLE_S", 0)
+    with sites.filled("", 1, jobs=20, runs=100, folder=None) as site, rows.calls(site) as calls:
+        for name, call in calls.items():
+            if not name.startswith("tocsin") or name.endswith("{file}"):
+                assert site.cost(call).client_s > 0
+        found = ratios(site, site, site, rounds=1)
+    assert len(found) == 4
+    assert all(each["median"] > 0 for each in found.values())
 
 
 def test_a_move_is_compared_with_a_failover():

@@ -1,6 +1,7 @@
 """What enters and leaves the list of undone work, compared with the calls of the handlers."""
 
 from datetime import UTC, datetime
+from unittest import mock
 
 import pytest
 
@@ -9,6 +10,7 @@ from tocsin import Worker
 from tocsin.errors import InvalidArgument
 from tocsin.v1 import job_pb2
 from tocsin_node.planning import advice
+from tocsin_node.service.problems import undone
 
 # ruff: noqa: F811
 
@@ -322,6 +324,39 @@ async def test_pages_have_each_row_once_in_order(nights):
     paged = [work.run async for page in pages for work in page.work]
     assert paged == [work.run for work in await nights.client.list_undone()]
     assert len(set(paged)) == 8
+
+
+async def paged_runs(nights, size):
+    request = job_pb2.ListUndoneRequest(page_size=size)
+    pages = nights.client._pages(lambda stubs: stubs.jobs.ListUndone, request)
+    return [work.run async for page in pages for work in page.work]
+
+
+async def test_a_page_reads_only_its_own_failed_runs(nights, monkeypatch):
+    await nights.job("a", cron="", overlap="allow")
+    nights.broken.add("a -")
+    runs = await nights.client.trigger_many(["pay/a"] * 60)
+    await nights.to("01T00:40")
+    key_of_run = mock.Mock(wraps=undone._key_of_run)
+    monkeypatch.setattr(undone, "_key_of_run", key_of_run)
+    assert sorted(await paged_runs(nights, 10)) == sorted(run.name for run in runs)
+    assert key_of_run.call_count < 2 * len(runs)
+
+
+async def test_a_list_of_many_jobs_has_the_same_rows_without_reading_the_indexes(
+    nights, monkeypatch
+):
+    for name in "a", "a-b", "fine", "hangs", "pay-eu/c":
+        await nights.job(name, HOURLY, **EACH_TIME)
+    nights.broken |= {"a 01T01", "a 01T02", "a 01T03", "a-b 01T02", "c 01T01"}
+    nights.hanging.add("hangs 01T01")
+    await nights.to("01T05:10")
+    rows = await nights.client.list_undone()
+    assert {row.job for row in rows} == {"pay/a", "pay/a-b", "pay/hangs", "pay-eu/c"}
+    monkeypatch.setattr(undone.undone, "candidate_count", lambda state: 10_000)
+    monkeypatch.delattr(undone, "candidates")
+    assert await paged_runs(nights, 2) == [row.run for row in rows]
+    assert await nights.client.list_undone("pay/") == [row for row in rows if "pay/" in row.job]
 
 
 async def test_a_list_can_have_only_quiet_rows_or_a_few_of_each_job(nights):

@@ -115,6 +115,9 @@ def _indexes(state):
             job: (ends.by_run, list(ends.failed.times), ends.listed.names, ends.superseded)
             for job, ends in state.failed_runs.jobs.items()
         },
+        "failed runs in order": {
+            job: list(ends.in_order) for job, ends in state.failed_runs.jobs.items()
+        },
         "retries": {
             job: (each.by_run, list(each.times)) for job, each in state.failed_runs.retries.items()
         },

@@ -18,6 +18,7 @@ EXEMPT = {
     "TriggerJobsRequest.Trigger.again",
     "an older leader keeps any unfinished run": "TriggerJobRequest.calling_run "
     "TriggerJobLaterRequest.calling_run TriggerJobsRequest.Trigger.calling_run",
+    "an older leader returns more than was asked for": "ListJobsRequest.brief",
     "an older leader retries any run": "RetryRunsRequest.even_if_dismissed",
     "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count Job.late_error_run "
     "Job.problems",

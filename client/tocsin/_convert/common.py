@@ -47,7 +47,7 @@ def wire_duration(value: timedelta) -> Duration:
 
 
 def from_duration(value: Duration) -> timedelta:
-    return timedelta(seconds=value.seconds, microseconds=value.nanos // 1000)
+    return timedelta(0, value.seconds, value.nanos // 1000)
 
 
 def seconds(value: Duration) -> float:

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import functools
 import operator
-from collections.abc import Iterable
+import typing
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
+from google.protobuf.message import Message
 
 from tocsin._convert.common import (
     from_duration,
     from_enum,
     from_timestamp,
-    optional_duration,
     optional_time,
     timestamp,
     to_enum,
@@ -22,11 +23,11 @@ from tocsin._convert.common import (
 )
 from tocsin._convert.needs import from_need, to_need
 from tocsin._convert.params import from_param, to_param
-from tocsin._convert.reader import read, read_optional
+from tocsin._convert.reader import read, read_optional, value_reader
 from tocsin._convert.run import status_reason
 from tocsin._items import items
 from tocsin.calendar import OnExcluded
-from tocsin.diagnostics import Outlook, Problem
+from tocsin.diagnostics import Outlook
 from tocsin.schedule import At, Cron, DstFold, DstGap, Every, Schedule
 from tocsin.types import (
     After,
@@ -34,20 +35,16 @@ from tocsin.types import (
     EventKind,
     InferredSetting,
     Job,
-    JobAlert,
     JobChange,
     JobResult,
-    MisfirePolicy,
-    Notify,
-    OverlapPolicy,
     PauseCause,
     RetryPolicy,
     RunState,
 )
-from tocsin.v1 import job_pb2, queue_pb2, run_pb2
+from tocsin.v1 import job_pb2, run_pb2
 
 DEFAULT_NAMESPACE = "default"  # for names without a namespace
-DEFINITIONS_KEPT = 4_096  # in each cache of encoded definitions
+DEFINITIONS_KEPT = 4_096  # in each cache of converted definitions
 
 # The hashable fields that many jobs share. Their encoding is cached.
 _COMMON = (
@@ -182,111 +179,53 @@ def _to_after(after: After | str) -> job_pb2.After:
 
 
 def from_job(message: job_pb2.Job) -> Job:
-    return Job(
-        name=message.name,
-        handler=message.handler,
-        schedules=tuple(from_schedule(schedule) for schedule in message.schedules),
-        after=tuple(read(After, each) for each in message.after),
-        needs=tuple(map(from_need, message.needs)),
-        needs_timeout=optional_duration(message, "needs_timeout"),
-        queue=message.queue,
-        payload=message.payload,
-        content_type=message.content_type,
-        retry_policy=read_optional(RetryPolicy, message, "retry_policy"),
-        attempt_timeout=optional_duration(message, "attempt_timeout"),
-        lease_duration=optional_duration(message, "lease_duration"),
-        priority=message.priority if message.HasField("priority") else None,
-        overlap_policy=from_enum(job_pb2.OverlapPolicy, message.overlap_policy, OverlapPolicy),
-        misfire_policy=from_enum(job_pb2.MisfirePolicy, message.misfire_policy, MisfirePolicy),
-        misfire_grace=optional_duration(message, "misfire_grace"),
-        catchup_limit=message.catchup_limit,
-        labels=dict(message.labels),
-        must_succeed_within=optional_duration(message, "must_succeed_within") or None,
-        last_success_time=optional_time(message, "last_success_time"),
-        alert=read_optional(JobAlert, message, "alert"),
-        jitter=optional_duration(message, "jitter"),
-        uid=message.uid,
-        etag=message.etag,
-        paused=message.paused,
-        pause_note=message.pause_note,
-        paused_by=_pause_cause(message),
-        skipped_from_time=optional_time(message, "skipped_from_time"),
-        skipped_to_time=optional_time(message, "skipped_to_time"),
-        next_fire_time=optional_time(message, "next_fire_time"),
-        create_time=optional_time(message, "create_time"),
-        update_time=optional_time(message, "update_time"),
-        mark_time=optional_time(message, "mark_time"),
-        active_run_count=message.active_run_count,
-        deferred_run_count=message.deferred_run_count,
-        next_deferred_time=optional_time(message, "next_deferred_time"),
-        max_runs=message.max_runs,
-        keep_runs=message.keep_runs,
-        uncounted_drains=message.uncounted_drains,
-        finish_within=optional_duration(message, "finish_within") or None,
-        fixed_delay=optional_duration(message, "fixed_delay") or None,
-        pause_after_failures=message.pause_after_failures,
-        start_paused=message.start_paused,
-        hold_key=message.hold_key if message.HasField("hold_key") else None,
-        latest_only=message.latest_only if message.HasField("latest_only") else None,
-        effective_latest_only=message.effective_latest_only
-        if message.HasField("effective_latest_only")
-        else None,
-        inferred=tuple(read(InferredSetting, each) for each in message.inferred),
-        has_earlier_defaults=message.has_earlier_defaults,
-        outdated_defaults=tuple(message.outdated_defaults),
-        undone_count=message.undone_count,
-        quiet_undone_count=message.quiet_undone_count,
-        hidden_undone_count=message.hidden_undone_count,
-        params=tuple(map(from_param, message.params)),
-        parts=tuple(message.parts.names) or message.parts.count,
-        each_host=dict(message.each_host.labels) or message.HasField("each_host"),
-        max_parallel=message.max_parallel,
-        min_parts=message.min_parts if message.HasField("min_parts") else None,
-        tolerate=message.tolerate,
-        stop_on_failure=message.stop_on_failure,
-        host_wait=optional_duration(message, "host_wait") or None,
-        held=message.held,
-        resume_time=optional_time(message, "resume_time"),
-        silent=message.silent,
-        held_run_count=message.held_run_count,
-        skipped_run_count=(
-            message.skipped_run_count if message.HasField("skipped_run_count") else None
+    """Reads only the fields that are set, since `Job` has the same default for the others."""
+    values: dict[str, Any] = {"name": "", "handler": ""}
+    readers = _job_readers()
+    for field, value in message.ListFields():
+        name, convert = readers[field.number]
+        values[name] = value if convert is None else convert(value)
+    if message.paused:
+        values.setdefault("paused_by", PauseCause.PERSON)  # A past definition has no cause.
+    state = values.get("last_run_state") or from_enum(run_pb2.RunState, 0, RunState)
+    values["last_run_state"] = state if message.last_run else None
+    return Job(**values)
+
+
+@functools.cache
+def _job_readers() -> dict[int, tuple[str, Callable[[Any], Any] | None]]:
+    """By number, each field's name, and its conversion if it needs one."""
+    schedule = _cached(job_pb2.Schedule, from_schedule)
+    inferred = _cached(job_pb2.InferredSetting, functools.partial(read, InferredSetting))
+    irregular: dict[str, Callable[[Any], Any]] = {
+        "schedules": lambda value: tuple(map(schedule, value)),
+        "inferred": lambda value: tuple(map(inferred, value)),
+        "retry_policy": _cached(job_pb2.RetryPolicy, functools.partial(read, RetryPolicy)),
+        "needs": lambda value: tuple(map(from_need, value)),
+        "params": lambda value: tuple(map(from_param, value)),
+        "labels": dict,
+        "parts": lambda value: tuple(value.names) or value.count,
+        "each_host": lambda value: dict(value.labels) or True,
+        **dict.fromkeys(
+            ("must_succeed_within", "finish_within", "fixed_delay", "host_wait"),
+            lambda value: from_duration(value) or None,
         ),
-        skipped_timer_count=message.skipped_timer_count,
-        held_for_restore=message.held_for_restore,
-        held_for_removal=message.held_for_removal,
-        retired=message.retired,
-        catchup_count=message.catchup_count,
-        due_allowance=optional_duration(message, "due_allowance"),
-        run_allowance=optional_duration(message, "run_allowance"),
-        idle_allowance=optional_duration(message, "idle_allowance"),
-        late_error_run=message.late_error_run,
-        catchup_run_count=message.catchup_run_count,
-        warnings=tuple(message.warnings),
-        finished=message.finished,
-        occurrence_run_count=message.occurrence_run_count,
-        start_deadline=optional_duration(message, "start_deadline"),
-        max_concurrent_runs=message.max_concurrent_runs,
-        concurrency_key=message.concurrency_key,
-        max_concurrent_per_key=message.max_concurrent_per_key,
-        notify=read_optional(Notify, message, "notify"),
-        dropped_event_count=message.dropped_event_count,
-        last_dropped_event_time=optional_time(message, "last_dropped_event_time"),
-        dead_letter_count=message.dead_letter_count,
-        waits_for=message.waits_for,
-        only_deferred=message.only_deferred,
-        problems=tuple(read(Problem, each) for each in message.problems),
-        exclusions=tuple(message.exclusions),
-        on_excluded=from_enum(job_pb2.OnExcluded, message.on_excluded, OnExcluded),
-        exclusion_note=message.exclusion_note,
-        description=message.description,
-        last_run=message.last_run,
-        last_run_state=from_enum(run_pb2.RunState, message.last_run_state, RunState)
-        if message.last_run
-        else None,
-        last_run_time=optional_time(message, "last_run_time"),
-        payload_hidden=message.payload_hidden,
-    )
+    }
+    hints = typing.get_type_hints(Job)
+    return {
+        field.number: (name, irregular.get(name) or value_reader(field, hints[name]))
+        for name, field in job_pb2.Job.DESCRIPTOR.fields_by_name.items()
+    }
+
+
+def _cached[T](kind: type[Message], convert: Callable[[Any], T]) -> Callable[[Message], T]:
+    """Converts equal messages only once. The results must be immutable."""
+
+    @functools.lru_cache(maxsize=DEFINITIONS_KEPT)
+    def from_bytes(data: bytes) -> T:
+        return convert(kind.FromString(data))
+
+    return lambda message: from_bytes(message.SerializeToString())
 
 
 def to_on_excluded(value: OnExcluded) -> Any:
@@ -363,12 +302,6 @@ def _to_retry_policy(policy: RetryPolicy) -> job_pb2.RetryPolicy:
     if policy.max_backoff is not None:
         message.max_backoff.CopyFrom(wire_duration(policy.max_backoff))
     return message
-
-
-def _pause_cause(message: job_pb2.Job) -> PauseCause | None:
-    if message.paused_by:
-        return from_enum(queue_pb2.PauseCause, message.paused_by, PauseCause)
-    return PauseCause.PERSON if message.paused else None  # A past definition has no cause.
 
 
 def from_update(message: job_pb2.UpdateJobResponse) -> Applied:

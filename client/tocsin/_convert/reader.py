@@ -60,10 +60,19 @@ def _getter(field: Any, hint: Any) -> _Convert:
     return lambda message: convert(get(message)) if get(message) else None
 
 
+def value_reader(field: Any, hint: Any) -> _Convert | None:
+    """Converts the value of a field that is set and is no map. None if it needs no conversion."""
+    if is_repeated(field):
+        convert = _converter(field, hint)
+        return lambda value: tuple(map(convert, value))
+    return _converter(field, hint) if field.enum_type or field.message_type else None
+
+
 def _converter(field: Any, hint: Any) -> _Convert:
     """Converts one value of a field."""
     if field.enum_type:
-        return functools.partial(from_enum, EnumTypeWrapper(field.enum_type), kind=_class_in(hint))
+        wrapper = EnumTypeWrapper(field.enum_type)
+        return functools.lru_cache(functools.partial(from_enum, wrapper, kind=_class_in(hint)))
     if field.message_type:
         well_known = _WELL_KNOWN.get(field.message_type.full_name)
         return well_known or functools.partial(read, _class_in(hint))

@@ -402,6 +402,13 @@ def options_from(parsed: Parsed, fields: Sequence[Field]) -> dict[str, Any]:
     return options
 
 
+def are_schedules(value: Any) -> bool:
+    """Whether a job file can have this value for `schedules`."""
+    reader = _Reader([], [])
+    _schedules(value, reader, None)
+    return not reader.faults
+
+
 def _schedules(value: Any, reader: _Reader, default_zone: str | None) -> list[Any]:
     """Parses `schedules`. Each item has one of cron, every or at, and its own time zone."""
     if value is None:

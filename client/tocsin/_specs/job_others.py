@@ -6,16 +6,18 @@ An application creates such jobs while it runs, for example one for each custome
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
+from tocsin._convert import from_job
 from tocsin._owner_labels import APP_LABEL
-from tocsin._signature import misfit, signature_of
+from tocsin._signature import Parameters, misfit, signature_of
 from tocsin._specs.job_code import Declaration, check_arguments, starts_by_itself
 from tocsin._specs.job_waiting import NAMES_MAX, WaitingRuns
 from tocsin._specs.payload import json_object
 from tocsin.errors import ApiError
 from tocsin.types import Job
+from tocsin.v1 import job_pb2
 
 if TYPE_CHECKING:
     from tocsin.client import Client
@@ -44,6 +46,7 @@ class OtherJobs:
         self._app, self._handlers = app, handlers
         self._functions = {each.document.job.handler: each.parameters for each in declarations}
         self._known = {*handlers, *(job.handler for job in owned)}
+        self._fitting: set[Hashable] = set()  # see `_call_of`
         jobs = *owned, *(each.document.job for each in declarations)
         self._queues = {*queues, *(job.queue for job in jobs)}
 
@@ -74,21 +77,22 @@ class OtherJobs:
         if len(busy) > BUSY_MAX:
             yield f"the waiting runs of only {BUSY_MAX} of {len(busy)} other jobs were checked"
 
-    def _candidates(self, client: Client) -> Iterator[Job]:
+    def _candidates(self, client: Client) -> Iterator[job_pb2.Job]:
+        """The jobs as brief messages, because there can be very many."""
         prefix = f"{self._app}."
-        yield from client.list_jobs(filter=f"handler={prefix}*")
+        yield from client._brief_jobs(f"handler={prefix}*")
         for name in sorted(self._known):
             if not name.startswith(prefix):
-                yield from client.list_jobs(filter=f"handler={name}")
+                yield from client._brief_jobs(f"handler={name}")
 
-    def _is_ours(self, job: Job) -> bool:
+    def _is_ours(self, job: job_pb2.Job) -> bool:
         """Whether this application's workers would get a future run of an undeclared job."""
         is_over = job.finished and not (job.active_run_count or job.after)
         if APP_LABEL in job.labels or job.queue not in self._queues or is_over:
             return False
         return job.handler in self._known or job.handler.rpartition(".")[0] == self._app
 
-    def _problem(self, job: Job) -> str:
+    def _problem(self, job: job_pb2.Job) -> str:
         if (handler := self._handlers.get(job.handler)) is None:
             return (
                 f"it has no handler {job.handler}; declare a function with "
@@ -98,15 +102,34 @@ class OtherJobs:
             return ""
         if (arguments := json_object(job.payload or b"{}")) is None:
             return "the payload is not a JSON object of arguments"
+        function = self._functions.get(job.handler)
         try:
-            if (function := self._functions.get(job.handler)) is not None:
-                check_arguments(function, job)
-                function.check_keys(job.payload)
-            else:
-                signature = signature_of(handler.function)
-                bind = signature.bind if starts_by_itself(job) else signature.bind_partial
-                bind(None, **(arguments | {each.name: None for each in job.params}))
+            if (call := _call_of(job, arguments)) not in self._fitting:
+                _check_call(handler, function, from_job(job), arguments)
+                self._fitting.add(call)
+            if function is not None:
+                function.check_values(arguments)
         except (TypeError, ValueError) as error:
             problem = misfit(error) if isinstance(error, TypeError) else error
             return f"{problem}; let {job.handler} accept their args, or store the jobs again"
         return ""
+
+
+def _call_of(job: job_pb2.Job, arguments: Mapping[str, Any]) -> Hashable:
+    """All that `_check_call` depends on, except the values of the arguments."""
+    is_started = bool(job.schedules or job.after)
+    is_started = is_started or job.HasField("notify") or job.HasField("fixed_delay")
+    params = tuple(each.SerializeToString() for each in job.params) if job.params else ()
+    return job.handler, tuple(arguments), is_started, params
+
+
+def _check_call(
+    handler: Handler, function: Parameters | None, job: Job, arguments: Mapping[str, Any]
+) -> None:
+    """Raises TypeError or ValueError if a worker could not call the handler for a job."""
+    if function is not None:
+        check_arguments(function, job)
+        return
+    signature = signature_of(handler.function)
+    bind = signature.bind if starts_by_itself(job) else signature.bind_partial
+    bind(None, **{**arguments, **{each.name: None for each in job.params}})

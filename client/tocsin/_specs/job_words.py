@@ -20,6 +20,7 @@ from tocsin import _scripts
 from tocsin._specs.job_documents import BadDocuments, read_documents
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS
 from tocsin._specs.job_parts import lists_in_payload
+from tocsin._specs.simple_yaml import Writer, looks_typed
 from tocsin._specs.subscription_words import event_names
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin.params import today_zone
@@ -124,7 +125,7 @@ def _chosen_policies(job: Job) -> Sequence[str]:
 
 def dumped(document: Mapping[str, Any]) -> str:
     """A document in YAML."""
-    return yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=96)
+    return _WRITER.dump(document)
 
 
 class _Dumper(yaml.SafeDumper):
@@ -136,14 +137,14 @@ class _Dumper(yaml.SafeDumper):
 
 def _represented(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
     """Writes multi-line text as a block, and quotes text that looks like a number or null."""
-    style = "|" if "\n" in text.strip() else "'" if _NOT_TEXT.fullmatch(text) else None
+    style = "|" if "\n" in text.strip() else "'" if looks_typed(text) else None
     if re.search("[\x85\u2028\u2029]", text):
         style = '"'  # YAML reads these as line breaks unless they are escaped.
     return dumper.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 
 
-_NOT_TEXT = re.compile(r"[-+0-9.eE]+|None|NONE")
 _Dumper.add_representer(str, _represented)
+_WRITER = Writer(_Dumper, width=96)
 
 
 def _work_forms(job: Job) -> list[dict[str, Any]]:

@@ -7,6 +7,7 @@ printed as text, and anything else in base64 under `<name>Base64`, so both are l
 
 from __future__ import annotations
 
+import functools
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -121,13 +122,18 @@ def as_json(value: object) -> dict[str, Any]:
     """A value of `tocsin.types` as the JSON object that the API's JSON mapping defines for it."""
     message = _filled(value)
     found = json_format.MessageToDict(message, always_print_fields_with_no_presence=True)
-    for field in message.DESCRIPTOR.fields:
-        if field.type == field.TYPE_BYTES and field.json_name in found:
+    for field in _bytes_fields(message.DESCRIPTOR):
+        if field.json_name in found:
             try:
                 found[field.json_name] = getattr(message, field.name).decode()
             except UnicodeDecodeError:
                 found[f"{field.json_name}Base64"] = found.pop(field.json_name)
     return found
+
+
+@functools.cache
+def _bytes_fields(descriptor: Any) -> list[Any]:
+    return [field for field in descriptor.fields if field.type == field.TYPE_BYTES]
 
 
 def instant_json(value: datetime) -> str:
@@ -161,7 +167,7 @@ def _filled_schedule(schedule: Cron | Every | At) -> Message:
 
 
 def _set(message: Message, field: Any, value: Any) -> None:
-    if value is None:
+    if value is None or value == () or (not value and not field.has_presence):
         return
     target = getattr(message, field.name)
     if field.message_type is not None and field.message_type.GetOptions().map_entry:

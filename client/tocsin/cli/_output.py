@@ -7,18 +7,23 @@ workers are escaped, so that they cannot affect the terminal.
 from __future__ import annotations
 
 import contextlib
+import functools
 import io
+import itertools
 import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import click
 
 from tocsin import _display
 from tocsin.cli._options import Settings
+
+if TYPE_CHECKING:
+    from tocsin._specs.simple_yaml import Writer
 
 Item = TypeVar("Item")
 
@@ -26,6 +31,7 @@ safe = _display.escape
 
 # Between two columns of a table.
 _GAP = "  "
+LINES_PER_WRITE = 500
 
 
 @dataclass(frozen=True)
@@ -60,10 +66,10 @@ def show_list(
     if settings.output == "json":
         echo_json([to_json(item) for item in items], indent=2)
     elif settings.output == "yaml":
-        echo_yaml(_yaml([to_json(item) for item in items]))
+        # Item by item, so that only those with unusual text take the slow way.
+        echo_yaml("".join(_yaml([to_json(item)]) for item in items) or _yaml([]))
     elif settings.output == "name":
-        for item in items:
-            click.echo(safe(name(item)))
+        _echo_lines(safe(name(item)) for item in items)
     elif items:
         is_wide = settings.output == "wide"
         shown = [column for column in columns if is_wide or not column.wide]
@@ -108,13 +114,13 @@ def echo_json(data: Any, **options: Any) -> None:
     click.echo(json.dumps(data, **options) if _affects_terminal(text) else text)
 
 
-def echo_yaml(text: str) -> None:
-    """Like `echo_json`, for YAML text."""
+def echo_yaml(text: str, start: str = "") -> None:
+    """Like `echo_json`, for YAML text, which follows `start`."""
     if _affects_terminal(text):
         import yaml  # noqa: PLC0415 - only for -o yaml
 
         text = yaml.emit(yaml.parse(text), allow_unicode=False)
-    click.echo(text, nl=False)
+    click.echo(start + text, nl=False)
 
 
 def _affects_terminal(text: str) -> bool:
@@ -194,13 +200,17 @@ def table(
         if omitted := print_fitted(titles, cells, aligned_right, spare):
             note(f"-o wide also shows {', '.join(omitted)}")
         return
-    widths = [max(len(line[i]) for line in [list(titles), *cells]) for i in range(len(titles))]
-    for line in [list(titles), *cells]:
-        padded = [
-            cell.rjust(width) if to_right else cell.ljust(width)
-            for cell, width, to_right in zip(line, widths, aligned_right, strict=True)
-        ]
-        click.echo(_GAP.join(padded).rstrip())
+    widths = [max(map(len, column)) for column in zip(titles, *cells, strict=True)]
+    layout = _GAP.join(
+        f"{{:{'>' if to_right else '<'}{width}}}"
+        for width, to_right in zip(widths, aligned_right, strict=True)
+    )
+    _echo_lines(layout.format(*line).rstrip() for line in [titles, *cells])
+
+
+def _echo_lines(lines: Iterable[str]) -> None:
+    for batch in itertools.batched(lines, LINES_PER_WRITE, strict=False):
+        click.echo("\n".join(batch))
 
 
 def lower_bound(count: int) -> str:
@@ -214,8 +224,13 @@ def lines_of(output: str) -> list[str]:
 
 
 def _yaml(data: Any) -> str:
+    return _yaml_writer().dump(data)
+
+
+@functools.cache
+def _yaml_writer() -> Writer:
     import yaml  # noqa: PLC0415 - only for -o yaml
 
-    text = yaml.safe_dump(data, sort_keys=False, allow_unicode=True)
-    assert isinstance(text, str)
-    return text
+    from tocsin._specs.simple_yaml import Writer  # noqa: PLC0415
+
+    return Writer(yaml.SafeDumper, width=80)

@@ -23,6 +23,8 @@ def blocking(job: Job) -> list[Problem]:
 
 def summary(job: Job) -> str:
     """A job's urgent problems, as in `2 undone, blocked`; "" if it has none."""
+    if not job.problems:
+        return ""
     urgent = [problem for problem in job.problems if problem.urgent]
     undone_count = sum(problem.undone_count for problem in urgent)
     kinds = dict.fromkeys(problem.kind for problem in urgent)

@@ -311,6 +311,13 @@ class JobCalls(RunCalls):
             >>> [job.name for job in client.list_jobs(filter="paused=false")]
             ['default/report']
         """
+        async for jobs in self._job_pages(parent, filter, stale_ok=stale_ok):
+            for job in jobs:
+                yield job
+
+    async def _job_pages(
+        self, parent: str = "", filter: str = "", *, stale_ok: bool = False
+    ) -> AsyncIterator[Iterator[Job]]:
         parent = await self._listed_parent(to_name(parent), stale_ok=stale_ok)
         if parent.count("/") == 1 and not parent.endswith("/"):
             terms = "" if filter.strip() == "*" else filter
@@ -320,11 +327,16 @@ class JobCalls(RunCalls):
         )
         is_empty = True
         async for page in self._pages(lambda s: s.jobs.ListJobs, request):
-            for job in page.jobs:
-                is_empty = False
-                yield _convert.from_job(job)
+            is_empty = is_empty and not page.jobs
+            yield map(_convert.from_job, page.jobs)
         if is_empty and not stale_ok:  # The check needs a leader.
             await self._explain_empty_list(parent, filter)
+
+    async def _brief_pages(self, filter: str) -> AsyncIterator[Sequence[job_pb2.Job]]:
+        """The pages of `ListJobsRequest.brief`. An older leader sends whole jobs."""
+        request = job_pb2.ListJobsRequest(filter=filter, page_size=PAGE_SIZE, brief=True)
+        async for page in self._pages(lambda s: s.jobs.ListJobs, request):
+            yield page.jobs
 
     async def delete_job(
         self,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from itertools import chain
 from pathlib import Path
 from types import GenericAlias, TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_args, overload
@@ -21,9 +22,12 @@ from tocsin.client._triggered import (
 )
 from tocsin.errors import BatchError
 from tocsin.types import Run
+from tocsin.v1 import job_pb2
 
 OPTIONAL_TIMEOUT = 3.0  # seconds
 _WAITS = frozenset({"wait_run", "wait_for_runs"})
+# These lists cross from the loop's thread by the page, because a crossing costs more than an item.
+_PAGES = {"list_jobs": "_job_pages"}
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -53,6 +57,9 @@ def _blocking(
     name, iterates = method.__name__, inspect.isasyncgenfunction(method)
 
     def call(self: Client, *args: Any, **kwargs: Any) -> Any:
+        if name in _PAGES:
+            pages = getattr(self._async, _PAGES[name])(*args, **kwargs)
+            return (item for page in self._portal.iterate(pages) for item in page)
         work = getattr(self._async, name)(*args, **kwargs)
         if name in _WAITS:
             return self._portal.wait(work)
@@ -156,6 +163,9 @@ class Client:
 
     def _namespace_or_job(self, name: str, *, stale_ok: bool = False) -> str:
         return self._portal.run(self._async._namespace_or_job(name, stale_ok=stale_ok))
+
+    def _brief_jobs(self, filter: str) -> Iterator[job_pb2.Job]:
+        return chain.from_iterable(self._portal.iterate(self._async._brief_pages(filter)))
 
     def _parent_of(self, name: str) -> str:
         return self._portal.run(self._async._parent_of(name))

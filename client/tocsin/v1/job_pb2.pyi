@@ -2740,6 +2740,7 @@ class ListJobsRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     FILTER_FIELD_NUMBER: _builtins.int
     STALE_OK_FIELD_NUMBER: _builtins.int
+    BRIEF_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """A namespace, or empty for all namespaces."""
     page_size: _builtins.int
@@ -2755,6 +2756,10 @@ class ListJobsRequest(_message.Message):
     """
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
+    brief: _builtins.bool
+    """Return only each job's definition, `finished` and `active_run_count`, which is faster. The other
+    output-only fields may be unset. Default: false.
+    """
     def __init__(
         self,
         *,
@@ -2763,10 +2768,11 @@ class ListJobsRequest(_message.Message):
         page_token: _builtins.str = ...,
         filter: _builtins.str = ...,
         stale_ok: _builtins.bool = ...,
+        brief: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "stale_ok", b"stale_ok"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brief", b"brief", "filter", b"filter", "page_size", b"page_size", "page_token", b"page_token", "parent", b"parent", "stale_ok", b"stale_ok"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -196,9 +196,6 @@ def _with_reason(spec: JobSpec) -> list[str]:
 
 def describe(proto: job_pb2.Job, spec: JobSpec) -> None:
     """Adds what was inferred to the message that has a definition's values."""
-    if spec.inferred is None:
-        proto.has_earlier_defaults = True
-        proto.outdated_defaults.extend(outdated(spec))
     for each in spec.inferred or ():
         if each == subscriptions.NO_EVENTS:
             continue  # Only a definition that has not been completed has it.

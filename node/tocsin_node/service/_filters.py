@@ -159,7 +159,10 @@ class JobFilter:
     problems: tuple[Kind, ...] = ()
 
     def matches(self, job: Job, state: State) -> bool:
-        return all(test(job, state) for test in self.tests)
+        for test in self.tests:  # noqa: SIM110 - twice as fast as `all`, and a list tests every job
+            if not test(job, state):
+                return False
+        return True
 
 
 @dataclass(frozen=True, slots=True)
@@ -393,7 +396,7 @@ def _time_test(term: Term, faults: Violations) -> RunTest | None:
 def _job_test(term: Term, faults: Violations) -> JobTest | None:
     key, value = term.key, term.value
     if key == LABEL:
-        return lambda job, state: (term.label, value) in job.spec.labels
+        return lambda job, state: (term.label, value) in job.template.labels
     if key == "result" and term.operator == "=":
         ended = {str(state): state for state in RunState if state in FINAL_STATES}
         result = _word(term, ended, faults)
@@ -409,15 +412,15 @@ def _job_test(term: Term, faults: Violations) -> JobTest | None:
         if key == "namespace" and NAME_PART.fullmatch(value):
             return lambda job, state: namespace_of(job.name) == value
         if key == "queue" and NAME_PART.fullmatch(value):
-            return lambda job, state: job.spec.queue == value
+            return lambda job, state: job.template.queue == value
         if key == "handler" and HANDLER.fullmatch(value):
-            return lambda job, state: job.spec.handler == value
+            return lambda job, state: job.template.handler == value
         if key == "handler" and value.endswith("*") and HANDLER.fullmatch(value[:-1]):
             return lambda job, state: job.template.handler.startswith(value[:-1])
         if key == "calendar" and (name := full_job_name(value)):
-            return lambda job, state: name in job.spec.exclusions
+            return lambda job, state: name in job.template.exclusions
         if key == "key" and CONCURRENCY_KEY.fullmatch(value):
-            return lambda job, state: job.spec.concurrency_key == value
+            return lambda job, state: job.template.concurrency_key == value
     _unknown(str(term), _allowed(term, JOB_TERMS), faults)
     return None
 

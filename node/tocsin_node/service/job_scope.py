@@ -33,20 +33,25 @@ class JobScope:
         self.caller, self.namespace = caller, namespace
         self.namespaces: list[str] | None = None
         self.is_narrow = False
+        self.job_count = len(state.jobs)
         if namespace or not caller.sees_totals:
             asked = [namespace] if namespace else caller.scopes[Role.VIEWER]
             self.namespaces = sorted(filter(caller.sees_counts, asked))
-            job_count = sum(state.jobs_by_namespace[each] for each in self.namespaces)
-            self.is_narrow = 2 * job_count < len(state.jobs)
+            self.job_count = sum(state.jobs_by_namespace[each] for each in self.namespaces)
+            self.is_narrow = 2 * self.job_count < len(state.jobs)
 
     def covers(self, name: str) -> bool:
         """Whether a job or a namespace is in the scope."""
         return self.namespace in ("", namespace_of(name)) and self.caller.sees_counts(name)
 
-    def batches(self) -> Iterator[list[str]]:
-        """Yields the jobs' names in short lists. All namespaces include one that is closed."""
-        for prefix in [""] if self.namespaces is None else [f"{each}/" for each in self.namespaces]:
-            yield from batches(self._names, prefix)
+    def batches(self, after: str = "") -> Iterator[list[str]]:
+        """Yields the jobs' names in order and in short lists, starting after a name.
+
+        All namespaces include one that is closed.
+        """
+        prefixes = [""] if self.namespaces is None else [f"{each}/" for each in self.namespaces]
+        for prefix in sorted(prefixes):
+            yield from batches(self._names, prefix, after)
 
     def among(self, *tables: Collection[str]) -> Iterator[str]:
         """Yields each of the jobs that are in a table once, and "" where the caller can pause."""

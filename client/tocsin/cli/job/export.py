@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tocsin._owner_labels import from_file
-from tocsin._specs.job_words import document_of, dumped, name_for_defaults
+from tocsin._specs.job_export import Exporter
+from tocsin._specs.job_words import dumped, name_for_defaults
 from tocsin._specs.times import show_local
 from tocsin.cli import _complete, _output
 from tocsin.cli._names import check_namespace
@@ -61,13 +62,13 @@ def export(
             return
         for job in jobs:
             require_payload(job)  # before any output
-        documents = (exported(client, job, full=full) for job in jobs)
+        documents = _documents(client, jobs, full=full)
         if settings.output == "json":
             _output.echo_json(list(documents), indent=2)
             return
+        start = "---\n" if len(jobs) > 1 else ""
         for document in documents:
-            click.echo("---" if len(jobs) > 1 else "", nl=len(jobs) > 1)
-            _output.echo_yaml(dumped(document))
+            _output.echo_yaml(dumped(document), start=start)
     if not jobs:
         _output.note("no jobs")
 
@@ -84,8 +85,13 @@ def require_payload(job: Job) -> None:
 def exported(client: Client, job: Job, *, full: bool) -> Mapping[str, Any]:
     """The job as a document; without `full`, defaults are omitted."""
     require_payload(job)
+    return next(_documents(client, [job], full=full))
+
+
+def _documents(client: Client, jobs: Iterable[Job], *, full: bool) -> Iterator[Mapping[str, Any]]:
+    exporter = Exporter(lambda job: None if full else _defaults(client, job))
     try:
-        return document_of(job, None if full else _defaults(client, job))
+        yield from map(exporter.document, jobs)
     except ValueError as error:
         raise click.ClickException(str(error)) from error
 

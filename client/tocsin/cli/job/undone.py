@@ -60,7 +60,8 @@ def _notes(rows: Sequence[UndoneWork]) -> Iterator[str]:
         if repairs:
             command = repairs[0] if len(repairs) == 1 else _advice.repair_of_all(job, repairs)
             yield f"to finish it: {command}"
-        for fix in (fix for fix in own if str(fix) not in repairs):
+        shown = set(repairs)
+        for fix in (fix for fix in own if str(fix) not in shown):
             yield f"to finish it: {fix}" if fix.is_command else f"{job}: {fix}"
 
 

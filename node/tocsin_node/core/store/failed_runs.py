@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from tocsin_node.core.model import Disposal, Extra, Run, RunState
 from tocsin_node.core.store.by_namespace import ByNamespace
-from tocsin_node.core.store.sorted_ints import SortedInts
+from tocsin_node.core.store.sorted_ints import NamedInts, SortedInts
 
 
 class Group:
@@ -35,6 +35,7 @@ class Ends(NamedTuple):
     """When the runs of one job ended. Each is either `listed` or `earlier`."""
 
     by_run: dict[str, int]
+    in_order: NamedInts  # the same runs, by end time and then by name
     listed: Group
     earlier: Group  # those that failed before the list of undone work existed
     failed: Group  # those that a retry by filter repeats, so neither cancelled nor superseded
@@ -63,9 +64,10 @@ class FailedRuns:
         if not (is_on_list or is_failed):
             return
         if run.job not in self.jobs:
-            self.jobs[run.job] = Ends({}, Group(), Group(), Group(), {})
+            self.jobs[run.job] = Ends({}, NamedInts(), Group(), Group(), Group(), {})
         ends = self.jobs[run.job]
         end_ms = ends.by_run[run.name] = run.end_time_ms or 0
+        ends.in_order.add(end_ms, run.name)
         (ends.listed if is_on_list else ends.earlier).add(run.name, end_ms)
         if is_failed:
             ends.failed.add(run.name, end_ms)
@@ -78,6 +80,7 @@ class FailedRuns:
         if ends is None or run.name not in ends.by_run:
             return
         end_ms = ends.by_run.pop(run.name)
+        ends.in_order.remove(end_ms, run.name)
         for group in ends.listed, ends.earlier, ends.failed:
             group.discard(run.name, end_ms)
         if (key := self._keys.pop(run.name, None)) is not None:

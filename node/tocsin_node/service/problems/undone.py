@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from heapq import nsmallest
+from itertools import chain
 
 from tocsin.diagnostics import Advice
 from tocsin.v1 import job_pb2
@@ -43,6 +45,7 @@ PARTS_SHOWN = 100
 ERROR_CHARS_MAX = 200
 ROWS_PER_JOB_MAX = 1_000
 
+_POSITION = re.compile(r"(?P<job>\S+) (?P<time_ms>[0-9]{20}) (?P<run>\S*) ")
 _REASONS = {
     Why.RUNNING: "it has run for too long",
     Why.RETRYING: "it keeps failing",
@@ -78,21 +81,27 @@ class UndoneList(ServiceBase):
         now_ms = self._replica.clock.now_ms()
         reader = Reader(state, now_ms, self._serving, caller, pace)
         if parent.job:
-            jobs = [require_job(state, parent.job).name]
+            jobs = _only(require_job(state, parent.job).name)
         else:
-            jobs = await reader.jobs(JobScope(state, self._names(), caller, parent.namespace))
+            scope = JobScope(state, self._names(), caller, parent.namespace)
+            jobs = reader.jobs(scope, after.partition(" ")[0])
         response, page = job_pb2.ListUndoneResponse(), Page(size)
-        async for row, has_more in _selected(reader, jobs, request, after, most=size + 1):
-            work = _message(state, row, caller)
-            work.has_more = has_more
-            if row.kind is Kind.STUCK:
-                work.stuck_for.FromMilliseconds(max(0, now_ms - row.time_ms))
-            if not page.takes(work.ByteSize()):
-                last = position(response.work[-1])
-                response.next_page_token = encode_token(last, *parameters(request))
-                break
-            response.work.append(work)
+        async for names in jobs:
+            async for row, has_more in _selected(reader, names, request, after, most=size + 1):
+                work = _message(state, row, caller)
+                work.has_more = has_more
+                if row.kind is Kind.STUCK:
+                    work.stuck_for.FromMilliseconds(max(0, now_ms - row.time_ms))
+                if not page.takes(work.ByteSize()):
+                    last = position(response.work[-1])
+                    response.next_page_token = encode_token(last, *parameters(request))
+                    return response
+                response.work.append(work)
         return response
+
+
+async def _only(job: str) -> AsyncIterator[list[str]]:
+    yield [job]
 
 
 async def _selected(
@@ -144,6 +153,14 @@ def _key(job: str, time_ms: int, run: str, kind: str) -> str:
     return f"{job} {time_ms:020} {run} {kind}"
 
 
+def _start_in(job: str, after: str) -> tuple[int, str]:
+    """An end time and a name that precede those of the job's runs after a position."""
+    found = _POSITION.match(after)
+    if found is None or found["job"] != job:
+        return 0, ""
+    return int(found["time_ms"]), found["run"][:-1]  # The run may have another kind of row by now.
+
+
 def _key_of(row: Row) -> str:
     return _key(row.job, row.period.from_ms if row.period else row.time_ms, row.run, row.kind)
 
@@ -161,14 +178,35 @@ class Reader:
         self._state, self._caller, self._pace = state, caller, pace
         self._stuck = StuckRuns(state, now_ms, serving)
 
-    async def jobs(self, scope: JobScope) -> list[str]:
-        """The sorted names of the jobs that may have a row."""
-        found = await candidates(self._state, scope, self._pace)
-        for stuck in self._stuck.scan(scope.batches(), is_narrow=scope.is_narrow):
+    async def jobs(self, scope: JobScope, first: str) -> AsyncIterator[list[str]]:
+        """Yields sorted lists of the jobs that may have a row. It may omit those before `first`.
+
+        Every page would read the whole of the indexes, whereas all pages together walk through the
+        scope's jobs once. It takes the way that is shorter for the whole list.
+        """
+        count = undone.candidate_count(self._state)
+        page_count = count // admission.PAGE_SIZE_MAX
+        if page_count * count <= scope.job_count:
+            found = await candidates(self._state, scope, self._pace)
+            stuck = await self._stuck_jobs(scope, scope.batches(), is_narrow=scope.is_narrow)
+            async for part in self._pace.parts(stuck):
+                found.add_all(part)
+            yield list(found)
+            return
+        for batch in chain([[first]] if first else [], scope.batches(first)):
+            owing = undone.candidates_among(self._state, batch)
+            owing.update(await self._stuck_jobs(scope, [batch], is_narrow=True))
+            yield sorted(filter(scope.covers, owing))
+
+    async def _stuck_jobs(
+        self, scope: JobScope, batches: Iterable[list[str]], *, is_narrow: bool
+    ) -> list[str]:
+        found = []
+        for stuck in self._stuck.scan(batches, is_narrow=is_narrow):
             if stuck is not None and scope.covers(stuck[0].name):
-                found.add(stuck[0].name)
+                found.append(stuck[0].name)
             await self._pace.pause_if_expired()
-        return list(found)
+        return found
 
     async def rows(
         self,
@@ -230,19 +268,15 @@ class Reader:
 
     async def _failed_runs(self, job: str, after: str, most: int) -> list[str]:
         """The first failed triggered runs after a position. None of them is quiet."""
-        state, first = self._state, list[tuple[str, str]]()
-        async for part in self._pace.parts(failed_runs.end_times(state, job)):
-            stored = filter(None, (state.runs.get(name) for name, _ in part))
-            keyed = ((_key_of_run(run), run.name) for run in stored)
-            wanted = (
-                (key, name)
-                for key, name in keyed
-                if key > after and (len(first) < most or key < first[-1][0])
-                if failed_runs.has(state, job, name)
-                if not self._caller.is_hidden(state, state.runs[name])
-            )
-            first = nsmallest(most, [*first, *wanted])
-        return [name for _, name in first]
+        state, first = self._state, list[str]()
+        for name in failed_runs.after(state, job, *_start_in(job, after)):
+            run = state.runs[name]
+            if _key_of_run(run) > after and not self._caller.is_hidden(state, run):
+                first.append(name)
+                if len(first) == most:
+                    break
+            await self._pace.pause_if_expired()
+        return first
 
     def _stuck_rows(self, job: Job) -> dict[str, Row]:
         """One row for each stuck run, with its stuck parts. Those that need attention win."""

@@ -69,12 +69,15 @@ def names(state: State, job: str) -> Iterator[str]:
         yield from (name for name, end_ms in ends.by_run.copy().items() if end_ms >= first_ms)
 
 
-def end_times(state: State, job: str) -> list[tuple[str, int]]:
-    """The names and end times of them, and of the dismissed ones, which `has` rejects."""
-    found = state.failed_runs.jobs.get(job)
-    if found is None or not (listed_count(state, job) or earlier_count(state, job)):
-        return []
-    return list(found.by_run.items())
+def after(state: State, job: str, end_ms: int, name: str) -> Iterator[str]:
+    """Yields those after a position, by end time and name. The state may change meanwhile."""
+    position = max((end_ms, name), (from_ms(state, job), ""))
+    while (ends := state.failed_runs.jobs.get(job)) is not None:
+        if (following := ends.in_order.after(position)) is None:
+            return
+        position = following
+        if has(state, job, following[1]):
+            yield following[1]
 
 
 def at_instant(state: State, job: str, time_ms: int) -> list[str]:
