@@ -293,6 +293,12 @@ def test_the_client_has_every_field():
     assert DEFINED_ATTRIBUTES == DEFINED
 
 
+def test_a_job_that_is_read_is_like_one_that_is_constructed(sample):
+    job = _convert.from_job(sample)
+    assert repr(vars(job)) == repr(vars(dataclasses.replace(job)))
+    assert job.labels is not _convert.from_job(sample).labels
+
+
 def test_the_client_sends_what_it_read(sample):
     job = _convert.from_job(sample)
     assert leaves(_convert.to_job(job)) == leaves(sample)

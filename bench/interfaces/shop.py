@@ -12,7 +12,6 @@ import logging
 import sys
 from datetime import UTC, datetime
 
-from bench._load import ZONES
 from tocsin import Client, Job, Worker
 
 NAMESPACE = "shop"
@@ -22,6 +21,8 @@ FEW_FAILURES, MANY_FAILURES = "broken/few", "broken/many"
 FAILING = {FEW_FAILURES: 0.03, MANY_FAILURES: 0.3}
 LOGGED = f"{NAMESPACE}/receipt"
 BATCH = 5_000
+# This module imports nothing of the benchmarks, since that would add to the cost of each sync.
+ZONES = ("UTC", "America/Chicago", "Asia/Tokyo", "Australia/Sydney", "Europe/Berlin")
 
 worker = Worker(app="shop", namespace=NAMESPACE, slots=200, prefetch=True)
 log = logging.getLogger(__name__)
@@ -39,13 +40,13 @@ def receipt() -> None:
 
 
 def customer_jobs(count: int) -> list[Job]:
-    """Each has its own arguments, and one of 1,200 schedules that are not due for weeks."""
+    """Each has its own arguments, and one of 7,200 schedules that are not due for weeks."""
     month = (datetime.now(UTC).month + 1) % 12 + 1
     return [
         news.as_job(
             f"news-{number}",
-            cron=f"{number % 60} 8 1 {month} *",
-            tz=ZONES[number // 60 % len(ZONES)],
+            cron=f"{number % 60} {number // 60 % 24} 1 {month} *",
+            tz=ZONES[number // 1_440 % len(ZONES)],
             args={"customer": f"cus_{number:x}", "items": number % 50},
         )
         for number in range(count)

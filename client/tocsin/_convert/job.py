@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import operator
+import sys
 import typing
 from collections.abc import Callable, Iterable
 from datetime import timedelta
@@ -57,6 +58,7 @@ _COMMON = (
     *("max_parallel", "tolerate", "host_wait", "stop_on_failure", "min_parts"),
 )
 _common = operator.attrgetter(*_COMMON)
+_UNSET = vars(Job(name="", handler=""))
 
 
 def to_job(job: Job) -> job_pb2.Job:
@@ -179,17 +181,23 @@ def _to_after(after: After | str) -> job_pb2.After:
 
 
 def from_job(message: job_pb2.Job) -> Job:
-    """Reads only the fields that are set, since `Job` has the same default for the others."""
-    values: dict[str, Any] = {"name": "", "handler": ""}
+    """Reads only the fields that are set, since `Job` has the same default for the others.
+
+    Like `copy.copy`, it skips `Job.__init__`, which would take as long as all the rest. Each value
+    must therefore already have the form that `Job.__post_init__` gives it.
+    """
+    values = _UNSET | {"labels": {}}
     readers = _job_readers()
     for field, value in message.ListFields():
         name, convert = readers[field.number]
         values[name] = value if convert is None else convert(value)
-    if message.paused:
-        values.setdefault("paused_by", PauseCause.PERSON)  # A past definition has no cause.
-    state = values.get("last_run_state") or from_enum(run_pb2.RunState, 0, RunState)
+    if message.paused and not message.paused_by:
+        values["paused_by"] = PauseCause.PERSON  # A past definition has no cause.
+    state = values["last_run_state"] or from_enum(run_pb2.RunState, 0, RunState)
     values["last_run_state"] = state if message.last_run else None
-    return Job(**values)
+    job = object.__new__(Job)
+    object.__setattr__(job, "__dict__", values)
+    return job
 
 
 @functools.cache
@@ -213,7 +221,7 @@ def _job_readers() -> dict[int, tuple[str, Callable[[Any], Any] | None]]:
     }
     hints = typing.get_type_hints(Job)
     return {
-        field.number: (name, irregular.get(name) or value_reader(field, hints[name]))
+        field.number: (sys.intern(name), irregular.get(name) or value_reader(field, hints[name]))
         for name, field in job_pb2.Job.DESCRIPTOR.fields_by_name.items()
     }
 

@@ -191,5 +191,5 @@ def shown_instant(value: datetime | None, *, milliseconds: bool = False) -> str:
         return "-"
     shown = value.astimezone() if _Shown.local else value.astimezone(UTC)
     zone = shown.strftime("%z") if _Shown.local else "Z"
-    text = shown.strftime("%Y-%m-%d %H:%M:%S")
+    text = shown.replace(tzinfo=None).isoformat(" ", "seconds")
     return f"{text}.{shown.microsecond // 1000:03d}{zone}" if milliseconds else f"{text}{zone}"

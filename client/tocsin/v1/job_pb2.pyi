@@ -2757,8 +2757,9 @@ class ListJobsRequest(_message.Message):
     stale_ok: _builtins.bool
     """Allow any node to answer from its own state, which may be out of date. Default: false."""
     brief: _builtins.bool
-    """Return only each job's definition, `finished` and `active_run_count`, which is faster. The other
-    output-only fields may be unset. Default: false.
+    """Return only what each job calls, and when, which is faster: `name`, `queue`, `handler`, `payload`,
+    `payload_hidden`, `params`, `parts`, `labels`, `schedules`, `fixed_delay`, `after`, `notify`, `finished` and
+    `active_run_count`. Other fields may be unset, so do not store such a job again. Default: false.
     """
     def __init__(
         self,

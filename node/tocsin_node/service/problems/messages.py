@@ -15,7 +15,15 @@ from tocsin_node.service.problems.scan import ProblemScan
 async def job_with_problems(
     state: State, job: Job, scan: ProblemScan, pace: TimeSlice
 ) -> job_pb2.Job:
-    proto = _convert.job(state, job, scan.diagnosis.now_ms)
+    proto = job_pb2.Job()
+    await put_job_with_problems(proto, state, job, scan, pace)
+    return proto
+
+
+async def put_job_with_problems(
+    proto: job_pb2.Job, state: State, job: Job, scan: ProblemScan, pace: TimeSlice
+) -> None:
+    _convert.put_job(proto, state, job, scan.diagnosis.now_ms)
     count, next_ms = scan.diagnosis.deferred(job)
     if next_ms is not None:
         proto.deferred_run_count = count
@@ -25,7 +33,6 @@ async def job_with_problems(
             await pace.pause_if_expired()
         else:
             proto.problems.append(problem_proto(problem))
-    return proto
 
 
 def problem_proto(problem: Problem) -> job_pb2.Problem:
