@@ -1,7 +1,7 @@
 """Converts between protocol messages and the public types.
 
-`read` builds any type whose fields match its message. Jobs and runs are converted by hand, because
-they are irregular and are read in bulk.
+`read` builds any type whose fields match its message. Jobs and runs have their own readers,
+because they are irregular and are read in bulk.
 
 Enum values differ from the protocol's only by their prefix; an unset or unknown one reads as the
 enum's first member. Instants become aware UTC datetimes, to the microsecond.
