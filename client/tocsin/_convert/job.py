@@ -186,7 +186,7 @@ def from_job(message: job_pb2.Job) -> Job:
     Like `copy.copy`, it skips `Job.__init__`, which would take as long as all the rest. Each value
     must therefore already have the form that `Job.__post_init__` gives it.
     """
-    values = _UNSET | {"labels": {}}
+    values: dict[str, Any] = _UNSET | {"labels": {}}
     readers = _job_readers()
     for field, value in message.ListFields():
         name, convert = readers[field.number]
