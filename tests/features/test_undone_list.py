@@ -289,14 +289,73 @@ async def test_tolerated_listed_parts_are_quiet(nights):
     assert await nights.client.list_undone(skip_quiet=True) == []
 
 
-async def test_a_failed_repeat_of_a_success_adds_nothing(nights):
-    await nights.job("a", **EACH_TIME)
-    await nights.to("01T02:00")
+async def urgent(nights):
+    groups = await nights.client.list_problems()
+    return [group.problem.kind for group in groups if group.problem.urgent]
+
+
+@pytest.mark.parametrize("keys", [EACH_TIME, {}], ids=["each time", "latest only"])
+@pytest.mark.parametrize("remedy", ["repair", "dismiss"])
+async def test_a_failed_repeat_of_a_success_is_undone(nights, keys, remedy):
+    await nights.job("a", **keys)
+    await nights.to("02T02:00")
     nights.broken.add("a 01T01")
     for _ in range(2):
         await nights.client.backfill("pay/a", at(1), at(1), again=True)
         await nights.cluster.advance("10m")
-        assert (nights.done, await nights.listed()) == (["a 01T01"], [])
+        assert (await nights.listed(), await urgent(nights)) == (["a 01T01: failed"], ["undone"])
+
+    nights.broken.clear()
+    if remedy == "dismiss":
+        await nights.client.dismiss("pay/a")
+    await nights.client.repair_undone("pay/a")
+    await nights.cluster.advance("10m")
+    assert (await nights.listed(), await urgent(nights)) == ([], [])
+    assert nights.done == ["a 01T01", "a 02T01"] + ["a 01T01"] * (remedy == "repair")
+
+
+@pytest.mark.parametrize("is_evicted", [False, True])
+async def test_the_repair_of_a_failed_repeat_runs_only_its_failed_parts(nights, is_evicted):
+    await nights.job("bill", listed=True, keep_runs=1 if is_evicted else 100)
+    await nights.to("01T02:00")
+    nights.broken |= {"bill 01T01 globex", "bill 02T01 acme"}
+    await nights.client.backfill("pay/bill", at(1), at(1), again=True)
+    await nights.to("03T02:00")
+    assert await nights.listed() == ["bill 01T01 globex: failed", "bill 02T01 acme: failed"]
+    nights.broken.clear()
+    nights.done.clear()
+    await nights.client.repair_undone("pay/bill")
+    await nights.to("03T03:00")
+    assert sorted(nights.done) == ["bill 01T01 globex", "bill 02T01 acme"]
+    assert await nights.listed() == []
+
+
+async def test_a_cancelled_repeat_of_a_success_adds_nothing(nights):
+    await nights.job("a", **EACH_TIME)
+    await nights.to("01T02:00")
+    nights.hanging.add("a 01T01")
+    await nights.client.backfill("pay/a", at(1), at(1), again=True)
+    await nights.cluster.advance("1m")
+    await nights.client.cancel_runs([(await nights.cluster.runs("pay/a"))[-1].name])
+    await nights.cluster.advance("10m")
+    assert (nights.done, await nights.listed()) == (["a 01T01"], [])
+
+
+async def test_a_latest_only_job_owes_an_overtaken_time_only_if_a_person_asks_for_it(nights):
+    await nights.job("a", HOURLY, overlap="allow")
+    nights.hanging.add("a 01T01")
+    await nights.to("01T02:05")
+    nights.hanging.clear()
+    nights.broken.add("a 01T01")
+    await nights.to("01T02:20")
+    assert (await nights.client.get_run(run_of("a", 1))).state == "FAILED"
+    assert (nights.done, await nights.listed()) == (["a 01T02"], [])
+
+    await nights.client.retry_runs([run_of("a", 1)])
+    await nights.to("01T02:30")
+    assert (await nights.listed(), await urgent(nights)) == (["a 01T01: failed"], ["undone"])
+    await nights.to("01T03:05")
+    assert await nights.listed() == []
 
 
 async def test_a_follower_lists_its_own_failures_but_not_its_wait(nights):

@@ -11,6 +11,8 @@
     is dismissed or withdrawn         settles             settles             settles
 
 A word in capitals is the `Kind` of a new entry. "Settles" removes the run's work from the list.
+A time adds nothing if it, or in a latest-only job a later time, has already succeeded. The
+exception is a backfill or retry that fails, because a person asked for that work.
 
 A triggered run needs its input for a retry, so a "kept" one has no entry. The run itself is its
 record (events/failed_runs.py), which outlives the job's history and counts toward no bound on
@@ -79,6 +81,8 @@ def run_ended(state: State, run: Run, *, policy: Policy | None) -> None:
         _trigger_ended(state, run, policy)
     elif (old := run_entries.find(state, run)) is not None:
         _retry_ended(state, run, old)
+    elif _is_failed_request(state, run):
+        run_entries.enter(state, run, _KINDS[run.state])
     elif not _repeats_success(state, run):
         _time_ended(state, run, by_policy=policy is not None)
 
@@ -161,6 +165,14 @@ def _evict_displaced(state: State, job: str, before: list[Entry]) -> None:
 
 
 # -- a scheduled time that has not succeeded
+
+
+def _is_failed_request(state: State, run: Run) -> bool:
+    """Whether a backfill or retry has failed, or was stuck. No earlier success makes up for it."""
+    if state.schema < schemas.LISTS_FAILED_REQUESTS:
+        return False
+    has_failed = run.state is RunState.FAILED or run.stage.disposal is Disposal.LIST
+    return has_failed and (run.is_rerun or is_rerun_name(run.name))
 
 
 def _time_ended(state: State, run: Run, *, by_policy: bool) -> None:
