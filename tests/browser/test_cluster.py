@@ -127,7 +127,7 @@ cat invoices.csv"""
     await page.wait_for_url("**/login")
     await page.get_by_label("credential file").set_input_files(scratch.credentials)
     await click("Access log", "link")
-    await expect(page.locator("tr", has_text="Retry runs")).to_contain_text("ann")
+    await expect(page.locator("tr", has_text="Repair")).to_contain_text("ann")
     await inspect("access")
 
     await page.goto(f"{urls[survivor]}/jobs")

@@ -88,8 +88,8 @@ async def test_lists_and_bulk_actions(company, page, inspect, click):
 
     await page.goto(url)
     await expect(main.locator("#undone .entry", has_text="ConnectionError").first).to_be_visible()
-    await expect(main.locator(".attention li", has_text="No worker offers")).to_contain_text("gpu")
-    await expect(main.locator(".attention li", has_text="data/churn-model")).to_have_count(1)
+    await expect(main.locator("li", has_text="No worker offers")).to_contain_text("gpu")
+    await expect(main.locator("li", has_text="data/churn-model")).to_have_count(1)
     await inspect("overview")
     for name, text in {"Queues": "batch-1", "Runs": PAYMENTS, "Forecast": "00:00"}.items():
         await click(name, "link")

@@ -57,7 +57,7 @@ async def test_a_diamond_is_drawn_repaired_and_backfilled(served, page, inspect,
     await expect(boxes).to_have_text(states)
 
     await page.locator(".node", has_text="visits").click()
-    await expect(main).to_contain_text("23 of 24 done; data/ingest at 2025-03-02T14:00:00Z failed")
+    await expect(main).to_contain_text("23 of 24 done; data/ingest at Mar 2 2025, 14:00:00 failed")
     await page.wait_for_load_state()
     await inspect("pipeline-waiting")
     await click("Ignore needs")

@@ -1,5 +1,6 @@
 """Blocked jobs on the pages, and an edit that unblocks a waiting run."""
 
+import re
 from datetime import UTC, datetime, timedelta
 
 from playwright.async_api import expect
@@ -48,7 +49,7 @@ async def test_blocked_jobs_are_shown_and_an_edit_moves_a_waiting_run(
             await click("Save")
             await expect(main).to_contain_text("send_v2")
             for path, text in {
-                "": "Upstream job data/extract failed",
+                "": re.compile(r"refused the connection.*Blocks\s*data/load", re.DOTALL),
                 "queues": "no worker offers handler 'collect_bounces'",
                 "jobs": "queue reports is paused",
                 "jobs/data/load": "Blocked: upstream job data/extract failed at",

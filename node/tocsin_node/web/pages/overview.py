@@ -33,6 +33,7 @@ async def overview(view: View) -> Response:
     )
     served = set(fleet.counts.queues)
     groups = [each for each in found.groups if not _is_idle_queue(each.problem, served)]
+    listing = problems.without_failing_deliveries(listing, groups)
     reported = {each.problem.subject for each in groups if each.problem.cause in QUEUE_CAUSES}
     knows_workers = not (view.stale or fleet.returning)
     needed = {*summary.queue_jobs, *summary.queue_waiting} if knows_workers else set()

@@ -66,6 +66,13 @@ async def read(view: View, namespace: str = "") -> job_pb2.ListProblemsResponse:
     return found
 
 
+def without_failing_deliveries(listing: undone.Listing, groups: Iterable[Group]) -> undone.Listing:
+    """A subscription that cannot deliver is one problem, however many of its runs are stuck."""
+    failing = {each.problem.subject for each in groups if each.problem.cause == "delivery_failing"}
+    jobs = [job for job in listing.loud.jobs if job.name not in failing]
+    return replace(listing, loud=replace(listing.loud, jobs=jobs))
+
+
 def place(groups: Iterable[Group], listing: undone.Listing) -> Placed:
     placed = Placed()
     listed = {job.name for job in listing.loud.jobs}

@@ -27,7 +27,7 @@ _UNITS_S = {"d": 86_400, "h": 3_600, "min": 60, "s": 1}
 # A message may begin with the name of a job, node or host, so only these words are capitalised.
 _OPENING = re.compile(
     r"(an?|all|at|attempt|cancelled|due|its?|job|namespace|no|node|queue|run|runs|shard|skipped"
-    r"|some|stranded|subscription|the|this|triggered|upstream|waits) "
+    r"|snoozed|some|stranded|subscription|the|this|triggered|upstream|waits) "
 )
 _AWAITED = re.compile(r"(?<=[Ww]aits for run )(\w[\w.-]*/\w[\w.-]*/[\w.~@-]*[\w-])")
 # A time in a sentence, but not in a command, a filter or a name.
@@ -35,6 +35,15 @@ _UTC_TIME = re.compile(r"(?<![\w=<>/@-])\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{1,
 _COMMAND = re.compile(r"\btocsin [a-z]")
 _SCHEDULED_RUN = re.compile(r"([^/]+/[^/]+)/(\d{8}T\d{6}Z)(?:@(.+))?")
 _WHY_FINAL = re.compile(r": (\d+ of \d+ attempts used|not retryable)")
+# The calls whose names are not a team's words.
+_ACTION_WORDS = {
+    "ApplyAccess": "Change access",
+    "CloseSession": "Log out",
+    "DismissFailures": "Dismiss",
+    "OpenSession": "Log in",
+    "RepairUndone": "Repair",
+    "TriggerJobLater": "Set timer",
+}
 
 
 def _visible(value: object) -> object:
@@ -151,9 +160,9 @@ def _sentence(context: Context, message: str) -> str:
     return message[0].upper() + message[1:] if _OPENING.match(message) else message
 
 
-def _spaced(name: str) -> str:
-    """The name of a call, such as `ApplyAccess`, in words."""
-    return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).capitalize()
+def _action_words(name: str) -> str:
+    """The name of a call, such as `PauseJob`, in words."""
+    return _ACTION_WORDS.get(name) or re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).capitalize()
 
 
 def _reason(reason: str) -> str:
@@ -207,7 +216,7 @@ TEMPLATES.filters.update(
     sentence=_sentence,
     local_times=_local_times,
     run_label=_run_label,
-    spaced=_spaced,
+    action_words=_action_words,
     reason=_reason,
     split_at_awaited=_AWAITED.split,
     split_at_urls=links.pieces,
@@ -226,3 +235,4 @@ TEMPLATES.filters.update(
     run_id=lambda run: run.rpartition("/")[2],
 )
 TEMPLATES.tests["repair_of"] = undone_buttons.is_repair
+TEMPLATES.tests["only_waiting"] = undone_buttons.only_waits

@@ -103,14 +103,15 @@ async def run(view: View) -> Response:
     except InvalidArgument as error:
         new_time, problem = None, str(error)
     latest_time = view.now + timedelta(milliseconds=AHEAD_MS_MAX)
+    stuck = await undone.stuck_row(view, found)
     return await view.render(
         "run",
         new_time=new_time,
         latest_time=latest_time,
         problem=problem,
         run=found,
-        offered=undone_buttons.of_run(found),
-        stuck=await undone.stuck_row(view, found),
+        offered=undone_buttons.of_run(found, stuck),
+        stuck=stuck,
         open_parts=_open_parts(found),
         key_term=key_term(found.key),
         job=job,

@@ -68,8 +68,8 @@ def retry(label: str, run: str) -> Button:
     return Button(label, "RunService/RetryRuns", body, question)
 
 
-def of_run(run: Run) -> Buttons:
-    """For the page of a run or part. It may hang although it does not count as stuck yet."""
+def of_run(run: Run, stuck: UndoneWork | None) -> Buttons:
+    """For the page of a run or part. It may hang although no row lists it as `stuck` yet."""
     if run.HasField("event") or run.dismissed or run.state == RUN_STATE_SUCCEEDED:
         return Buttons()
     repair = Button("Repair", REPAIR, {"parent": run.name.rpartition("/")[0], "run": run.name})
@@ -77,10 +77,11 @@ def of_run(run: Run) -> Buttons:
         dismiss = dismiss_run(run.name, run.key, is_unfinished=False)
         return Buttons(repair, dismiss) if run.undone else Buttons()
     is_started = run.state != RUN_STATE_PENDING
-    if run.cancel_requested or not (is_started or run.undone or run.awaits_needs):
+    if run.cancel_requested or not (is_started or run.undone or run.awaits_needs or stuck):
         return Buttons()
     dismiss = dismiss_run(run.name, run.key, is_unfinished=True)
-    return Buttons(repair if run.state == RUN_STATE_LEASED else None, dismiss)
+    can_restart = run.state == RUN_STATE_LEASED or (stuck is not None and _repair(stuck))
+    return Buttons(repair if can_restart else None, dismiss)
 
 
 def dismiss_run(name: str, key: str, *, is_unfinished: bool) -> Button:
@@ -163,7 +164,7 @@ def _dismiss_all(rows: Sequence[UndoneWork], *, is_whole: bool) -> Button | None
     if is_whole and all(row.kind != Kind.DROPPED for row in rows):
         last = max(map(_last_time, ended), key=Timestamp.ToNanoseconds)
         body["toTime"] = last.ToJsonString()  # so that a later failure stays listed
-        scope = f"quiet or not, up to {body['toTime']}"
+        scope = f"up to {body['toTime']}, including any that pages nobody"
     question = f"Dismiss all undone work of {job}, {scope}? It will not run, and nothing starts."
     if any(row.running for row in rows):
         question += f" This stops its repair, but {_UNTIL_STOPPED}"
