@@ -24,7 +24,7 @@ DIST := dist
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo up dist test test-slow test-system test-prometheus3 test-kubernetes test-containers test-hosts test-openapi test-browser mutation check check-format check-lint check-imports check-types check-stubs check-oldest \
-        check-javascript docs docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
+        check-javascript docs pictures docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -83,6 +83,9 @@ check: check-format check-lint check-imports check-types check-stubs check-oldes
 
 docs: .venv/.installed ## regenerate the reference pages
 	$(BIN)/python scripts/generate_reference.py docs/reference
+
+pictures: .tools/browser/.installed ## take the manual's picture of the dashboard; ARGS='--pages DIR' saves every page instead
+	PYTHONPATH=$(CURDIR)/.tools/browser/python $(BIN)/python -m scripts.dashboard_pictures $(ARGS)
 
 docs-site: .tools/zensical/.installed ## build the manual into build/docs/site; fails on a broken link
 	.tools/zensical/bin/python scripts/site/stage.py .
