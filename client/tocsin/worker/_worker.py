@@ -61,6 +61,7 @@ from tocsin.worker._link._identity import Identity
 from tocsin.worker._link._prefetch import ATTEMPTS_MIN
 from tocsin.worker._link._recycling import Lifetime
 from tocsin.worker._link._shards import ShardSessions
+from tocsin.worker._options import check_encodable, check_types
 
 __all__ = ["Retry", "Worker"]
 
@@ -195,12 +196,12 @@ class Worker(Application):
         self._worker_id = worker_id
         self.labels = dict(labels or {})
         self.host = host
-        _check_encodable("host", host or "")
-        _check_encodable("worker_id", self.worker_id)
+        check_encodable("host", host or "")
+        check_encodable("worker_id", self.worker_id)
         for each in self.queues:
-            _check_encodable("queues", each)
+            check_encodable("queues", each)
         for label in self.labels.items():
-            _check_encodable("labels", "=".join(label))
+            check_encodable("labels", "=".join(label))
         self._handlers: dict[str, Handler] = {}
         self._session: ShardSessions | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -329,7 +330,7 @@ class Worker(Application):
             raise ValueError(f"a handler called {name!r} is already registered")
         if executor not in ("thread", "process"):
             raise ValueError(f"executor is {executor!r}: it must be 'thread' or 'process'")
-        _check_types(retry, timeout=timeout or timedelta(), grace=grace)
+        check_types(retry, timeout=timeout or timedelta(), grace=grace)
         if lacks_context(function, raw=raw):
             fix = "give it the parameters ctx and payload" if raw else "add ctx, or use @worker.job"
             log.warning("handler %r gets the context as its first argument: %s", name, fix)
@@ -780,26 +781,6 @@ class Worker(Application):
         return attempts
 
 
-def _check_encodable(name: str, text: str) -> None:
-    """Rejects text that UTF-8 cannot encode, which would otherwise fail in the handshake."""
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        raise ValueError(f"{name} contains {text!r}, which cannot be encoded as UTF-8") from None
-
-
 async def _quietly(session: ShardSessions) -> None:
     quiet_poller(asyncio.get_running_loop())
     await session.run()
-
-
-def _check_types(retry: object, **durations: object) -> None:
-    if retry and not isinstance(retry, Retry):
-        count = retry if type(retry) is int else 3
-        raise TypeError(
-            f"retry is {retry!r}: pass retry=Retry(max_attempts={count}), which can only lower "
-            "the job's max_attempts"
-        )
-    for option, value in durations.items():
-        if not isinstance(value, timedelta):
-            raise TypeError(f"{option} is {value!r}: pass a datetime.timedelta")
