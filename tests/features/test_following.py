@@ -80,6 +80,19 @@ async def test_unstarted_parts_follow_while_one_is_running(shop):
     assert [call.version for call in shop.calls] == ["bad", "good", "good", "good"]
 
 
+async def test_a_part_that_outlasts_a_rollback_and_another_edit_takes_its_runs_definition(shop):
+    shop.deploy("bad", report={"parts": 1})
+    await shop.client.trigger("shop/report", args={"who": "lingers"})
+    await shop.cluster.advance(1)
+    shop.stop()
+    shop.deploy("good", report={"parts": 1, "max_attempts": 5})
+    await shop.cluster.advance(1)
+    shop.tocsin("namespace resume shop --team")
+    shop.deploy("later", report={"parts": 2})  # The started run cannot take other parts.
+    await shop.cluster.advance("5m")
+    assert [(call.version, call.context.max_attempts) for call in shop.calls] == [("good", 5)]
+
+
 async def test_a_checkpoint_keeps_its_payload_except_in_a_rollback(shop):
     shop.deploy("bad", poll={})
     await shop.client.trigger("shop/poll", args={"who": "snoozes"})

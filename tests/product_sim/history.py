@@ -174,7 +174,7 @@ class History:
             self._cover(run, before.covers_to_ms)
         is_same_try = not is_retried and str(before.state) not in ENDS
         if is_same_try and shown.version != before.version:
-            run.definition = run.life.definition
+            run.definition = (run.parent or run.life).definition
             self._tell("updated", run, run.definition.description, before)
         if (
             run.state == str(before.state) == "RETRY_WAIT"

@@ -104,20 +104,24 @@ def _decide(state: State, job: Job, update: Update, run: Run) -> None:
 
 
 def _decide_child(state: State, job: Job, update: Update, run: Run) -> None:
-    """A child follows only if its parent has. A misfit's children are held with it."""
+    """A child takes its parent's definition. A misfit's children are held with it."""
     parent = children.awaiting(state, run)
     if parent is not None and is_due_to_follow(state, parent):
         _decide(state, job, update, parent)
         parent = state.runs[parent.name]
     is_rollback = run.version < update.rollback_version
-    is_bound = _is_bound_by_checkpoint(state, run, job.spec)
+    if parent is not None and parent.stage.misfit:
+        parent = None
+    spec = job.spec if parent is None else state.spec_of(parent)
+    is_bound = _is_bound_by_checkpoint(state, run, spec)
     if is_bound and is_rollback:  # Also if it is held, or a later edit would leave it as it is.
         run = changed(run, checkpoint=b"")
-    if parent is None or parent.version < update.version or (is_bound and not is_rollback):
+    if parent is not None and run.version < parent.version and (is_rollback or not is_bound):
+        reindex_active(state, replace(run, template=parent.template))
+        updating.update_child(state, run, parent)
+        run = state.runs[run.name]
+    if run.version < update.version:
         _keep(state, job, update, run, Misfit.NONE)
-        return
-    reindex_active(state, replace(run, template=job.template))
-    updating.update_child(state, run, job, parent)
 
 
 # -- which runs cannot follow
