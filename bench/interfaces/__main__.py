@@ -65,6 +65,8 @@ def table(small: Site, large: Site, words: list[str]) -> dict[str, Any]:
         for name in in_small:
             if any(word in name for word in words):
                 in_small[name]()  # The first call may have to import or compile code.
+                if name.startswith("GET"):
+                    in_large[name]()  # Each web process compiles its own templates.
                 few, many = small.cost(in_small[name]), large.cost(in_large[name])
                 found[name] = {"small": few._asdict(), "large": many._asdict()}
                 _note(f"{name:50} {few}   {many}")
