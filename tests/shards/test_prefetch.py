@@ -32,7 +32,7 @@ def prefetched(monkeypatch):
     return counts
 
 
-async def backlog(cluster, shard, count, attempts=2):
+async def backlog(cluster, shard, count, attempts=3):
     await cluster.place(f"s{shard}", shard)
     retry = RetryPolicy(max_attempts=attempts)
     policies = {"overlap_policy": OverlapPolicy.ALLOW, "retry_policy": retry}
