@@ -271,14 +271,14 @@ $(BIN)/pip:
 # and conda-forge's Python.
 .tools/containers/.installed: .python-version
 	rm -rf $(@D)
-	mkdir -p $(@D)/root/usr/local/bin
+	mkdir -p $(@D)/tree/usr/local/bin
 	. /etc/os-release && mmdebstrap --quiet --variant=apt --include=ca-certificates \
 	  --dpkgopt=force-unsafe-io "$$VERSION_CODENAME" $(@D)/base.tar \
 	  "$$(apt-get indextargets --format '$$(REPO_URI)' 'Origin: Debian' "Codename: $$VERSION_CODENAME" | head -n 1)"
-	$(CONDA_CREATE) --prefix $(CURDIR)/$(@D)/root/opt/python --relocate-prefix /opt/python python=$(PINNED_PYTHON)
-	ln -s /opt/python/bin/python3 $(@D)/root/usr/local/bin
-	tar --append --file $(@D)/base.tar --directory $(@D)/root ./opt/python ./usr/local/bin/python3
-	rm -r $(@D)/root
+	$(CONDA_CREATE) --prefix $(CURDIR)/$(@D)/tree/opt/python --relocate-prefix /opt/python python=$(PINNED_PYTHON)
+	ln -s /opt/python/bin/python3 $(@D)/tree/usr/local/bin
+	tar --append --file $(@D)/base.tar --directory $(@D)/tree ./opt/python ./usr/local/bin/python3
+	rm -r $(@D)/tree
 	@touch $@
 
 .tools/python-$(PINNED_PYTHON)/.installed:
