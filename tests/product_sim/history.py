@@ -38,9 +38,9 @@ class History:
     def now_ms(self):
         return Host(self._sim.world).wall_ms()
 
-    def earliest_stamp_ms(self, request):
-        """The earliest cluster time at which a request can have taken effect."""
-        return request.sent_ms
+    def may_count_from(self, request, start_ms):
+        """Whether the delay of a request that takes effect in this entry may start at that time."""
+        return request.sent_ms - 1 <= start_ms <= self.time_ms + 1
 
     def waiting(self):
         """The runs that count toward `limits.pending_runs`."""

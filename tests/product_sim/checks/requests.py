@@ -79,12 +79,8 @@ class Triggers(Check):
         assert request, f"nobody triggered {run}"
         self._created[request, run.life.name] += 1
         if request.method == "trigger":
-            delay_ms = int((request.delay or 0) * 1_000)
-            soonest_ms = self.history.earliest_stamp_ms(request) + delay_ms - 1
-            latest_ms = self.history.time_ms + delay_ms
-            assert soonest_ms <= run.shown.due_time_ms <= latest_ms + 1, (
-                f"{run} has a wrong due time"
-            )
+            start_ms = run.shown.due_time_ms - int((request.delay or 0) * 1_000)
+            assert self.history.may_count_from(request, start_ms), f"{run} has a wrong due time"
 
     def answered(self, request):
         if request.method == "trigger":
@@ -105,12 +101,9 @@ class Reschedules(Check):
 
     def rescheduled(self, run):
         assert not run.calls, f"{run} was rescheduled after it had started"
-        due_ms, now_ms = run.shown.due_time_ms, self.history.time_ms
+        due_ms = run.shown.due_time_ms
         assert any(
-            each.name == run.name
-            and self.history.earliest_stamp_ms(each) - 1
-            <= due_ms - each.delay * 1_000
-            <= now_ms + 1
+            each.name == run.name and self.history.may_count_from(each, due_ms - each.delay * 1_000)
             for each in self.history.asked(run.name, "reschedule_run")
         ), f"nobody asked for the due time of {run}"
 

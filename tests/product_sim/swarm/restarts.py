@@ -73,9 +73,12 @@ class SteppedHistory(History):
 
     _was_provisional = False
 
-    def earliest_stamp_ms(self, request):
+    def may_count_from(self, request, start_ms):
+        """A leader that is about to step to the majority's time counts a delay from that time."""
         stamp_ms, _ = self._sim.cluster.log.entries[request.sent_index - 1]
-        return stamp_ms
+        if stamp_ms - 1 <= start_ms <= self.time_ms + 1:
+            return True
+        return bool(request.delay) and request.sent_ms - 1 <= start_ms <= self.now_ms + 1
 
     def _apply(self):
         self._was_provisional = self._sim.replicas.witness.is_time_provisional
