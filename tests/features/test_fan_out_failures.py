@@ -228,7 +228,7 @@ async def test_wrong_choices_are_refused(f):
     with pytest.raises(InvalidArgument, match="only with parts or each_host"):
         await f.job(stop_on_failure=True)
     await f.client.trigger("j", only=[1], request_id="a")
-    with pytest.raises(InvalidArgument, match="request id a was used"):
+    with pytest.raises(InvalidArgument, match="request id a has already taken effect"):
         await f.client.trigger("j", only=[2], request_id="a")
 
 
