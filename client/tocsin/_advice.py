@@ -88,10 +88,12 @@ def plan_summary(plan: Plan) -> str:
     if not plan.run_count:
         return ""
     steps = [f"stop {counted(plan.stop_count, 'attempt')}"] if plan.stop_count else []
-    if plan.part_count:
+    if plan.part_count and plan.run_count > 1:  # Some of the runs may have no parts.
+        parts = counted(plan.part_count, "unfinished part")
+        steps.append(f"start {plan.run_count} runs with their usual keys, including {parts}")
+    elif plan.part_count:
         keys = "its usual key" if plan.part_count == 1 else "their usual keys"
-        of_runs = f" of {plan.run_count} runs" if plan.run_count > 1 else ""
-        steps.append(f"run {counted(plan.part_count, 'part')}{of_runs} with {keys}")
+        steps.append(f"run {counted(plan.part_count, 'part')} with {keys}")
     else:
         keys = "its usual key" if plan.run_count == 1 else "their usual keys"
         steps.append(f"start {counted(plan.run_count, 'run')} with {keys}")

@@ -34,11 +34,11 @@ def sync(team, source, **options):
 
 
 async def deploy(team, source):
-    await team.deploy(source, (f"tocsin {SYNC}", None))
+    await team.deploy(source, (f"tocsin {SYNC}{' --force' * (source == RENAMED)}", None))
 
 
 async def test_a_job_that_follows_a_new_job_is_not_said_to_need_a_trigger(team):
-    assert sync(team, RENAMED).notes == ()
+    assert sync(team, RENAMED, force=True).notes == ()
     alone = edited(RENAMED, "after=[charge], ", "")
     assert sync(team, alone).notes == ("pay/report: from now on it runs only when triggered",)
 
@@ -46,7 +46,7 @@ async def test_a_job_that_follows_a_new_job_is_not_said_to_need_a_trigger(team):
 async def test_a_paused_schedule_is_not_said_to_stop_the_runs_after_a_new_job(team):
     tocsin(team, "job pause refresh_prices --schedule-only")
     both = edited(RENAMED, 'cron="0 * * * *"', 'cron="0 * * * *", after=[charge]')
-    (warning,) = (each for each in sync(team, both).warnings if "it is paused;" in each)
+    (warning,) = (each for each in sync(team, both, force=True).warnings if "it is paused;" in each)
     assert warning.startswith("pay/refresh_prices: it will not run on its schedule: ")
 
 
@@ -59,7 +59,7 @@ async def test_a_paused_schedule_is_not_said_to_stop_the_runs_after_a_new_job(te
     ids=["scheduled", "triggered"],
 )
 async def test_only_a_rename_and_not_its_undo_advises_keeping_the_old_job(team, source, good, bad):
-    (rename,) = sync(team, source).renames
+    (rename,) = sync(team, source, force=True).renames
     assert rename.endswith(f'name="pay/{good}", handler="billing.{good}"')
     await team.cluster.advance("1m")
     (undo,) = sync(team, GOOD).renames
@@ -160,7 +160,7 @@ async def test_a_dismissal_of_a_whole_job_names_what_it_wrote_off(team):
 
 
 async def test_a_dismissal_of_some_times_of_a_gap_does_not_name_them_all(team):
-    sync(team, RENAMED)
+    sync(team, RENAMED, force=True)
     await team.cluster.advance("3d")
     sync(team, GOOD)
     output = tocsin(team, "job dismiss bill --from 2027-01-04")
@@ -173,4 +173,4 @@ async def test_a_refused_sync_says_how_to_keep_a_renamed_job(team):
     team.shop.expired.add("globex")
     await team.cluster.advance("1d")
     with pytest.raises(SyncError, match=r'looks like a rename of pay/bill.*name="pay/bill"'):
-        sync(team, RENAMED, fail_on_warning=True)
+        sync(team, RENAMED, force=True, fail_on_warning=True)

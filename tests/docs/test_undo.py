@@ -178,11 +178,11 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
     source.write(GOOD)
     rollback = printed(source.deploy)
     restart(worker)
-    assert re.search(f"shop/purge.*to cancel them, run: {RECONCILE}\n", rollback)
+    assert "to cancel them" not in rollback, "purge may be backup under another name"
     assert re.search("shop/backup: it was deleted.* created shop/purge", rollback)
     assert "tocsin job repair" not in rollback, "it would not return during the pause"
     assert "job delete" not in rollback, "it would drop a timer and erase the history"
-    assert "would cancel" in run(PLAN)
+    assert "may be a renamed one" in run(PLAN)
     reconciled = run(RECONCILE)
     assert orphan.name in reconciled
     assert re.findall("warning: (.*?),", printed(RESUME)) == ["shop/purge: stays held"]
@@ -201,6 +201,6 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
         done = [time for time in done_times(job) if time <= end]
         assert done == seconds(done[0], end), f"{job} lost or repeated a time"
     assert client.get_run(orphan.name).state == "PENDING"
-    run(re.search("tocsin run cancel .*", reconciled)[0])
+    run(re.search("tocsin job dismiss .*", reconciled)[0])
     run(source.deploy)
     assert {job.name for job in client.list_jobs("shop")} == {f"shop/{name}" for name in GOOD}

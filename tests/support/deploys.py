@@ -51,7 +51,7 @@ class Shop:
     def deploy(self, version, code=0, **jobs):
         common = {"handler": "work", "args": {"version": version}}
         documents = [{"job": f"shop/{name}", **common, **own} for name, own in jobs.items()]
-        command = "job apply -f - --prune --namespace shop --yes"
+        command = "job apply -f - --prune --namespace shop --yes --force"
         return self.tocsin(command, json.dumps(documents), code)
 
     def follow(self, output, start=""):

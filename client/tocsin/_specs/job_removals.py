@@ -40,9 +40,10 @@ def emptied(obsolete: Iterable[Job], defined: Iterable[str]) -> dict[str, int]:
 def replaced_with_work(
     client: Client, obsolete: Iterable[Job], answers: Sequence[Applied], lost: Mapping[str, Losses]
 ) -> Iterator[tuple[Job, list[Applied]]]:
-    """Yields each job that would be retired with waiting work, and the new jobs of its namespace.
+    """Yields each job that seems to be renamed, and the new jobs that may replace it.
 
-    That is probably a rename, and the new job would neither run that work nor cancel it by key.
+    It owes work, which a new job would neither run nor cancel by key. Or it needs every time and a
+    new job has its schedule, so that a rollback would split its times between two sets of keys.
     A rollback is not: it happens during a pause, or brings back a job under its earlier name.
     """
     new: dict[str, list[Applied]] = {}
@@ -52,15 +53,24 @@ def replaced_with_work(
     stopped = cache(partial(is_stopped, client))
     for job in newly_removed(obsolete):
         namespace = _namespace(job.name)
-        is_suspect = namespace in new and _has_waiting_work(job, lost[job.name])
-        if is_suspect and not stopped(namespace, job.queue):
-            yield job, new[namespace]
+        suspects = new.get(namespace, [])
+        if not _leaves_work(job, lost[job.name]):
+            suspects = [each for each in suspects if _takes_over_times(job, each.job)]
+        if suspects and not stopped(namespace, job.queue):
+            yield job, suspects
 
 
-def _has_waiting_work(job: Job, lost: Losses) -> bool:
+def _leaves_work(job: Job, lost: Losses) -> bool:
+    """A running attempt does not count, because it ends by itself."""
     if lost.waiting_run_count is None:
         return job.active_run_count > 0
-    return owes_work(job, lost) and bool(lost.timer_count or lost.waiting_run_count)
+    has_work = lost.timer_count or lost.waiting_run_count or job.undone_count
+    return owes_work(job, lost) and bool(has_work)
+
+
+def _takes_over_times(old: Job, new: Job) -> bool:
+    needs_times = old.schedules and not (old.effective_latest_only or old.finished)
+    return bool(needs_times) and old.schedules == new.schedules
 
 
 def rename_problem(old: Job, new: Collection[Applied], lost: Losses) -> str:
@@ -68,8 +78,14 @@ def rename_problem(old: Job, new: Collection[Applied], lost: Losses) -> str:
     waiting = Losses(timer_count=lost.timer_count, waiting_run_count=lost.waiting_run_count)
     first = min(new, key=lambda each: each.job.handler != old.handler).job.name
     more = f" and {len(new) - 1:,} more are" if len(new) > 1 else " is"
+    if not _leaves_work(old, lost):
+        return (
+            f"{old.name} would be removed, while {first}{more} created with its schedule; a new "
+            "job has other idempotency keys, so a rollback could lose or repeat work"
+        )
+    work = suffix(waiting) or ", with undone work"
     return (
-        f"{old.name} would be removed{suffix(waiting)}, while {first}{more} created; "
+        f"{old.name} would be removed{work}, while {first}{more} created; "
         "a new job does not take over that work"
     )
 

@@ -46,8 +46,8 @@ def note(jobs: Sequence[Job]) -> None:
     """Prints each cause that blocks some of the jobs once, and where to see their undone work."""
     causes: dict[str, list[str]] = {}
     for job in jobs:
-        for problem in blocking(job):
-            causes.setdefault(problem.message, []).append(job.name)
+        for message in dict.fromkeys(problem.message for problem in blocking(job)):
+            causes.setdefault(message, []).append(job.name)
     for message, names in sorted(causes.items(), key=lambda each: -len(each[1]))[:CAUSES_SHOWN]:
         more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
         _output.note(f"blocked: {', '.join(names[:NAMES_SHOWN])}{more}: {message}")

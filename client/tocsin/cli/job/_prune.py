@@ -40,7 +40,7 @@ allow_empty_option = click.option(
 force_option = click.option(
     "--force",
     is_flag=True,
-    help="Retire a job with waiting work although another is created, which looks like a rename.",
+    help="Remove a job although another is created, which looks like a rename.",
 )
 
 

@@ -5,7 +5,10 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
@@ -18,6 +21,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace
 from tocsin.cli._options import Settings
 from tocsin.cli.job.backfill import note_blocked
+from tocsin.errors import ApiError
 from tocsin.types import RepairPlan, RepairStep
 
 if TYPE_CHECKING:
@@ -27,6 +31,7 @@ WATCH_EVERY_S = 1.0
 STALLS_EVERY = 5  # polls without progress between two looks at what blocks the jobs
 EXIT_INCOMPLETE = 10  # as for an awaited run that failed
 STEPS_SHOWN = 20
+RUNS_READ = 100  # in one request that only explains the outcome
 
 _TO_DO = ("restart", "retry", "relist", "backfill")
 _LEFT = {"wait": "in progress", "refuse": "not repaired", "leave": "left alone"}
@@ -63,9 +68,17 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
             found = survey()
         if not (dry_run or no_wait):
             jobs = {step.job for step in started.steps if step.action in _TO_DO}
+            if started.stop_count and found.in_progress:
+                _output.note("waiting for the stopped attempts to end, which can take a minute")
             found = _follow(client, survey, found, jobs, failures)
-    full = scope if scope.endswith("/") else found.parent
-    lines = _dry_run_lines(full, found) if dry_run else _outcome_lines(full, started, found)
+        full = scope if scope.endswith("/") else found.parent
+        if dry_run:
+            lines = _dry_run_lines(full, found)
+        else:
+            lines = _outcome_lines(full, started, _with_errors(client, full, found))
+        if started.complete and not (run or started.run_count):
+            with suppress(ApiError):  # The repair's own status decides the result.
+                lines += islice(_unlisted_lines(client, full), STEPS_SHOWN)
     _output.show_object(
         settings,
         lambda: as_json(found),
@@ -119,6 +132,40 @@ def _follow(
         raise
     failures.poll(client, sorted(jobs))  # Their runs ended before the first survey.
     return found
+
+
+def _with_errors(client: Client, scope: str, plan: RepairPlan) -> RepairPlan:
+    """Gives the work that has failed again the cause that the list shows."""
+    if not any(step.action in _TO_DO for step in plan.steps):
+        return plan
+    errors: dict[str, str] = {}
+    with suppress(ApiError):
+        rows = islice(client.list_undone(scope), RUNS_READ)
+        errors = {row.run: row.error for row in rows if row.run and row.error}
+    steps = (
+        replace(step, reason=errors.get(step.run, step.reason)) if step.action in _TO_DO else step
+        for step in plan.steps
+    )
+    return replace(plan, steps=tuple(steps))
+
+
+def _unlisted_lines(client: Client, scope: str) -> Iterator[str]:
+    """Names the runs that are not listed yet, but may be keeping their job's other runs waiting."""
+
+    @functools.cache
+    def has_waiting_run(job: str) -> bool:
+        pending = islice(client.list_runs(job, "state=PENDING"), RUNS_READ)
+        return len(list(pending)) > min(client.get_job(job).deferred_run_count, RUNS_READ)
+
+    for run in islice(client.list_runs(scope, "state=LEASED child=any"), RUNS_READ):
+        if not run.children and has_waiting_run(run.job):
+            yield f"  {run.name} is running while others wait; if it hangs, add --run {run.name}"
+    for run in islice(client.list_runs(scope, "state=RETRY_WAIT child=any"), RUNS_READ):
+        if has_waiting_run(run.job):
+            yield (
+                f"  {run.name} retries at {shown_instant(run.next_attempt_time)} while others "
+                f"wait; if it can never succeed, dismiss it with --run {run.name}"
+            )
 
 
 def _dry_run_lines(scope: str, plan: RepairPlan) -> list[str]:

@@ -2,30 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING
 
 import click
 
 from tocsin._advice import counted
-from tocsin.cli import _complete, _output
+from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._names import check_namespace, suggesting_namespace
 from tocsin.cli._options import Settings, global_options, pass_settings
+from tocsin.errors import ApiError
 from tocsin.types import ReconciledJob, Reconciliation
+
+if TYPE_CHECKING:
+    from tocsin.client import Client
 
 
 @click.command()
 @click.argument("name", metavar="JOB|NAMESPACE/", shell_complete=_complete.jobs)
 @click.option("--dry-run", is_flag=True, help="Show the plan; change nothing.")
+@_plan.yes_option
 @global_options
 @pass_settings
-def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
+def reconcile(settings: Settings, /, *, name: str, dry_run: bool, yes: bool) -> None:
     """Cancel the runs that only a bad deploy created.
 
     Run it when a rollback tells you to, before you resume. It cancels the runs that the current
     schedule or `after` would not have created, and the scheduled runs of removed jobs. Those times
     leave no undone work. It lists the times that the bad definition lacked, for a repair. It
-    cancels no triggered run, and is safe to repeat.
+    cancels no triggered run, no run that has begun, and no run of a job that may be a renamed one.
+    At a terminal it asks before it cancels. It is safe to repeat.
 
     It also updates the waiting runs that have kept an earlier definition, as all do during an
     upgrade. If it cannot, it names the run and exits with 1. During a pause, it then holds the job.
@@ -42,7 +49,12 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
     with settings.client() as client:
         parent = client._parent_of(name)
         with suggesting_namespace(client, parent):
+            if _plan.on_terminal() and not (dry_run or yes):
+                plan = client.reconcile_runs(parent, validate_only=True)
+                _plan.review(_cancellations(plan), yes=False)
             found = client.reconcile_runs(parent, validate_only=dry_run)
+        kept = (job.job for job in found.jobs if job.removed and job.held_count)
+        retired = {job for job in kept if not dry_run and _is_retired(client, job)}
         if name.endswith("/") and not found.job_count:
             check_namespace(client, name[:-1])
     if settings.output == "name":
@@ -59,20 +71,36 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool) -> None:
                 "keptListCount": found.kept_list_count,
             },
             name=name,
-            text=lambda: _print(found, dry_run=dry_run),
+            text=lambda: _print(found, retired, dry_run=dry_run),
         )
     if not dry_run and any(job.held_count and not job.removed for job in found.jobs):
         click.get_current_context().exit(1)
 
 
-def _print(found: Reconciliation, *, dry_run: bool) -> None:
+def _cancellations(plan: Reconciliation) -> Iterator[str]:
+    for job in plan.jobs:
+        if job.unwanted_count or job.row_count or (job.removed and job.changed_count):
+            yield f"{job.job}: {_summary(job, dry_run=True)}"
+    if more := plan.job_count - len(plan.jobs):
+        yield f"and {more:,} more jobs"
+
+
+def _is_retired(client: Client, job: str) -> bool:
+    """A removed job is not retired until an upgrade is complete, and its runs are not listed."""
+    try:
+        return client.get_job(job).retired
+    except ApiError:
+        return False
+
+
+def _print(found: Reconciliation, retired: Collection[str], *, dry_run: bool) -> None:
     for job in found.jobs:
         click.echo(f"{job.job}: {_summary(job, dry_run=dry_run)}")
         for run, reason in (*job.unwanted.items(), *job.held.items()):
             click.echo(_output.safe(f"  {run}: {reason}"))
         if more := job.held_count - len(job.held):
             click.echo(f"  and {more:,} more")
-        for advice in () if dry_run else _advice(job):
+        for advice in () if dry_run else _advice(job, is_retired=job.job in retired):
             click.echo(f"  {advice}")
     if more := found.job_count - len(found.jobs):
         click.echo(f"and {more:,} more jobs")
@@ -118,13 +146,13 @@ def _summary(job: ReconciledJob, *, dry_run: bool) -> str:
     return "; ".join(parts)
 
 
-def _advice(job: ReconciledJob) -> Iterator[str]:
+def _advice(job: ReconciledJob, *, is_retired: bool) -> Iterator[str]:
     if job.removed:
         if job.held_count:
-            yield (
-                "a deploy that defines the job again releases them; to drop them instead: "
-                f"tocsin run cancel --job {job.job} --filter '*' --yes"
-            )
+            drop = f"tocsin run cancel --job {job.job} --filter '*' --yes"
+            if is_retired:
+                drop = f"tocsin job dismiss {job.job}"
+            yield f"a deploy that defines the job again releases them; to drop them instead: {drop}"
         return
     if job.displaced_count:
         yield f"to run those times, after you resume: tocsin job repair {job.job}"

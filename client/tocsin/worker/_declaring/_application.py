@@ -163,8 +163,8 @@ class Application:
             prune: Remove the application's jobs that are no longer declared.
             dry_run: Validate and report, but change nothing.
             allow_empty: Let the sync remove all of the application's jobs from a namespace.
-            force: Retire a job with waiting work although the sync creates another, which looks
-                like a rename. Also deploy a function that cannot take the input of waiting runs.
+            force: Remove a job although the sync creates another, which looks like a rename.
+                Also deploy a function that cannot take the input of waiting runs.
             fail_on_warning: Change nothing and raise `SyncError` if there is any warning, such as
                 that a job is paused. Later releases can add warnings.
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from tocsin_node.core.model import Job, Run, utc_text
 from tocsin_node.core.rules.by_request import edits
+from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Kind
@@ -55,6 +56,7 @@ class RemovedWork:
     def _row(self, run: Run, retired_ms: int) -> Row:
         is_later = run.due_time_ms > self._now_ms
         reason = f"job removed; due at {utc_text(run.due_time_ms)}" if is_later else "job removed"
+        parts = tuple(children.unfinished_names(run))
         return Row(
             run.job,
             Kind.REMOVED,
@@ -62,6 +64,8 @@ class RemovedWork:
             reason,
             run.origin.period,
             run.name,
+            parts,
+            len(parts),
             quiet=is_later,
             fix=advice.for_removed_run(run.job),
         )

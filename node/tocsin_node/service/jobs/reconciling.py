@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
+from functools import cache, partial
 from itertools import chain
 from typing import NamedTuple
 
@@ -14,7 +15,7 @@ from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
 from tocsin_node.core import machine, schemas
-from tocsin_node.core.model import Job, Misfit, Overlap, Run
+from tocsin_node.core.model import Cause, Job, Misfit, Overlap, Run, namespace_of
 from tocsin_node.core.rules.by_request import edits, reconciling, relisting, updating
 from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.kernel import checks
@@ -23,7 +24,7 @@ from tocsin_node.core.rules.resources import splitting
 from tocsin_node.core.store.lines import rank_of
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Remainder
-from tocsin_node.planning import missed_followers, outdated, surplus
+from tocsin_node.planning import missed_followers, outdated, returning, surplus
 from tocsin_node.planning.outdated import Verdict
 from tocsin_node.replica import Replica
 from tocsin_node.runtime.slicing import TimeSlice
@@ -43,6 +44,7 @@ JOBS_NAMED = 200
 RUNS_NAMED = 20  # of each job, in each list
 LISTS_NAMED = 1_000
 _REQUESTED = "it was triggered, and its job is removed"
+_STANDS_IN = "its job may be a renamed one, whose work is still needed"
 _CHECKPOINT = "it would lose its checkpoint, which happens only in a paused namespace"
 _CHANGED_MEANWHILE = "it changed during this request"
 
@@ -89,11 +91,12 @@ class Reconciling(ServiceBase):
     ) -> job_pb2.ReconcileRunsResponse:
         response, pace = job_pb2.ReconcileRunsResponse(), self._slices.begin()
         held, others = list[job_pb2.ReconciledJob](), list[job_pb2.ReconciledJob]()
+        stand_ins = cache(partial(returning.stand_ins, self._replica.state))
         for name in jobs:
             await pace.pause_if_expired()
             # Each job stores its count under its own id, so that a repeated request reports it.
             own_key = replace(key, id=f"{key.id}.{name.partition('/')[2]}")
-            one = _JobPass(self._replica, own_key, name, caller, pace)
+            one = _JobPass(self._replica, own_key, name, caller, pace, stand_ins)
             found = await (one.plan() if dry_run else one.apply())
             async for run in one.kept_lists(found):
                 response.kept_list_count += 1
@@ -125,6 +128,7 @@ class _JobPass:
     job: str
     caller: Caller
     pace: TimeSlice
+    stand_ins: Callable[[str], set[str]]  # of a namespace
 
     async def plan(self) -> job_pb2.ReconciledJob:
         found, updated_parents = self._result(), set[str]()
@@ -192,6 +196,20 @@ class _JobPass:
         job = self.replica.state.job(self.job)
         return job is not None and surplus.pause_index(self.replica.state, job) is not None
 
+    def _stands_in(self) -> bool:
+        """Whether the job only has work left that it may have taken over from another job.
+
+        That job's gap can be dismissed as done under this name, so this work must stay listed.
+        """
+        state = self.replica.state
+        job = state.job(self.job)
+        if job is None:
+            return False
+        has_source = job.template.schedules or job.template.after
+        if has_source and not holds.is_retired(state, self.job):
+            return False
+        return self.job in self.stand_ins(namespace_of(self.job))
+
     def _displaced_times(self) -> list[int]:
         state = self.replica.state
         job = state.job(self.job)
@@ -226,7 +244,7 @@ class _JobPass:
         for row in surplus.Surplus(state, job, job.template).rows():
             rows.append(row)
             await self.pace.pause_if_expired()
-        return rows
+        return [] if rows and self._stands_in() else rows
 
     async def _withdraw_rows(self, found: job_pb2.ReconciledJob) -> None:
         if (job := self.replica.state.job(self.job)) is None:
@@ -275,6 +293,8 @@ class _JobPass:
             return None
         is_defined = not holds.is_removed(state, self.job)
         objection = self._objection(run, job, judge) if is_defined else None
+        if objection is not None and self._stands_in():
+            objection = None  # It was defined again to finish that work.
         if objection is None and is_defined and run.stage.misfit is Misfit.LIST:
             return _Finding(run, edits.MISFITS[Misfit.LIST])
         if objection is None:
@@ -283,14 +303,18 @@ class _JobPass:
             obstacle = reconciling.obstacle(state, run)
             if not (obstacle or is_defined or retiring.is_routine(run)):
                 obstacle = _REQUESTED
+            if not (obstacle or is_defined) and self._stands_in():
+                obstacle = _STANDS_IN
             if is_defined and not obstacle and _must_keep_checkpoint(state, run):
                 obstacle = _CHECKPOINT
             return _Finding(run, obstacle)
         if reconciling.is_running(state, run):
             return _Finding(run, reconciling.RUNNING)
-        if outdated.is_unwanted(objection):
-            return _Finding(run, unwanted=objection.reason)
-        return _Finding(run, objection.reason)
+        if not outdated.is_unwanted(objection):
+            return _Finding(run, objection.reason)
+        if reconciling.has_begun(run) and run.cause is not Cause.EVENT:
+            return _Finding(run, f"it has begun, but {objection.reason}")
+        return _Finding(run, unwanted=objection.reason)
 
     def _objection(self, run: Run, job: Job, judge: surplus.Surplus) -> outdated.Objection | None:
         state = self.replica.state

@@ -24,6 +24,7 @@ class Undo(enum.Enum):
     CANCELLED = enum.auto()  # a policy cancelled its triggered runs
     BY_HAND = enum.auto()  # it had too few times, or other ones; nothing can list the lost ones
     GAP = enum.auto()  # it was removed, so its times since then are a gap
+    FINISH = enum.auto()  # as GAP, but the runs of its other name have finished some parts
 
 
 @dataclass(frozen=True)
@@ -146,6 +147,8 @@ REMOVALS = (
     Edit(REMOVAL, Undo.GAP, {}),
     Edit(REMOVAL, Undo.GAP, {}, TASK, starts=(TIMERS, TIMERS, CRON)),
     Edit(STAGING, Undo.GAP, {}),
+    Edit(RENAME, Undo.FINISH, {}, PARTS, **SCHEDULED),
+    Edit(RENAME, Undo.FINISH, {}, LISTS, **SCHEDULED),
 )
 # These edits can drop scheduled times. Nothing lists those if the edit has made the job
 # latest-only. Only the seeds with an upgrade leave `latest_only` unset.

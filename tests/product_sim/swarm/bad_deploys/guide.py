@@ -82,6 +82,8 @@ class Undoing:
         sim.disturb("repair")
         self._cancel_misfits()
         self._finish_held_runs()
+        if self._plan.edit.undo is Undo.FINISH:
+            self._finish_renamed_work()
         if self._plan.removes:
             self._take_back_renamed_work()
             self._run(f"job repair {TEAM}/ --gap {UNATTENDED}", INCOMPLETE)
@@ -137,6 +139,14 @@ class Undoing:
             self.held.update(_labels(run))
             self._cancelled.setdefault(name, (run, why))
         self._run(f"run cancel {' '.join(reasons)}", codes=(0, 4))
+
+    def _finish_renamed_work(self):
+        if not any(row.job == RENAMED for row in self._rows(f"{TEAM}/")):
+            return
+        self._sim.define_renamed_again()
+        self._sim.rest()
+        self._run(f"job repair {RENAMED} {UNATTENDED}", INCOMPLETE)
+        self._sim.rest()
 
     def _take_back_renamed_work(self):
         """Dismisses the times that the other name has done, and triggers its listed runs again."""

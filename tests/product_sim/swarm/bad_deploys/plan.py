@@ -39,7 +39,7 @@ class Plan:
         self.edit = turn if seed % 2 else rng.choice(edits.DECIDING)
         if seed % 8 == 6:
             self.edit = edits.REMOVALS[seed // 8 % len(edits.REMOVALS)]
-        self.removes = self.edit.undo is edits.Undo.GAP
+        self.removes = self.edit.undo in (edits.Undo.GAP, edits.Undo.FINISH)
         self.start = rng.choice(self.edit.starts)
         self.upgrades = rng.random() < 0.12 and not self.removes
         self.upgrades &= self.edit.field != "hold_key"  # An earlier schema refuses that field.

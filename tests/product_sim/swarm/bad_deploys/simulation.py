@@ -92,6 +92,11 @@ class Play(simulation.Simulation):
         self._triggered = JOB
         return self.terminals[TEAM].output
 
+    def define_renamed_again(self):
+        """Beside the good jobs, and without a schedule."""
+        keys = {key: value for key, value in self.plan.bad.items() if key != "cron"}
+        self._deploy([*self.plan.files(self.plan.good), document(RENAMED, keys)])
+
     def restart_worker(self, handlers=HANDLERS):
         self.worker.end_attempts()
         if self.plan.good.get("handler") != edits.TASK["handler"]:
@@ -159,7 +164,7 @@ class Play(simulation.Simulation):
         if plan.edit.field == edits.STAGING:
             self._assert_refused(documents, "--force")
             flag = ("--allow-empty",)
-        elif plan.edit.field == edits.RENAME and self._has_waiting_runs():
+        elif plan.edit.field == edits.RENAME and self._looks_renamed():
             self._assert_refused(documents)
             flag = ("--force",)
         elif plan.is_synced and not plan.removes:
@@ -174,9 +179,11 @@ class Play(simulation.Simulation):
         if plan.removes:
             self.restart_worker(set(HANDLERS) - {edits.TASK["handler"]})
 
-    def _has_waiting_runs(self):
-        runs = self.terminals[TEAM].client.list_runs(JOB)
-        return any(run.state in ("PENDING", "RETRY_WAIT") for run in runs)
+    def _looks_renamed(self):
+        client = self.terminals[TEAM].client
+        if self.plan.start == edits.CRON or client.get_job(JOB).undone_count:
+            return True
+        return any(run.state in ("PENDING", "RETRY_WAIT") for run in client.list_runs(JOB))
 
     def _assert_refused(self, documents, *flags):
         def stored():

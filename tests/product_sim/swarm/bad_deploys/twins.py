@@ -36,7 +36,8 @@ def extra_calls(plain, bad):
     if _follows_any_end(bad):
         ended |= bad.undoing.held | bad.undoing.undone
     for call in bad.calls:
-        if call.phase == "stopped" and call.run.startswith(RENAMED):
+        is_renamed = call.run.startswith(RENAMED) and bad.plan.edit.undo is not Undo.FINISH
+        if call.phase == "stopped" and is_renamed:
             yield call.run
         for work in _own_work(call) if call.phase == "stopped" else ():
             job, label, _ = work

@@ -1,0 +1,91 @@
+"""A team rolls back a rename whose nights are partly done. Judged by what it charges."""
+
+import pytest
+
+from tests.docs.test_team_mistakes import RENAMED, SYNC, sync, tocsin
+from tests.docs.test_team_path import GOOD, edited, team  # noqa: F401
+from tocsin.errors import SyncError
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.slow
+CHECK = "    if not shop.has_valid_card(ctx.part)"
+BUGGY = edited(RENAMED, CHECK, f"    assert ctx.part != 'globex'\n{CHECK}")
+WITH_BOTH = f"""{GOOD}
+
+@worker.job(parts=customers, params={{"day": "today"}})
+def charge(ctx: Context, day: date) -> None:
+    bill(ctx, day)
+"""
+
+
+async def roll_back(team):
+    """The first night has failed, the second is retrying, and the third has not begun."""
+    await team.deploy(BUGGY, (f"tocsin {SYNC} --force", None))
+    await team.cluster.advance("2027-01-03T00:00:01Z")
+    tocsin(team, "namespace pause pay")
+    await team.cluster.advance("1d")
+    return await team.deploy(GOOD, (f"tocsin {SYNC}", None))
+
+
+def parts_by_day(team):
+    return {row.from_time.day: row.parts for row in team.client().list_undone("pay/charge")}
+
+
+@pytest.mark.parametrize("dismisses_first", [False, True])
+@pytest.mark.parametrize("resumes_first", [False, True])
+async def test_each_customer_is_billed_once(team, dismisses_first, resumes_first):
+    await roll_back(team)
+    if dismisses_first:
+        tocsin(team, "job dismiss bill")
+    tocsin(team, "job reconcile pay/")
+    if resumes_first:
+        tocsin(team, "namespace resume pay")
+    output = await team.deploy(WITH_BOTH, (f"tocsin {SYNC}", None))
+    if not resumes_first:
+        tocsin(team, "job reconcile pay/")
+        tocsin(team, "namespace resume pay")
+    await team.cluster.advance("1h")
+    await team.follow(("tocsin job repair charge --yes", None))
+    tocsin(team, "job dismiss bill")
+    nights = ["2027-01-02", "2027-01-03", "2027-01-04"]
+    customers = team.shop.customer_ids()
+    assert team.shop.charges == {f"{night}/{each}": 1 for night in nights for each in customers}
+    assert "reconcile" not in output
+    assert "before you resume" not in output
+    assert list(team.client().list_undone("pay")) == []
+
+
+async def test_the_list_shows_what_is_left_and_how_to_finish_it(team):
+    assert "reconcile" not in await roll_back(team)
+    tocsin(team, "job reconcile pay/ --yes")
+    assert parts_by_day(team) == {2: ("globex",), 3: ("globex",), 4: ()}
+    (gap,) = team.client().list_undone("pay/bill")
+    assert "define that job again without a schedule, and repair it" in gap.fix
+
+
+async def test_a_new_job_keeps_only_the_night_that_it_has_begun(team):
+    added = edited(WITH_BOTH, "    bill(ctx, day)", "    assert ctx.part != 'globex'")
+    options = 'parts=customers, params={"day": "today"})\ndef charge'
+    await team.deploy(
+        edited(added, options, f'cron="0 0 * * *", {options}'), (f"tocsin {SYNC}", None)
+    )
+    first = team.client().get_job("pay/charge").next_fire_time
+    await team.cluster.advance(first)
+    await team.cluster.advance(1)
+    tocsin(team, "namespace pause pay")
+    await team.cluster.advance("1d")
+    assert "job reconcile" in await team.deploy(GOOD, (f"tocsin {SYNC}", None))
+    assert "cancelled 1 run" in tocsin(team, "job reconcile pay/")
+    assert list(parts_by_day(team).values()) == [("globex",)]
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+async def test_a_rename_is_refused_for_undone_work_or_the_same_schedule(team, has_failed):
+    source = RENAMED
+    if has_failed:
+        team.shop.expired.add("globex")
+        await team.cluster.advance("1d")
+        source = edited(RENAMED, '"0 1 * * *"', '"0 2 * * *"')
+    with pytest.raises(SyncError, match=r'pay/bill would be removed.*name="pay/bill"'):
+        sync(team, source)
