@@ -272,7 +272,7 @@ async def test_a_job_that_its_failures_paused_is_retired_like_any_other(cluster,
     client.trigger("a")
     await cluster.advance("1m")
     assert client.get_job("a").held
-    assert app(b=HOURLY).sync(client).paused == {"default/a": 0}
+    assert app(b=HOURLY).sync(client, force=True).paused == {"default/a": 0}
     assert client.get_job("a").retired
     client.dismiss("a")
     assert app(b=HOURLY).sync(client).deleted == ("default/a",)

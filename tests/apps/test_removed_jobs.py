@@ -102,8 +102,8 @@ async def test_failed_runs_outlast_a_rename_and_its_rollback(shop, count):
     shop.is_broken = True
     await shop.refunds(range(count), delay="1m")
     await shop.cluster.advance("10m")
-    plan = await shop.release(pay_back={}).sync_async(shop.client, dry_run=True)
-    report = await shop.deploy(pay_back={})
+    plan = await shop.release(pay_back={}).sync_async(shop.client, dry_run=True, force=True)
+    report = await shop.deploy(force=True, pay_back={})
     assert plan.paused == report.paused == {"shop/refund": 0}
     assert f"retired until its work is done, keeping {count} failed runs" in str(report)
     await shop.cluster.advance("1h")
@@ -224,7 +224,7 @@ async def test_the_times_of_a_retirement_are_a_gap_that_another_name_may_have_do
     shop.is_broken = True
     await shop.cluster.advance("1h")
     shop.is_broken = False
-    await shop.deploy(invoice=EACH_HOUR)
+    await shop.deploy(force=True, invoice=EACH_HOUR)
     await shop.cluster.advance("2h")
     assert "created shop/invoice, which may have done" in str(await shop.deploy(bill=later))
     await shop.client.repair_undone("shop/")

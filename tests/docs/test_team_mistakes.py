@@ -100,9 +100,11 @@ async def test_the_list_advises_no_repair_that_the_undo_of_a_rename_refuses(team
     await deploy(team, GOOD)
     tocsin(team, "job reconcile pay/")
     tocsin(team, "namespace resume pay")
-    (fix,) = {work.fix for work in team.client().list_undone("pay/charge")}
-    assert "if another job has replaced it" in fix
-    assert fix in tocsin(team, "job repair charge --relist --yes", code=10)
+    failed, waiting = team.client().list_undone("pay/charge")
+    refusal = tocsin(team, "job repair charge --relist --yes", code=10)
+    for fix in failed.fix, waiting.fix:
+        assert "if another job has replaced it" in fix
+        assert fix in refusal
     tocsin(team, "job dismiss charge")
     assert list(team.client().list_undone("pay/charge")) == []
 

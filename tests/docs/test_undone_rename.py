@@ -80,6 +80,24 @@ async def test_a_new_job_keeps_only_the_night_that_it_has_begun(team):
     assert list(parts_by_day(team).values()) == [("globex",)]
 
 
+async def test_a_repair_names_the_part_that_holds_up_later_work(team):
+    team.shop.hanging.add("initech")
+    await team.cluster.advance("2027-01-02T00:01:00Z", while_running=True)
+    assert tocsin(team, "job repair bill") == "pay/bill: nothing to repair\n"
+    team.client().trigger("pay/bill", again=True)
+    assert "if it hangs, add --run pay/bill/20270102T000000Z@initech" in tocsin(
+        team, "job repair bill"
+    )
+    team.shop.hanging.clear()
+    team.shop.released.set()
+
+
+async def test_a_repair_that_fails_again_shows_the_error(team):
+    team.shop.expired.add("globex")
+    await team.cluster.advance("1d")
+    assert "still undone: card expired" in tocsin(team, "job repair bill --yes", code=10)
+
+
 @pytest.mark.parametrize("has_failed", [False, True])
 async def test_a_rename_is_refused_for_undone_work_or_the_same_schedule(team, has_failed):
     source = RENAMED

@@ -204,7 +204,7 @@ async def test_a_rollback_names_the_started_runs_that_cancelling_a_backfill_leav
     assert await repair_and_finish(shop) == []
 
 
-async def test_a_started_run_of_a_fixed_delay_that_only_the_bad_deploy_had_is_cancelled(shop):
+async def test_a_started_run_of_a_fixed_delay_that_only_the_bad_deploy_had_is_held(shop):
     shop.deploy("good", report={})
     shop.deploy("bad", report={"fixed_delay": "20m", "args": {"version": "bad", "who": "snoozes"}})
     await shop.cluster.advance(5)
@@ -212,7 +212,10 @@ async def test_a_started_run_of_a_fixed_delay_that_only_the_bad_deploy_had_is_ca
     shop.stop()
     output = shop.deploy("good", report={})
     await shop.cluster.advance("1h")
-    shop.follow(output, "job reconcile")
+    assert "tocsin job reconcile shop/" in output
+    held = shop.tocsin("job reconcile shop/", code=1)
+    assert "it has begun, but the job no longer has a fixed delay" in held
+    shop.follow(held)
     assert await repair_and_finish(shop) == []
 
 

@@ -84,8 +84,9 @@ class Undoing:
         self._finish_held_runs()
         if self._plan.edit.undo is Undo.FINISH:
             self._finish_renamed_work()
-        if self._plan.removes:
+        elif self._plan.removes:
             self._take_back_renamed_work()
+        if self._plan.removes:
             self._run(f"job repair {TEAM}/ --gap {UNATTENDED}", INCOMPLETE)
             sim.rest()
         self._repair()
@@ -141,20 +142,31 @@ class Undoing:
         self._run(f"run cancel {' '.join(reasons)}", codes=(0, 4))
 
     def _finish_renamed_work(self):
-        if not any(row.job == RENAMED for row in self._rows(f"{TEAM}/")):
+        """Leaves the other name's work to it. The guide says that no follower starts after it."""
+        rows = [row for row in self._rows(f"{TEAM}/") if row.job == RENAMED]
+        listed = {label for row in rows if row.kind != "dropped" for label in _row_labels(row)}
+        self._dismiss_renamed_times(listed)
+        if not rows:
             return
+        if any(row.kind == "dropped" for row in rows):
+            self.left.update(self._dropped(JOB))
+        if "after" in (self._plan.follower or {}):
+            self.left.update((FOLLOWER, label) for label in listed)
         self._sim.define_renamed_again()
         self._sim.rest()
         self._run(f"job repair {RENAMED} {UNATTENDED}", INCOMPLETE)
         self._sim.rest()
 
-    def _take_back_renamed_work(self):
-        """Dismisses the times that the other name has done, and triggers its listed runs again."""
+    def _dismiss_renamed_times(self, listed=()):
         calls = [call for call in self._sim.calls if call.run.startswith(RENAMED)]
         done = {label for call in calls if call.has_succeeded for label in call.labels}
-        self._renamed_times = {label for label in done if isinstance(label, datetime)}
+        self._renamed_times = {label for label in (*done, *listed) if isinstance(label, datetime)}
         for time in sorted(self._renamed_times):
             self._run(f"job dismiss {JOB} --from {time:%FT%TZ} --to {time:%FT%TZ}")
+
+    def _take_back_renamed_work(self):
+        """Dismisses the times that the other name has done, and triggers its listed runs again."""
+        self._dismiss_renamed_times()
         if not (rows := [row for row in self._rows(f"{TEAM}/") if row.job == RENAMED]):
             return
         for row in rows:
