@@ -153,7 +153,7 @@ def test_a_team_undoes_a_deploy_that_adds_changes_and_removes_a_job(stack, sourc
         return client.trigger(f"shop/{job}", delay="1h", key=who, **given)
 
     def has_deleted_backup():  # A deploy only pauses a job that is busy.
-        _execute(source.deploy)
+        _execute(f"{source.deploy} --force")  # purge has its schedule
         return "shop/backup" not in [job.name for job in client.list_jobs("shop")]
 
     client = stack.enter_context(Client())
