@@ -51,6 +51,14 @@ async def test_a_plain_resume_starts_nothing_of_the_bad_deploy(shop, scope):
     assert shop.seen() == [("report", "good", "")]
 
 
+async def test_it_asks_at_a_terminal_before_it_cancels(shop, monkeypatch):
+    await roll_back(shop)
+    monkeypatch.setattr("tocsin.cli._plan.on_terminal", lambda: True)
+    declined = shop.tocsin("job reconcile shop/", "n\n", code=1)
+    assert "plan: shop/purge: removed; would cancel 1 run" in declined
+    assert "cancelled 1 run" in shop.tocsin("job reconcile shop/ --yes")
+
+
 async def test_a_script_reads_the_plan_as_json(shop):
     shop.deploy("bad", other={}, remind={})
     timer = await shop.client.trigger("shop/remind", delay="1h")

@@ -243,7 +243,8 @@ class Simulation(simulation.Simulation):
         documents = json.dumps([spec.document() for spec in (*specs, anchor)])
         self.note(documents)
         self.terminals[team].forget_gaps()
-        self.terminals[team].run(f"job apply -f - --prune --namespace {team} --yes", documents)
+        line = f"job apply -f - --prune --namespace {team} --yes --force"  # Some are renames.
+        self.terminals[team].run(line, documents)
         stored = {job.name for job in self.terminals[team].client.list_jobs(team)}
         for job in (job for job in before if job.deleted_at):
             for work in self.model.removed(job, is_retired=job.spec.name in stored):
