@@ -106,12 +106,17 @@ class Undone(Check):
     def __init__(self, sim):
         super().__init__(sim)
         self._stops = {}  # by team: the log index from which nothing may start
+        self._resumed = set()  # the teams that may have resumed since their last stop
         self._removed = set()  # the names of jobs
         self._withdrawn = {}  # by job: the log index at which a rollback had retired it
         self._bad = {}  # by run: the request that reconciled it
         self._keys = {}  # by run, the idempotency key that its handler first got
 
     def sent(self, request):
+        if request.method == "resume_queue":
+            self._resumed.add(request.name)
+            for each in self._reconciling():
+                each.may_be_open |= each.parent == request.name
         if request.method.startswith(_PAUSING):
             self._stops.pop(request.name, None)
             self._removed.discard(request.name)
@@ -130,6 +135,7 @@ class Undone(Check):
             request.runs = {run for life in lives for run in life.unfinished.values()}
             request.first_good = {life: len(life.definitions) - 1 for life in lives}
             request.removed = set(self._removed)
+            request.may_be_open = request.parent in self._resumed
             request.released = {life.name for life in lives if self._pausing(life.name)}
 
     def answered(self, request):
@@ -137,6 +143,7 @@ class Undone(Check):
             return
         if request.method == "pause_queue" and request.note == NOTE:
             self._stops[request.name] = self.history.index
+            self._resumed.discard(request.name)
         elif request.method == "pause_job" and request.reply.paused_by is PauseCause.PRUNE:
             if not request.reply.pause_after_failures:
                 self._removed.add(request.name)
@@ -175,6 +182,8 @@ class Undone(Check):
         if is_released and life.name in (*request.held, *request.removed):
             return
         assert life.name not in request.removed, f"{run} of a removed job was executed"
+        if request.may_be_open and _is_only_named(run, request.reply):
+            return  # Another undo has ended the pause, without which `reconcile` holds no job.
         own = getattr(run.root.request, "payload", None)
         good = life.definitions[request.first_good[life] :]
         allowed = [(each.handler, own or each.payload, each.queue) for each in good]
@@ -187,3 +196,9 @@ class Undone(Check):
     def _pausing(self, name):
         asked = (each for each in self.history.requests if each.method.startswith(_PAUSING))
         return [each for each in asked if each.name == name]
+
+
+def _is_only_named(run, reconciliation):
+    """Whether `reconcile` said that a run keeps its definition, and that its job is not held."""
+    jobs = (each for each in reconciliation.jobs if not each.job_held)
+    return any(run.name in each.held or run.root.name in each.held for each in jobs)
