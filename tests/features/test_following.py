@@ -107,6 +107,35 @@ async def test_a_checkpoint_keeps_its_payload_except_in_a_rollback(shop):
     assert [(call.version, call.context.checkpoint) for call in shop.calls] == [("good", b"")]
 
 
+@pytest.mark.parametrize("parts", [{}, {"parts": 1}])
+async def test_reconcile_holds_a_running_attempt_that_could_keep_its_definition(shop, parts):
+    versions = []
+
+    async def poll(ctx, version):
+        versions.append(version)
+        if version == "bad":
+            await shop.cluster.sleep(20)
+            await ctx.save_checkpoint_async(b"bad")
+            raise ConnectionError
+
+    worker = Worker()
+    worker.add_handler("poll", poll)
+    await shop.cluster.serve(worker)
+    shop.deploy("bad", poll={"handler": "poll"} | parts)
+    await shop.client.trigger("shop/poll")
+    await shop.cluster.advance(1)
+    shop.deploy("good", poll={"handler": "poll"} | parts)  # It precedes the pause: no rollback.
+    await shop.cluster.advance(1)
+    shop.stop()
+    assert "it is running" in shop.tocsin("job reconcile shop/", code=1)
+    await shop.resume()
+    shop.stop()
+    shop.tocsin("job reconcile shop/")
+    shop.tocsin("job resume shop/poll")
+    await shop.resume()
+    assert versions == ["bad", "good"]
+
+
 async def test_a_checkpoint_moves_to_a_new_queue(shop):
     shop.deploy("bad", poll={})
     await shop.client.trigger("shop/poll", args={"who": "snoozes"})

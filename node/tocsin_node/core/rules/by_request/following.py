@@ -141,10 +141,24 @@ def _has_begun(state: State, job: Job, run: Run) -> bool:
     return _is_bound_by_checkpoint(state, run, job.spec) or _is_split_otherwise(state, job, run)
 
 
+def could_keep_definition(state: State, run: Run) -> bool:
+    """Whether a stale run has begun its work, or is running and can still save a checkpoint."""
+    job = state.jobs[run.job]
+    if run.version < state.updates[run.job].rollback_version:
+        return False
+    if run.lease is not None and _has_other_work(state, run, job.spec):
+        return True
+    if run.origin.child is not None:
+        return _is_bound_by_checkpoint(state, run, job.spec)
+    return _has_begun(state, job, run)
+
+
 def _is_bound_by_checkpoint(state: State, run: Run, spec: JobSpec) -> bool:
     """Whether a run has a checkpoint that another handler or input may not understand."""
-    if not run.checkpoint:
-        return False
+    return bool(run.checkpoint) and _has_other_work(state, run, spec)
+
+
+def _has_other_work(state: State, run: Run, spec: JobSpec) -> bool:
     old = state.spec_of(run)
     if old.handler == spec.handler == "notify":
         return False  # Its checkpoint only names the recipients that it has reached.
