@@ -243,6 +243,66 @@ async def test_a_repair_runs_the_times_that_a_bad_calendar_excluded(shop, way):
     assert await repair_and_finish(shop) == ["01:00", "02:00", "03:00", "04:00"]
 
 
+async def close_at(shop, hours):
+    await shop.client.apply_calendar(Calendar(name="shop/off", crons=[f"* {hours} * * *"]))
+    await shop.cluster.advance(1)
+
+
+CLOSED = GOOD | {"exclude": "shop/off"}
+BACKFILL = "job backfill shop/report --from 2026-12-31T20:00Z --to 2026-12-31T23:00Z --again --yes"
+
+
+@pytest.mark.parametrize("way", ["job", "calendar", "earlier backfill"])
+async def test_a_repair_runs_what_a_bad_calendar_kept_out_of_a_backfill(shop, way):
+    good = CLOSED if way == "calendar" else GOOD
+    await close_at(shop, "12" if way == "calendar" else "21,23")
+    shop.deploy("good", report=good)
+    await shop.cluster.advance(5)
+    shop.stop()
+    if way == "earlier backfill":
+        shop.tocsin(BACKFILL)
+    await close_at(shop, "21,23")
+    shop.deploy("good", report=CLOSED)
+    if way != "earlier backfill":
+        shop.tocsin(BACKFILL)
+    await shop.resume()
+    assert shop.hours("report") == [20, 22]
+    shop.stop()
+    await close_at(shop, "12")
+    shop.follow(shop.deploy("good", report=good), "job reconcile")
+    assert await repair_and_finish(shop) == ["21:00", "23:00"]
+    shop.stop()
+    assert "listed" not in shop.tocsin("job reconcile shop/")
+
+
+async def test_a_backfill_that_outlasts_a_bad_calendar_runs_each_time_once(shop):
+    await close_at(shop, "20,23")
+    shop.deploy("good", report=GOOD)
+    await shop.cluster.advance(5)
+    shop.deploy("good", report=CLOSED)
+    shop.stop()
+    shop.tocsin(BACKFILL)
+    await shop.cluster.advance(5)
+    shop.follow(shop.deploy("good", report=GOOD), "job reconcile")
+    assert await repair_and_finish(shop) == ["20:00", "21:00", "22:00", "23:00"]
+
+
+@pytest.mark.parametrize("why", ["succeeded before", "latest only"])
+async def test_a_rollback_names_the_left_out_times_that_no_repair_would_run(shop, why):
+    own = {"latest_only": why == "latest only"}
+    await close_at(shop, "21,23")
+    shop.deploy("good", report=GOOD | own)
+    if why == "succeeded before":
+        shop.tocsin(BACKFILL)
+    await shop.cluster.advance(60)
+    shop.deploy("good", report=CLOSED | own)
+    shop.tocsin(BACKFILL)
+    await shop.cluster.advance(60)
+    shop.stop()
+    output = shop.deploy("good", report=GOOD | own)
+    assert "2 times of a backfill, from 2026-12-31T21:00:00Z to 2026-12-31T23:00:00Z" in output
+
+
 @pytest.mark.parametrize(
     ("bad", "expected"),
     [

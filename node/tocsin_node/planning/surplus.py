@@ -35,9 +35,10 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.model.periods import single, span
+from tocsin_node.core.rules.by_request import updating
 from tocsin_node.core.rules.by_request.finishing import Busy
 from tocsin_node.core.rules.pauses import holds
-from tocsin_node.core.rules.pipelines import unrepaired
+from tocsin_node.core.rules.pipelines import backfill, unrepaired
 from tocsin_node.core.rules.undone_work import folding, undone
 from tocsin_node.core.store.results import ResultReader
 from tocsin_node.core.store.state import State
@@ -156,6 +157,13 @@ class Surplus:
             return None if beyond_ms is None else beyond_ms - SECOND_MS
         return None
 
+    def unlisted_backfill_times(self) -> list[int]:
+        """The times that bad calendars kept out of a backfill, and that get no row."""
+        if not self._left_out:
+            return []
+        busy, listed = Busy(self._state, self._job), self._own_rows
+        return [each for each in self._left_out if not (each in listed or busy.has(each))]
+
     def _room(self) -> int:
         return max(0, undone.ENTRIES_MAX - len(undone.entries(self._state, self._job.name)))
 
@@ -184,6 +192,7 @@ class Surplus:
         after_ms = self._needed_after_ms()
         lacked = (each for each in self._lacked if each > after_ms and not self._has_stand_in(each))
         found = {*lacked, *self._excluded(), *self._cancelled_as_excluded()}
+        found.update(each for each in self._left_out if any(self._times(self._owed, each, each)))
         times = sorted(each for each in found if not is_excluded(state, spec, each))
         return times[: max(0, spec.max_runs - self._job.run_count)] if spec.max_runs else times
 
@@ -207,6 +216,30 @@ class Surplus:
                 if is_excluded(self._state, bad, each) and any(self._times(bad, each, each))
             ]
         return []
+
+    @cached_property
+    def _left_out(self) -> list[int]:
+        """The first times that bad calendars took from the job's backfills."""
+        state, spec = self._state, self._spec
+        times = chain.from_iterable(
+            zip(self._backfill_times(bad), repeat(bad.spec))
+            for bad in self.rolled_back(self._skipping)
+        )
+        with suppress(BadSchedule):
+            first = islice(times, COMPARED_MAX)
+            found = {each for each, bad in first if is_excluded(state, bad, each)}
+            return sorted(each for each in found if not is_excluded(state, spec, each))
+        return []
+
+    def _backfill_times(self, bad: Version) -> Iterator[int]:
+        """The times that backfills passed while a version lasted, or whose runs it withdrew."""
+        state, job = self._state, self._job
+        for run in state.ordinary_runs(job.name):
+            is_withdrawn = run.cause is Cause.BACKFILL and run.reason == updating.UNWANTED
+            if is_withdrawn and run.end_index >= bad.start_index and run.nominal_time_ms:
+                yield from self._times(self._spec, run.nominal_time_ms, run.nominal_time_ms)
+        for from_ms, to_ms in backfill.passed_again(state, job, bad.after_ms, bad.end_index):
+            yield from self._times(self._spec, from_ms, to_ms)
 
     def _cancelled_as_excluded(self) -> list[int]:
         """The earlier times whose waiting runs were cancelled because of those calendars."""
