@@ -54,7 +54,7 @@ async def test_a_plain_resume_starts_nothing_of_the_bad_deploy(shop, scope):
 async def test_it_asks_at_a_terminal_before_it_cancels(shop, monkeypatch):
     await roll_back(shop)
     monkeypatch.setattr("tocsin.cli._plan.on_terminal", lambda: True)
-    declined = shop.tocsin("job reconcile shop/", "n\n", code=1)
+    declined = shop.tocsin("job reconcile shop/", "n\n", code=130)
     assert "plan: shop/purge: removed; would cancel 1 run" in declined
     assert "cancelled 1 run" in shop.tocsin("job reconcile shop/ --yes")
 
