@@ -38,7 +38,7 @@ async def test_three_bad_nights_are_finished_and_nobody_is_charged_twice(
     billing.declined, billing.hung = {(3, "globex")}, set()
     charges = billing.charges.copy()
     await click("Repair all")
-    await expect(plan).to_contain_text("stop 1 attempt, run 2 parts")
+    await expect(plan).to_contain_text("stop 1 attempt, start 2 runs with their usual keys")
     await expect(plan).to_contain_text("may already have had its effect")
     await inspect("undone-plan")
     await click("Back")
