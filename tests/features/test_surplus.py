@@ -219,6 +219,17 @@ async def test_a_started_run_of_a_fixed_delay_that_only_the_bad_deploy_had_is_he
     assert await repair_and_finish(shop) == []
 
 
+async def test_a_new_calendar_does_not_cancel_a_run_that_has_begun(shop):
+    await shop.client.apply_calendar(Calendar(name="shop/off", crons=["* 1 * * *"]))
+    failing = GOOD | {"retry_initial": "10m", "args": {"version": "bad", "who": "fails"}}
+    shop.deploy("bad", report=failing)
+    await shop.cluster.advance("35m")
+    shop.deploy("good", report=GOOD | {"exclude": "shop/off"})
+    await shop.cluster.advance("20m")
+    seen = [(f"{call.context.nominal_time:%H:%M}", call.version) for call in shop.calls]
+    assert seen == [("01:00", "bad"), ("01:00", "good")]
+
+
 @pytest.mark.parametrize("way", ["job", "calendar", "waiting run"])
 async def test_a_repair_runs_the_times_that_a_bad_calendar_excluded(shop, way):
     async def exclude(hours):
