@@ -2,10 +2,10 @@
 
 import sys
 import textwrap
-import types
 
 import pytest
 
+from tests.support.modules import new_module
 from tocsin.errors import SyncError
 from tocsin.testing import Cluster, run_handler
 
@@ -81,7 +81,7 @@ HARMLESS = {
 @pytest.fixture
 def load(monkeypatch):
     def load(source):
-        module = types.ModuleType("shop_jobs")
+        module = new_module("shop_jobs")
         monkeypatch.setitem(sys.modules, "shop_jobs", module)
         exec(START + source, vars(module))  # noqa: S102
         return module

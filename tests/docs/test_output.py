@@ -2,11 +2,11 @@
 
 import re
 import sys
-from types import ModuleType
 
 import pytest
 
 from tests.docs.pages import block, blocks, is_excerpt
+from tests.support.modules import new_module
 from tests.support.team import Team
 from tocsin import Job, Notify, Worker
 from tocsin.testing import Cluster
@@ -102,7 +102,7 @@ async def test_jobs(guide):
 
 
 async def test_applications(guide, monkeypatch):
-    shop = ModuleType("shop")
+    shop = new_module("shop")
     monkeypatch.setitem(sys.modules, "shop", shop)
     monkeypatch.setattr(sys, "path", list(sys.path))  # A sync adds the current directory.
     exec(block(guide.page, "# shop.py"), vars(shop))  # noqa: S102

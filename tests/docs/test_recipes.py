@@ -12,12 +12,13 @@ import shlex
 import subprocess
 import sys
 from datetime import date, datetime, timedelta
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 
 from tests.docs.pages import ROOT, block
+from tests.support.modules import new_module
 from tests.support.postgres import running_pgbouncer, running_postgres
 from tocsin import Context, Unavailable
 from tocsin.cli import cli
@@ -80,7 +81,7 @@ def postgres(server):
 @pytest.fixture
 async def shop(postgres, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", postgres)
-    monkeypatch.setitem(sys.modules, "recipes", ModuleType("recipes"))
+    monkeypatch.setitem(sys.modules, "recipes", new_module("recipes"))
     async with Cluster.embedded(now="2027-01-01T00:30:00Z") as cluster:
         shop = Shop(cluster, sys.modules["recipes"])
         shop.add("def connect")

@@ -7,7 +7,6 @@ import sys
 import threading
 from collections import Counter, defaultdict
 from datetime import date, timedelta
-from importlib.util import module_from_spec, spec_from_file_location
 from types import SimpleNamespace
 
 import pytest
@@ -15,6 +14,7 @@ from click.testing import CliRunner
 
 from tests.docs.pages import block, blocks, is_excerpt
 from tests.product_sim import site
+from tests.support.modules import new_module
 from tests.support.web_cluster import web_cluster
 from tocsin._transport.channel import Nodes, Router
 from tocsin._transport.credentials import Credentials
@@ -59,8 +59,8 @@ def edited(text, old, new):
 
 
 def import_billing(source):
-    """Makes `source` the module `billing`. It has a spec, which tracebacks expect."""
-    module = module_from_spec(spec_from_file_location("billing", "billing.py"))
+    """Makes `source` the module `billing`."""
+    module = new_module("billing")
     sys.modules["billing"] = module
     exec(compile(source, "billing.py", "exec"), vars(module))  # noqa: S102 - our page
     return module

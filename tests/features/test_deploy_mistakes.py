@@ -3,12 +3,12 @@
 import json
 import re
 import sys
-import types
 from datetime import UTC, date, datetime
 
 import pytest
 
 from tests.support import team as teams
+from tests.support.modules import new_module
 from tocsin import Calendar, Job, Worker
 from tocsin._mistakes import Mistake
 from tocsin.errors import InvalidArgument, SyncError
@@ -157,7 +157,7 @@ async def test_a_command_that_edits_one_job_refuses_a_mistake(team, deploy, comm
 
 
 def bypassed(monkeypatch, **options):
-    module = types.ModuleType("bank")
+    module = new_module("bank")
     module.worker, module.options = Worker(app="shop"), options
     monkeypatch.setitem(sys.modules, "bank", module)
     source = "import functools\n@functools.cache\n@worker.job(**options)\ndef a(): ..."

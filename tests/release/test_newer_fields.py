@@ -20,6 +20,7 @@ EXEMPT = {
     "TriggerJobLaterRequest.calling_run TriggerJobsRequest.Trigger.calling_run",
     "an older leader returns more than was asked for": "ListJobsRequest.brief",
     "an older leader retries any run": "RetryRunsRequest.even_if_dismissed",
+    "an older leader retries a run that new code refuses": "Completions.Item.signature",
     "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count Job.late_error_run "
     "Job.problems",
     "only shown, and the attempt succeeds either way": "AttemptDetails.late_error "
