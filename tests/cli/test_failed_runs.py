@@ -8,7 +8,7 @@ import pytest
 
 from tests.cli.test_repair import tocsin  # noqa: F401
 from tests.cli.test_undone_work import ONCE, undone
-from tocsin import EventKind, Job, Notify, Worker
+from tocsin import Job, Notify, Worker
 from tocsin_node.service.warnings import unheard
 
 # ruff: noqa: F811
@@ -53,8 +53,7 @@ def test_a_success_does_not_hide_failed_runs(tocsin, reminders):
     assert tocsin("job list --filter problem=undone -o name").stdout == "default/remind\n"
     assert json.loads(tocsin("job get remind -o json").stdout)["problems"][0]["undoneCount"] == "3"
     assert undone(tocsin.client) == {"default/remind": 3}
-    event = reminders.events[-1]
-    assert (event.kind, event.failed_run_count, event.undone_count) == (EventKind.RECOVERED, 3, 3)
+    assert [event.kind for event in reminders.events] == ["DEAD_LETTER"] * 3
 
 
 def test_a_retry_or_a_dismissal_lowers_the_count(tocsin, reminders):
@@ -83,17 +82,19 @@ def test_the_advised_retry_leaves_dismissed_runs_alone(tocsin, reminders):
 
 def test_a_subscription_that_was_paused_hears_of_runs_that_are_still_failed(tocsin, reminders):
     tocsin.client.pause_job("ops", hold=False)
-    reminders.send("a", fail=True)
+    (failed,) = reminders.send("a", fail=True)
     reminders.send("other")
     tocsin.client.resume_job("ops")
     tocsin.advance("5m")
-    assert [event.failed_run_count for event in reminders.events] == [1]
+    assert [(event.kind, event.run) for event in reminders.events] == [("DEAD_LETTER", failed.name)]
 
 
 def test_a_subscription_that_was_paused_hears_nothing_of_settled_runs(tocsin, reminders):
     tocsin.client.pause_job("ops", hold=False)
     reminders.send("a", fail=True)
-    reminders.send("other", "a")
+    reminders.send("other")
+    tocsin("job repair remind --yes --no-wait")
+    tocsin.advance("1m")
     tocsin.client.resume_job("ops")
     tocsin.advance("5m")
     assert reminders.events == []
@@ -121,11 +122,12 @@ def test_the_advised_retry_uses_a_corrected_definition(tocsin, reminders):
     assert reminders.job.undone_count == 0
 
 
-def test_only_the_next_success_ends_a_problem(tocsin, reminders):
+def test_a_dismissal_ends_a_problem_once(tocsin, reminders):
     (failed,) = reminders.send("a", fail=True)
     tocsin("job dismiss remind")
     tocsin.advance("1m")
-    assert [event.kind for event in reminders.events] == ["DEAD_LETTER"]
+    assert [event.kind for event in reminders.events] == ["DEAD_LETTER", "RECOVERED"]
+    assert reminders.events[-1].run == ""
     reminders.send("other")
     tocsin(f"run retry {failed.name}")
     tocsin.advance("1m")

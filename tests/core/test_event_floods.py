@@ -79,8 +79,10 @@ def test_a_flood_of_many_jobs_is_delayed_within_a_bound_and_none_is_hidden(m):
 
 def test_the_last_event_of_a_flapping_job_gives_its_state(m):
     subscribed(m)
-    for well in [False, True] * 5 + [False]:
-        end(m, well=well)
+    for _ in range(5):
+        fail(m, JOB)
+        m.done(c.DismissFailures(m.request(), JOB, None, None))
+    fail(m, JOB)
     assert len(waiting(m)) == 2
     assert deliver_all(m) == [(FAILED, JOB), (RECOVERED, JOB), (FAILED, JOB)]
 

@@ -13,10 +13,12 @@ from tocsin_node.planning import planner
 PAGER = "default/pager"
 
 
-def watched(schema=10, **options):
+def watched(schema=10, pause_after_failures=1, **options):
     m = Pair()
     m.done(c.UseSchema(schema))
-    m.create(every_s=0, overlap=Overlap.PER_KEY, pause_after_failures=1, keep_runs=1)
+    m.create(
+        every_s=0, overlap=Overlap.PER_KEY, pause_after_failures=pause_after_failures, keep_runs=1
+    )
     m.create(PAGER, every_s=0, notify=Notify(DEFAULT_EVENTS, **options))
     return m
 

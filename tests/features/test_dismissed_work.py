@@ -383,9 +383,9 @@ async def test_a_periods_plan_counts_dismissed_times(billing, option):
     assert output.count("dismissed") == 1
 
 
-async def test_a_recovery_says_how_much_work_is_still_undone(billing):
+async def test_a_recovery_waits_until_no_night_is_undone(billing):
     async def receive(ctx):
-        messages.append(message_of(ctx.event, "", Style(2_000))[1])
+        messages.append(message_of(ctx.event, "", Style(2_000))[0])
 
     messages, sender = [], Worker(queues=["messages"])
     sender.add_handler("receive", receive)
@@ -397,4 +397,10 @@ async def test_a_recovery_says_how_much_work_is_still_undone(billing):
         Job(name="pay/ops", handler="receive", queue="messages", notify=notify)
     )
     await billing.until(3)
-    assert "Undone work: 2 (tocsin job list pay/ --undone)" in messages[-1]
+    billing.tocsin(f"job dismiss {BILL} --run {run_of(1)}")
+    await billing.cluster.advance(1)
+    assert len(messages) == 2
+    assert not any("recovered" in text for text in messages)
+    billing.tocsin(f"job dismiss {BILL} --run {run_of(2)}")
+    await billing.cluster.advance(1)
+    assert messages[2:] == [f"Job {BILL} recovered"]

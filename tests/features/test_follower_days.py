@@ -6,6 +6,7 @@ import pytest
 
 from tests.features.test_run_days import held
 from tocsin import Cron, Job, Param, Permanent, Worker
+from tocsin._specs.job_diff import difference_lines
 
 __all__ = ["held"]
 
@@ -98,13 +99,21 @@ async def test_a_stored_job_keeps_utc_until_it_is_deployed_again(held, team):
     assert list((await chain.client.get_job("report")).outdated_defaults) == ["params"]
     assert "today in UTC" in team.tocsin("job export report").stdout
     fields = {"after": ["bill"], "latest_only": False, "priority": 7}
+    stored = await chain.client.get_job("report")
     applied = await chain.define("report", DAY, **fields)
     assert applied.changed
+    removed, added = (line for line in difference_lines(stored, applied.job) if "params" in line)
+    assert ("today in UTC" in removed, "today in UTC" in added) == (True, False)
     (warning,) = applied.job.warnings
     assert "one day may repeat or be skipped" in warning
     assert "today in UTC" in warning
     assert await chain.after("1d") == ["2027-01-03"]
     assert not (await chain.define("report", DAY, **fields)).job.warnings
+
+
+def test_a_diff_says_what_it_means_to_stop_being_latest_only():
+    old, new = (Job(name="a", handler="work", latest_only=each) for each in (None, False))
+    assert "a later success settles no failed one" in difference_lines(old, new)[-1]
 
 
 async def test_naming_utc_or_editing_latest_only_keeps_the_day(held, team):

@@ -9,6 +9,7 @@ from tests.features.test_in_order import JOB, KEY, MINUTE, PARAMS, Bank
 from tests.features.test_later import HOUR, NOW
 from tocsin import InvalidArgument, Job, Notify, Permanent
 from tocsin._specs.job_words import document_of
+from tocsin.cli.job.undone import _why
 from tocsin.errors import Overloaded
 from tocsin.testing import Cluster
 from tocsin.types import OverlapPolicy
@@ -69,6 +70,13 @@ async def test_a_failed_run_holds_only_its_own_key_until_it_is_repaired(bank):
     assert not (await bank.client.repair_undone(JOB)).notes
     await bank.c.advance(MINUTE)
     assert bank.numbers("acme") == [0, 0, 1, 2, 3]
+
+
+async def test_the_row_of_a_failed_run_says_that_it_holds_its_key(bank):
+    await fail_first(bank)
+    (row,) = await bank.client.list_undone(JOB)
+    assert (row.holds_key, row.waiting_count) == (True, 2)
+    assert "(holds its key, 2 runs wait behind it)" in _why(row)
 
 
 @pytest.mark.parametrize("by_name", [False, True])

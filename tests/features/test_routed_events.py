@@ -59,7 +59,7 @@ async def test_a_key_pairs_each_problem_with_its_end(team):
     await team.cluster.advance(150)
     team.failing.clear()
     team.tocsin("job update orphan --queue default")
-    await team.run("close")
+    team.tocsin("job repair close --yes --no-wait")
     await team.cluster.advance(30)
     keys = {body["event"]: body["problem_key"] for body in map(webhook, team.events)}
     assert [keys[start] for start in pairs] == [keys[end] for end in pairs.values()]
@@ -71,7 +71,8 @@ async def test_an_alert_names_an_edit_since_the_last_success(team):
     team.tocsin("job update close --priority 3")
     await team.run("close")  # It has never succeeded.
     team.failing.clear()
-    await team.run("close")
+    team.tocsin("job repair close --yes --no-wait")
+    await team.cluster.advance(1)
     team.failing.add("close")
     team.tocsin("job pause --schedule-only close")
     team.tocsin("job resume close")

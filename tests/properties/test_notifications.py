@@ -26,8 +26,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.result import Result
-from tocsin_node.core.rules.events import notifications
-from tocsin_node.core.rules.undone_work import same_work
+from tocsin_node.core.rules.events import notifications, recoveries
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.core.store.state import State
 
@@ -174,7 +173,7 @@ class Told(World):
                 continue
             job = state.job(run.job)
             if run.state is RunState.SUCCEEDED and run.end_index == state.index:
-                if self._leaves_time_failed(run):
+                if recoveries.is_withheld(state, run.job):
                     other_work.add(name)
                 else:
                     well.add(run.job)  # of a deleted job too
@@ -218,10 +217,6 @@ class Told(World):
             if not (kind in single and (once[kind, job] > 1 or {job} <= failed & well))
         ]
 
-    def _leaves_time_failed(self, run):
-        """A success with other input is no recovery from the failure of a scheduled time."""
-        return run.job in self.state.jobs and not same_work.ends_failures(self.state, run)
-
 
 def play(seed: int) -> Told:
     with pytest.MonkeyPatch.context() as patch:
@@ -246,6 +241,6 @@ def test_each_event_is_told_once_to_whoever_asked_for_it(seed: int) -> None:
 
 def test_histories_reach_every_kind_of_event_and_the_bound() -> None:
     kinds: Counter[str] = Counter()
-    for seed in range(30):
+    for seed in range(45):
         kinds += play(seed).kinds
     assert {*map(str, FIRST_EVENTS), "dropped", "held back"} <= kinds.keys()

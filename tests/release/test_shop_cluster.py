@@ -169,7 +169,7 @@ async def test_following_the_list_does_the_undone_work_once(cluster, shop):
 
     await shop.client.retry_runs(["pay/scan/manual-scan-b"])
     await shop.client.reschedule_run("pay/invite/manual-invite-a", delay=0)
-    await shop.assert_calls("scan", "event RECOVERED pay/scan", "invite a")
+    await shop.assert_calls("scan", "invite a")  # Its dropped run keeps `scan` from recovering.
     await shop.repair("sweep", "--gap", calls=["sweep 2"], exit_code=10)  # The count remains.
 
     await shop.client.resume_job("pay/paused")

@@ -84,7 +84,7 @@ async def test_a_recovery_reaches_the_earlier_owner_of_a_moved_job(tmp_path):
             await admin.apply_job(job)
             await admin.wait_for_move(await admin.move_namespaces(["a"], to=0))
             healthy.add(job.name)
-            await run(admin, job.name)
+            await admin.repair_undone(job.name)
             await until(lambda: len(events) == 2)
         assert events == [("dead_letter", job.name), ("recovered", job.name)]
 
@@ -101,7 +101,7 @@ async def test_events_of_new_shards_and_moved_namespaces_arrive_once(tmp_path):
                 await run(admin, job)
             await admin.wait_for_move(await admin.move_namespaces(["a"], to=2))
             healthy.add("a/job")
-            await run(admin, "a/job")
+            await admin.repair_undone("a/job")
             await until(lambda: len(events) >= 3)
             expected = [("dead_letter", "a/job"), ("dead_letter", "b/job"), ("recovered", "a/job")]
             assert sorted(events) == expected

@@ -198,7 +198,8 @@ def test_failures_are_still_known_if_the_subscription_arrives_after_its_jobs(mon
     view = transfers.view(m.state, "default")
     assert all(view[name] for name in ("failing", "reported", "streaks", "pauses", "deadlines"))
     move(m)
-    finish(m)
+    m.done(c.RetryRuns(m.request(), (run,)))
+    m.succeed(run, m.grant(run))
     assert [str(run.event.kind) for run in m.runs("default/mail")] == ["dead_letter", "recovered"]
 
 

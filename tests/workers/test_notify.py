@@ -290,9 +290,9 @@ async def test_each_event_reaches_a_receiver_that_fails_at_first_over_a_change_o
 
         await c.serve(sender(secrets={"ops": SECRET}, clock=now))
         broken[0] = False
-        await c.client.trigger("team/report")
-        await c.advance("1m")
         await c.advance("30h")
+        await c.client.repair_undone("team/report")
+        await c.advance("1m")
         done = await c.runs("team/ops")
         assert [each.state for each in done] == ["SUCCEEDED"] * 3
     told: dict[str, set[bytes]] = {}
@@ -302,7 +302,7 @@ async def test_each_event_reaches_a_receiver_that_fails_at_first_over_a_change_o
     assert sorted(told) == sorted(each.idempotency_key for each in done)
     assert all(len(bodies) == 1 for bodies in told.values()), "a repeat says the same"
     kinds = {json.loads(body)["event"] for bodies in told.values() for body in bodies}
-    assert kinds == {"dead_letter", "recovered", "reminder"}  # The failed run is still undone.
+    assert kinds == {"dead_letter", "recovered", "reminder"}
 
 
 async def test_a_handler_of_your_own_can_be_a_subscription() -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_masking import masked, masked_versions
-from tocsin._specs.job_words import payload_words, words_of
+from tocsin._specs.job_words import payload_words, with_own_days, words_of
 from tocsin._specs.line_diff import changed_lines
 from tocsin._specs.times import shown_instant
 from tocsin.errors import NotFound
@@ -38,6 +38,8 @@ class Change:
             lines += _setting_lines(key, None if self.created else before, after)
             if key == "paused" and not self.created:
                 lines.append("  (paused applies only to a new job; use tocsin job pause or resume)")
+            if key == "latest_only" and after == "False" and not self.created:
+                lines.append("  (every time must succeed: a later success settles no failed one)")
         before_times, after_times = self.times
         gone = [time for time in before_times if time not in after_times]
         new = [time for time in after_times if time not in before_times]
@@ -106,7 +108,7 @@ def history_lines(change: JobChange) -> list[str]:
 
 
 def _changed_words(old: Job, new: Job) -> dict[str, tuple[str | None, str | None]]:
-    before, after = words_of(old), words_of(new)
+    before, after = words_of(with_own_days(old)), words_of(with_own_days(new))
     changed = {
         key: (before.get(key), after.get(key))
         for key in dict.fromkeys([*before, *after])

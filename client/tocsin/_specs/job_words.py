@@ -63,7 +63,7 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     Raises:
         ValueError: no document can express the job; the message says why.
     """
-    job = _with_own_shell(_with_own_days(job))
+    job = _with_own_shell(with_own_days(job))
     usual = _attributes(defaults) if defaults is not None else {}
     if job.needs:
         usual.pop("overlap", None)  # With needs, the default is another.
@@ -101,7 +101,7 @@ def _with_own_shell(job: Job) -> Job:
     return replace(job, payload=_scripts.encode({"shell": _scripts.PLAIN_SHELL} | members))
 
 
-def _with_own_days(job: Job) -> Job:
+def with_own_days(job: Job) -> Job:
     """Names the zone of `today` for a stored job that does not yet take its upstream run's day."""
     if "params" not in job.outdated_defaults:
         return job

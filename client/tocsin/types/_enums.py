@@ -144,7 +144,7 @@ class EventKind(enum.StrEnum):
         UNKNOWN: A kind that is newer than this library.
         ATTEMPT_FAILED: An attempt failed or its lease expired, and another attempt follows.
         DEAD_LETTER: A run ended as FAILED, or the runs of a key keep failing and being superseded.
-        RECOVERED: A run succeeded for the first time since the job's last dead letter.
+        RECOVERED: After a dead letter, the job has no urgent undone work left.
         ALERT_RAISED: No run has succeeded within `must_succeed_within`.
         ALERT_CLEARED: A run succeeded and cleared that alert.
         OVERDUE: A run has not finished within `finish_within`, or was skipped.

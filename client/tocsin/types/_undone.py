@@ -38,6 +38,8 @@ class UndoneWork:
         stuck_for: For a stuck run, the time since `since_time`, by the cluster's clock.
         has_more: The job has later rows with the same `quiet`, which `rows_per_job` left out.
         key: The key of a triggered run, such as a timer. Empty for a viewer.
+        holds_key: The run holds its `in_order` key, so no later run of that key starts.
+        waiting_count: With `holds_key`, the number of runs that wait behind it.
     """
 
     job: str
@@ -61,3 +63,5 @@ class UndoneWork:
     stuck_for: timedelta | None = None
     has_more: bool = False
     key: str = ""
+    holds_key: bool = False
+    waiting_count: int = 0

@@ -1736,6 +1736,8 @@ class UndoneWork(_message.Message):
     HAS_MORE_FIELD_NUMBER: _builtins.int
     STUCK_FOR_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
+    HOLDS_KEY_FIELD_NUMBER: _builtins.int
+    WAITING_COUNT_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The job, as `{namespace}/{job}`."""
     kind: _builtins.str
@@ -1770,6 +1772,10 @@ class UndoneWork(_message.Message):
     """The job has later rows with the same `quiet`, which `rows_per_job` left out."""
     key: _builtins.str
     """The key of a triggered run, such as a timer. It needs the operator role."""
+    holds_key: _builtins.bool
+    """The run holds its `in_order` key, so no later run of that key starts."""
+    waiting_count: _builtins.int
+    """With `holds_key`, the number of runs that wait behind it."""
     @_builtins.property
     def nominal_time(self) -> _timestamp_pb2.Timestamp:
         """The scheduled time. Unset for a triggered run."""
@@ -1826,10 +1832,12 @@ class UndoneWork(_message.Message):
         has_more: _builtins.bool = ...,
         stuck_for: _duration_pb2.Duration | None = ...,
         key: _builtins.str = ...,
+        holds_key: _builtins.bool = ...,
+        waiting_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "from_time", b"from_time", "nominal_time", b"nominal_time", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "job", b"job", "key", b"key", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "before_upgrade", b"before_upgrade", "count", b"count", "created_jobs", b"created_jobs", "error", b"error", "fix", b"fix", "from_time", b"from_time", "has_more", b"has_more", "holds_key", b"holds_key", "job", b"job", "key", b"key", "kind", b"kind", "nominal_time", b"nominal_time", "part_count", b"part_count", "parts", b"parts", "quiet", b"quiet", "reason", b"reason", "run", b"run", "running", b"running", "since_time", b"since_time", "stuck_for", b"stuck_for", "to_time", b"to_time", "waiting_count", b"waiting_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

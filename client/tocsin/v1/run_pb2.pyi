@@ -124,7 +124,7 @@ class _EventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EventKind.V
     Also sent once for a key whose runs keep failing and being superseded; that run is CANCELLED.
     """
     EVENT_KIND_RECOVERED: _EventKind.ValueType  # 3
-    """A run succeeded for the first time since the job's last dead letter."""
+    """After a dead letter, the job has no urgent undone work left."""
     EVENT_KIND_ALERT_RAISED: _EventKind.ValueType  # 4
     """The job has not succeeded within `must_succeed_within`."""
     EVENT_KIND_ALERT_CLEARED: _EventKind.ValueType  # 5
@@ -161,7 +161,7 @@ EVENT_KIND_DEAD_LETTER: EventKind.ValueType  # 2
 Also sent once for a key whose runs keep failing and being superseded; that run is CANCELLED.
 """
 EVENT_KIND_RECOVERED: EventKind.ValueType  # 3
-"""A run succeeded for the first time since the job's last dead letter."""
+"""After a dead letter, the job has no urgent undone work left."""
 EVENT_KIND_ALERT_RAISED: EventKind.ValueType  # 4
 """The job has not succeeded within `must_succeed_within`."""
 EVENT_KIND_ALERT_CLEARED: EventKind.ValueType  # 5

@@ -6,6 +6,9 @@ from tests.product_sim import site
 from tests.product_sim.checks.check import Check
 from tests.product_sim.definitions import upstream_of
 from tests.product_sim.model import ms
+from tocsin_node.core import schemas
+from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.rules.undone_work import undone
 
 UNDELIVERED_KEPT = 100  # limits.md: for each subscription, even at the limit on pending runs
 _OF_JOBS, _OF_QUEUES = ("pause_job", "resume_job"), ("pause_queue", "resume_queue")
@@ -29,6 +32,11 @@ class Notifications(Check):
         self._witnesses = defaultdict(set)  # by life: who selected one of its current failures
         self._ended = {}  # the keyed runs, by name
         self._streaks = {}  # by life and key: its superseded runs that started, and who has heard
+        self._successes = set()  # the name and time of each
+        self._recoverers = set()  # the same, as `recovered` events have named them
+        self._interrupted = set()  # failing lives whose newest run succeeded
+        self._new_series = set()  # the dead letters that have followed such a success
+        self._knows_key = set()  # each subscription and job, if it has heard of a failing key
 
     def sent(self, request):
         if getattr(request, "silent", False):
@@ -53,19 +61,47 @@ class Notifications(Check):
             self._failing.add(life)
             if now_ms <= self._silent_until[site.team_of(life.name)]:
                 self._was_silent.add(life)
-            self._note(life, ("DEAD_LETTER", run.name, now_ms))
-        elif run.state == "SUCCEEDED" and life in self._failing and not run.only:
-            if not run.times and self._still_fails(life):
+            cause = "DEAD_LETTER", run.name, now_ms
+            if life in self._interrupted:
+                self._interrupted.remove(life)
+                self._new_series.add(cause)
+            self._note(life, cause)
+        elif run.state == "SUCCEEDED":
+            self._successes.add((run.name, now_ms))
+            if life not in self._failing or (run.only and not self._waits_for_work):
                 return
-            self._failing.remove(life)
-            self._note(life, ("RECOVERED", run.name, now_ms))
-            self._was_silent.discard(life)
+            if not self._still_fails(life):
+                self._recover(life)
+            elif not run.only:
+                self._interrupted.add(life)
+
+    def entry_applied(self):
+        """A request can settle a job's last undone work."""
+        for life in sorted(self._failing, key=lambda life: life.name):
+            state = self._state_of(life)
+            if life.deleted or life.name not in state.jobs or life.name in state.failing:
+                continue
+            assert self._waits_for_work, f"{life.name} recovers without a success"
+            self._recover(life)
+
+    @property
+    def _waits_for_work(self):
+        return self.history.schema >= schemas.RECOVERS_WHEN_DONE
+
+    def _state_of(self, life):
+        return self.sim.replicas.state_of(site.team_of(life.name))
+
+    def _recover(self, life):
+        self._failing.remove(life)
+        self._interrupted.discard(life)
+        self._note(life, ("RECOVERED", life.name, self.history.time_ms))
+        self._was_silent.discard(life)
 
     def _still_fails(self, life):
-        """undone.md: other input ends no failure of a time. `undone/sizes.py` judges which does."""
-        state = self.sim.replicas.state_of(site.team_of(life.name))
-        may_owe_time = life.name in state.undone
-        if not (may_owe_time and life.name in state.failing):
+        """notifications.md: a job with urgent undone work has not recovered."""
+        state = self._state_of(life)
+        owes = undone.count(state, life.name) or failed_runs.earlier_count(state, life.name)
+        if not (self._waits_for_work and owes and life.name in state.failing):
             return False
         # A failure in this entry is a new one, unless it is the one that the success follows.
         is_first = self._first_failures[life] == self.history.index
@@ -99,9 +135,12 @@ class Notifications(Check):
             assert (event.labels, event.description) == ((), ""), f"{subscription} gets {event}"
 
     def delivered(self, subscription, event):
-        cause = event.kind.name, event.run, event.time_ms
+        is_end = event.kind.name == "RECOVERED"
+        cause = event.kind.name, event.job if is_end else event.run, event.time_ms
+        if is_end and event.run:
+            self._recoverers.add((event.run, event.time_ms))
         self._check_labels(subscription, event)
-        if not self._is_about_a_key(subscription, cause):
+        if not self._is_about_a_key(subscription, event.run, cause):
             self._heard[subscription].append(cause)
         was_held = subscription in self._was_paused or self._silent_until[site.team_of(event.job)]
         if event.failed_times_ms or (event.failed_run_count and was_held):
@@ -115,9 +154,9 @@ class Notifications(Check):
             is_visible = site.watches(subscription, job) or job in linked
             assert is_visible or job not in repr(event), f"{subscription} is sent {event}"
 
-    def _is_about_a_key(self, subscription, cause):
+    def _is_about_a_key(self, subscription, name, cause):
         """timers.md: a key that keeps failing is reported once, and so is its next success."""
-        kind, name, _ = cause
+        kind = cause[0]
         if name not in self._ended:
             return False
         run, streak, told = self._ended[name]
@@ -125,6 +164,7 @@ class Notifications(Check):
             assert len(streak) > 1, f"{subscription} hears of one superseded failure, {run}"
             assert subscription not in told, f"{subscription} hears again of the key of {run}"
             told.add(subscription)
+            self._knows_key.add((subscription, run.life))
             return True
         if kind == "RECOVERED" and run.state == "SUCCEEDED" and subscription in told:
             told.remove(subscription)
@@ -146,6 +186,7 @@ class Notifications(Check):
         return found
 
     def awaited(self):
+        assert self._recoverers <= self._successes, "a recovery names a run that did not succeed"
         causes = Counter(cause for each in self._causes.values() for cause in each)
         for name in self.sim.subscriptions:
             heard = Counter(self._heard[name])
@@ -165,6 +206,7 @@ class Notifications(Check):
         for cause in self._causes[life]:
             is_heard, heard[cause] = heard[cause] > 0, heard[cause] - 1
             if cause[0] == "DEAD_LETTER":
+                series_heard *= cause not in self._new_series
                 was_unselected |= cause in self._unselected[name]
                 knows_failure, series_heard = knows_failure or is_heard, series_heard + is_heard
                 if series_heard > 1 and self.sim.subscriptions[name].after_failures:
@@ -172,7 +214,7 @@ class Notifications(Check):
                 continue
             if (
                 is_heard
-                and not (knows_failure or was_unselected)
+                and not (knows_failure or was_unselected or (name, life) in self._knows_key)
                 and cause not in self._with_open_times
             ):
                 yield f"{name} got {cause}, but no dead letter"

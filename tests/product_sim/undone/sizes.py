@@ -129,7 +129,7 @@ class Sizes:
         self._successes[ctx.job, call.time or ctx.run] += 1
 
     async def _hear(self, ctx):
-        if ctx.event.job == EXPORT and self.owed_by(EXPORT):
+        if ctx.event.undone_count or (ctx.event.job == EXPORT and self.owed_by(EXPORT)):
             self._faults.append(("Settled", f"{ctx.event.run} sends `recovered` for other work"))
 
     async def _review(self, rule, step):

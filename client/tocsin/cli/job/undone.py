@@ -93,4 +93,8 @@ def _why(row: UndoneWork) -> str:
         text = row.reason
     quiet = "before the upgrade" if row.before_upgrade else "quiet"
     marks = [quiet] * (row.quiet or row.before_upgrade) + ["being repaired"] * row.running
+    if row.holds_key:
+        marks.append("holds its key")
+    if count := row.waiting_count:
+        marks.append("1 run waits behind it" if count == 1 else f"{count:,} runs wait behind it")
     return f"{text} ({', '.join(marks)})" if marks else text

@@ -216,7 +216,7 @@ class FeatureState:
         self.successes = SuccessIndex()
         self.undelivered = Undelivered()
         self.failed_runs = FailedRuns()
-        # For each job that has had a failed run and no success since, the log index of the first
+        # For each job that has had a failed run and has not recovered, the log index of the first
         # such failure. It is maintained only while there are subscriptions.
         self.failing: dict[str, int] = {}
         self.streaks: dict[str, int] = {}  # by job, its failed runs since its last success

@@ -7,7 +7,7 @@ See rules/policies/order.py for their use.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from itertools import chain
 from operator import itemgetter
@@ -61,6 +61,11 @@ class Lines:
     def first(self, key: str) -> str | None:
         chunks = self._chunks.get(key)
         return chunks[0][0][2] if chunks else None
+
+    def count_behind(self, run: str) -> int:
+        """How many runs follow a run in its line."""
+        place = self.places[run]
+        return sum(len(chunk) - bisect_right(chunk, place) for chunk in self._chunks[place[-1]])
 
     def key(self, run: str) -> str | None:
         """The key of the line that a run is in, if any."""

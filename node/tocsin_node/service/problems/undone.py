@@ -343,10 +343,13 @@ def _message(state: State, row: Row, caller: Caller) -> job_pb2.UndoneWork:
         put_time(work.nominal_time, row.period.nominal_time_ms)
         put_time(work.from_time, row.period.from_ms)
         put_time(work.to_time, row.period.to_ms)
+    run = state.runs.get(row.run)
+    if run is not None and run.stage.holds_key:
+        work.holds_key, work.waiting_count = True, state.lines.count_behind(run.name)
     if not caller.has(Role.OPERATOR, namespace_of(row.job)):
         return work
     work.key = undone.key_of(state, row)
-    if (run := state.runs.get(row.run)) is not None:
+    if run is not None:
         work.error = _error(state, run, row)[:ERROR_CHARS_MAX].partition("\n")[0]
     return work
 

@@ -32,7 +32,7 @@ CHOICES = (
     EventChoice("alarm_raised", "Cluster alarm", "The cluster has a new alarm."),
     EventChoice("alarm_cleared", "End of cluster alarm", "The last alarm of a kind has ended."),
     EventChoice("dead_letter", "Failed run", "A run has failed, and gets no more attempts."),
-    EventChoice("recovered", "Recovery", "A job has succeeded after a failed run."),
+    EventChoice("recovered", "Recovery", "A job's failed work is done or dismissed."),
     EventChoice("blocked", "Blocked", "Jobs have been unable to run for a minute."),
     EventChoice("unblocked", "No longer blocked", "Those jobs can run again."),
     EventChoice("alert_raised", "Overdue success", "A job has gone too long without a success."),

@@ -17,7 +17,7 @@ from tocsin_node.core.command import DismissFailures, DismissRuns
 from tocsin_node.core.model import CHILD_MARK, Disposal, Family, Job, Period, Run, RunState, changed
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.rules.by_request import recreating, requeueing
-from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.rules.events import failed_runs, recoveries
 from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.kernel import checks, runs
 from tocsin_node.core.rules.pipelines import unrepaired
@@ -50,6 +50,7 @@ class Dismissal(NamedTuple):
     effect: Effect
 
 
+@recoveries.may_settle
 def dismiss_period(state: State, command: DismissFailures) -> Result:
     """Returns a `Dismissal` for each repair that it has stopped.
 
@@ -99,6 +100,7 @@ def _repairs_work_of(state: State, run: Run, period: Period) -> bool:
     return entry is not None and dismissals.selects_whole(period, entry)
 
 
+@recoveries.may_settle
 def dismiss_runs(state: State, command: DismissRuns) -> Result:
     """Returns a `Dismissal` for each run that still had such work."""
     if (known := checks.known_request(state, command.request, {}, command.name)) is not None:

@@ -55,7 +55,6 @@ from tocsin_node.core.rules.fan_out import children
 from tocsin_node.core.rules.pauses import silence
 from tocsin_node.core.rules.pipelines import needs
 from tocsin_node.core.rules.resources import capacity
-from tocsin_node.core.rules.undone_work import same_work
 from tocsin_node.core.store.jobs import watched_by
 from tocsin_node.core.store.runs import put_run
 from tocsin_node.core.store.state import State
@@ -120,21 +119,11 @@ def attempt_ended(state: State, run: Run) -> None:
         _tell(state, EventKind.ATTEMPT_FAILED, run)
 
 
-def run_ended(state: State, run: Run, streak: int) -> None:
-    """Raises `dead_letter` or `recovered` for a run that has ended.
-
-    Args:
-        streak: the job's failed runs in a row, up to this run. After a success, the number of
-            failures that preceded it.
-    """
-    if run.state is RunState.FAILED:
-        if watched_job(state, run.job) is not None:
-            state.failing.setdefault(run.job, state.index)
-            _tell(state, EventKind.DEAD_LETTER, run, streak)
-    elif run.job in state.failing and same_work.ends_failures(state, run):
-        del state.failing[run.job]
-        _tell(state, EventKind.RECOVERED, run, streak)
-        state.reported.pop(run.job, None)
+def run_failed(state: State, run: Run, streak: int) -> None:
+    """Raises `dead_letter` for the last of a job's `streak` failed runs in a row."""
+    if watched_job(state, run.job) is not None:
+        state.failing.setdefault(run.job, state.index)
+        _tell(state, EventKind.DEAD_LETTER, run, streak)
 
 
 def alert_raised(state: State, job: Job) -> None:
@@ -220,6 +209,8 @@ def _waits_for_room(state: State, subscription: Job, event: Event) -> bool:
     if not receives(_notify(subscription), event.kind):
         return False
     is_repeat = event.kind is EventKind.DEAD_LETTER and event.streak > 1
+    if state.schema >= schemas.RECOVERS_WHEN_DONE:  # A dismissal sends `recovered` within a streak.
+        is_repeat &= state.failing.get(event.job, 0) < state.index
     if is_repeat and is_undelivered(state, name, event):
         return False
     return not _fits(state, name, event, FIRSTS_MAX // 2)
@@ -397,9 +388,10 @@ def _tell_each(
         if notify.after_failures and event.kind in _OF_STREAKS:
             is_news = _streak_is_news(state, job, notify, event)
             # With `after_failures: N`, a subscription gets one `dead_letter` per series of
-            # failures, so that event is never a repeat. A subscription that did not ask for
-            # `dead_letter` counts as already notified once there are more than N failures.
+            # failures, so only that of a further series is a repeat. A subscription that did not
+            # ask for `dead_letter` counts as already notified once there are more than N failures.
             has_heard = event.kind not in notify.events and event.streak > notify.after_failures
+            has_heard |= identity(job) in state.reported.get(event.job, ())
         is_full = _waits_for_room(state, job, event)
         if is_full and is_news and not (is_silent or job.paused) and backlog.has_same(job, event):
             _drop(state, name)  # This event replaces the one that is held back.
@@ -422,11 +414,16 @@ def send(state: State, subscription: Job, event: Event) -> None:
     # A `dead_letter` lists failed work only if its series of failures has already ended.
     has_ended = event.failed_times_ms or event.failed_run_count
     if notify.after_failures and event.kind is EventKind.DEAD_LETTER and not has_ended:
-        known = {
-            identity(state.subscription(name)) for name in selection.in_scope(state, event.job)
-        }
-        reported = filter(known.__contains__, state.reported.get(event.job, ()))
-        state.reported[event.job] = (*reported, identity(subscription))
+        mark_reported(state, event.job, subscription)
+
+
+def mark_reported(state: State, job: str, subscription: Job) -> None:
+    """Records that a subscription with `after_failures` must get the job's `recovered`."""
+    others = {identity(state.subscription(name)) for name in selection.in_scope(state, job)}
+    if state.schema >= schemas.RECOVERS_WHEN_DONE:
+        others.discard(identity(subscription))
+    reported = filter(others.__contains__, state.reported.get(job, ()))
+    state.reported[job] = (*reported, identity(subscription))
 
 
 def _notify(subscription: Job) -> Notify:
@@ -455,7 +452,10 @@ def _streak_is_news(state: State, job: Job, notify: Notify, event: Event) -> boo
     reported = identity(job) in state.reported.get(event.job, ())
     long_enough = event.streak >= notify.after_failures
     if event.kind is EventKind.DEAD_LETTER:
-        return long_enough and not reported
+        # A success ends a series, but `reported` lasts until the job's undone work is settled.
+        is_new_series = event.streak == notify.after_failures
+        is_new_series &= state.schema >= schemas.RECOVERS_WHEN_DONE
+        return long_enough and (is_new_series or not reported)
     return reported or (long_enough and EventKind.DEAD_LETTER not in notify.events)
 
 

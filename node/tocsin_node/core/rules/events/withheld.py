@@ -4,7 +4,7 @@ A silent pause is one during which a job's new problems are not reported. A prob
 that starts it, such as `dead_letter`, and may have one that ends it, such as `recovered`. For each
 subscription and problem, only the newest event is kept. If a problem ends while its start event is
 held back, neither event is sent, unless the subscription was notified of that problem earlier.
-A success does not end the failure of another scheduled time, so one event then names that time.
+If a job recovers although a scheduled time is still failed, one event names that time.
 late_events.py sends the kept events after the pause, or when there is room.
 """
 

@@ -16,10 +16,9 @@ from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.runs import put_quietly
 from tocsin_node.core.store.state import State
-from tocsin_node.core.undone import Entry, Kind
+from tocsin_node.core.undone import Entry
 
 _ON_THE_LIST = Disposal.LIST, Disposal.RETRY, Disposal.KEEP
-_FAILURES = Kind.FAILED, Kind.CANCELLED  # A failed time becomes cancelled with its retry.
 
 
 # -- scheduled times
@@ -33,14 +32,6 @@ def outdoes(state: State, run: Run, entry: Entry) -> bool:
         return True
     period = run.origin.period
     return (run.due_time_ms if period is None else period.to_ms) >= entry.period.to_ms
-
-
-def ends_failures(state: State, run: Run) -> bool:
-    """Whether a failing job has recovered. Other input proves nothing about a failed time."""
-    if run.state is not RunState.SUCCEEDED:
-        return False
-    listed = undone.entries(state, run.job) if _has_other_input(state, run) else ()
-    return not any(entry.kind in _FAILURES and not entry.is_triggered for entry in listed)
 
 
 def _has_other_input(state: State, run: Run) -> bool:
