@@ -74,6 +74,7 @@ ROWS = (
 ORDINARY_ROWS = (
     ("tocsin", "graphile"),
     ("tocsin", "celery"),
+    ("tocsin", "celery_durable"),
     ("tocsin", "graphile_fast"),
 )
 JOBS_TABLE = "graphile_worker._private_jobs"
@@ -137,7 +138,8 @@ def ordinary(jobs: int, rounds: int) -> dict[str, Any]:
         "tocsin": own,
         "graphile": lambda: herd(functools.partial(graphile, slots=SLOTS), jobs, workers=1),
         "graphile_fast": lambda: herd(functools.partial(graphile, slots=SLOTS, fast=True), jobs, 1),
-        "celery": lambda: herd(functools.partial(celery, slots=SLOTS), jobs, workers=1),
+        "celery": lambda: herd(functools.partial(celery, slots=SLOTS, defaults=True), jobs, 1),
+        "celery_durable": lambda: herd(functools.partial(celery, slots=SLOTS), jobs, workers=1),
     }
     results: dict[str, list[dict[str, Any]]] = {name: [] for name in systems}
     missing = {}
@@ -354,11 +356,15 @@ def _write_mixed(folder: Path, count: int) -> Path:
 
 
 @contextmanager
-def celery(slots: int = 0) -> Iterator[Peer]:
-    """With `slots`, a worker has that many processes, and Redis syncs each write."""
+def celery(slots: int = 0, *, defaults: bool = False) -> Iterator[Peer]:
+    """With `slots`, a worker has that many processes, and Redis syncs each write.
+
+    With `defaults`, Celery acknowledges a task before it runs, and Redis keeps no log.
+    """
     with scratch() as (folder, processes):
-        broker = redis(folder, processes, "always" if slots else "everysec")
-        env = {"PEER_BROKER": broker, "PYTHONPATH": str(HERE)}
+        sync = "always" if slots else "everysec"
+        broker = redis(folder, processes, None if defaults else sync)
+        env = {"PEER_BROKER": broker, "PEER_DEFAULTS": "yes" * defaults, "PYTHONPATH": str(HERE)}
 
         def call(*words: object) -> float:
             command = [PYTHON, HERE / "celery_tasks.py", *map(str, words)]

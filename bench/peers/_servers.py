@@ -159,12 +159,12 @@ def _until(what: str, condition: Callable[[], bool]) -> None:
         time.sleep(0.05)
 
 
-def redis(folder: Path, processes: Processes, sync: str) -> str:
-    """Starts a server that syncs its log `always` or `everysec`, and returns its URI."""
+def redis(folder: Path, processes: Processes, sync: str | None) -> str:
+    """Starts a server that syncs its log `always` or `everysec`, or has none. Returns its URI."""
     if not (PYTHON.exists() and REDIS.exists()):
         raise Missing("run make bench-peers, which installs Celery and Redis")
     socket = folder / "redis.sock"
-    durable = ["--appendonly", "yes", "--appendfsync", sync, "--save", ""]
+    durable = ["--appendonly", "yes", "--appendfsync", sync, "--save", ""] if sync else []
     processes.start(
         [REDIS, "--port", "0", "--unixsocket", socket, "--dir", folder, *durable],
         folder / "redis.log",

@@ -16,13 +16,9 @@ from celery import Celery
 PATIENCE_S = 600
 
 app = Celery("peers", broker=os.environ["PEER_BROKER"])
-app.conf.update(
-    task_acks_late=True,
-    task_ignore_result=True,
-    worker_prefetch_multiplier=64,
-    broker_connection_retry_on_startup=True,
-    worker_hijack_root_logger=False,
-)
+app.conf.update(broker_connection_retry_on_startup=True, worker_hijack_root_logger=False)
+if not os.environ["PEER_DEFAULTS"]:
+    app.conf.update(task_acks_late=True, task_ignore_result=True, worker_prefetch_multiplier=64)
 
 
 @app.task(name="noop")
