@@ -21,6 +21,7 @@ CANCELLED_MANY = (
     "the work of a cancelled scheduled run stays undone until you repair its job, with --relist if "
     "its list of parts is wrong"
 )
+WAITS_FOR = "it waits for run"
 
 
 class Plan(Protocol):
@@ -51,6 +52,11 @@ def repair(scope: str, run: str = "", *, gap: bool = False, relist: bool = False
     if relist:
         words.append("--relist")
     return " ".join(words)
+
+
+def waits_for(run: str) -> str:
+    """Why repaired work has not started."""
+    return f"{WAITS_FOR} {run}; if that run hangs, repair it with --run {run}"
 
 
 def is_repair(job: str, fix: str) -> bool:

@@ -62,6 +62,21 @@ async def test_the_list_shows_what_is_left_and_how_to_finish_it(team):
     assert parts_by_day(team) == {2: ("globex",), 3: ("globex",), 4: ()}
     (gap,) = team.client().list_undone("pay/bill")
     assert "define that job again without a schedule, and repair it" in gap.fix
+    assert "job dismiss pay/bill --from TIME --to TIME" in gap.fix
+    assert tocsin(team, "job list --undone").count("a deploy has removed the job") == 1
+
+
+async def test_the_other_name_owes_each_night_although_it_has_no_schedule(team):
+    await roll_back(team)
+    await team.deploy(WITH_BOTH, (f"tocsin {SYNC}", None))
+    team.shop.expired.add("globex")
+    tocsin(team, "namespace resume pay")
+    await team.cluster.advance("1h")
+    assert "dismiss" not in tocsin(team, "job repair charge --dry-run")
+    team.shop.expired.clear()
+    tocsin(team, "job repair charge --run pay/charge/20270104T000000Z --yes --no-wait")
+    await team.cluster.advance("1h")
+    assert parts_by_day(team) == {2: ("globex",), 3: ("globex",)}
 
 
 async def test_a_new_job_keeps_only_the_night_that_it_has_begun(team):
@@ -105,5 +120,6 @@ async def test_a_rename_is_refused_for_undone_work_or_the_same_schedule(team, ha
         team.shop.expired.add("globex")
         await team.cluster.advance("1d")
         source = edited(RENAMED, '"0 1 * * *"', '"0 2 * * *"')
-    with pytest.raises(SyncError, match=r'pay/bill would be removed.*name="pay/bill"'):
+    with pytest.raises(SyncError, match=r'pay/bill would be removed.*name="pay/bill"') as refusal:
         sync(team, source)
+    assert "the new job cannot run it" in str(refusal.value)

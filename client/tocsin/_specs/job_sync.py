@@ -316,7 +316,8 @@ def _rename_errors(
         yield (
             f"{job_removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the "
             f'job with name="{old.name}", handler="{old.handler}". Otherwise pass --force (in '
-            "Python, force=True), and the old job is retired with its work"
+            "Python, force=True), and the old job is retired with its work: the new job cannot "
+            "run it, so it waits until the old job is declared again"
         )
 
 

@@ -198,7 +198,8 @@ def refuse_renames(client: Client, obsolete: Sequence[Job], created: Sequence[Ap
     lost = count(client, obsolete)
     problems = [
         f"{job_removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the name: "
-        f"job: {old.name}. Otherwise pass --force, and the old job is retired with its work"
+        f"job: {old.name}. Otherwise pass --force, and the old job is retired with its work: the "
+        "new job cannot run it, so it waits until the old job is defined again"
         for old, new in job_removals.replaced_with_work(client, obsolete, created, lost)
     ]
     if problems:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 
 from tocsin import _advice
+from tocsin._parts import LISTING
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output, _plan
 from tocsin.cli._attempts import FailedAttempts
@@ -70,12 +71,16 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
             jobs = {step.job for step in started.steps if step.action in _TO_DO}
             if started.stop_count and found.in_progress:
                 _output.note("waiting for the stopped attempts to end, which can take a minute")
+            elif found.in_progress and not started.run_count:
+                _output.note("waiting for the work that is already in progress")
             found = _follow(client, survey, found, jobs, failures)
         full = scope if scope.endswith("/") else found.parent
+        untried = _untried_parts(started, found)
         if dry_run:
             lines = _dry_run_lines(full, found)
         else:
             lines = _outcome_lines(full, started, _with_errors(client, full, found))
+            lines += _untried_lines(untried)
         if started.complete and not (run or started.run_count):
             with suppress(ApiError):  # The repair's own status decides the result.
                 lines += islice(_unlisted_lines(client, full), STEPS_SHOWN)
@@ -85,7 +90,10 @@ def repair(settings: Settings, work: Work, *, dry_run: bool, yes: bool, no_wait:
         name=found.parent,
         text=lambda: click.echo("\n".join(map(_output.safe, lines))),
     )
-    if not dry_run and started.run_count and any(step.action in _TO_DO for step in found.steps):
+    has_failed_again = any(
+        step.action in _TO_DO and untried.get(step.run) != step.parts for step in found.steps
+    )
+    if not dry_run and started.run_count and has_failed_again:
         # No command is printed, because only a person can know whether the work is still wanted.
         _output.note(
             "fix the cause, and repair again; if it can never succeed, write it off with "
@@ -116,8 +124,10 @@ def _follow(
 ) -> RepairPlan:
     """Prints failed attempts and what blocks the work, until nothing more can run."""
     idle_count, causes = 0, dict[str, list[str]]()
+    noted: set[str] = set()
     try:
         while found.in_progress:
+            _note_runs_ahead(found, noted)
             time.sleep(WATCH_EVERY_S)
             before, found = found, survey()
             running = sorted({step.job for step in before.steps if step.action == "wait"})
@@ -132,6 +142,38 @@ def _follow(
         raise
     failures.poll(client, sorted(jobs))  # Their runs ended before the first survey.
     return found
+
+
+def _note_runs_ahead(plan: RepairPlan, noted: set[str]) -> None:
+    """Names each run that the repair waits for, once."""
+    for step in plan.steps:
+        if step.reason.startswith(_advice.WAITS_FOR) and step.reason not in noted:
+            noted.add(step.reason)
+            _output.note(f"{_work(step)}: {step.reason}")
+
+
+def _untried_parts(started: RepairPlan, found: RepairPlan) -> dict[str, tuple[str, ...]]:
+    """By run, the failed parts that a restart has left out. They can run once the run has ended."""
+    restarted = {
+        step.run: step.parts
+        for step in started.steps
+        if step.action == "restart" and 0 < step.part_count == len(step.parts)
+        if LISTING not in step.parts
+    }
+    return {
+        step.run: parts
+        for step in found.steps
+        if step.action in ("retry", "relist") and step.run in restarted
+        if (parts := tuple(part for part in step.parts if part not in restarted[step.run]))
+    }
+
+
+def _untried_lines(untried: dict[str, tuple[str, ...]]) -> Iterator[str]:
+    for run, parts in islice(untried.items(), STEPS_SHOWN):
+        yield (
+            f"  {run}: this repair restarted only what was running, and did not retry "
+            f"{', '.join(parts)}; repeat it to do so"
+        )
 
 
 def _with_errors(client: Client, scope: str, plan: RepairPlan) -> RepairPlan:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from msgspec import structs
 
+from tocsin import _advice
 from tocsin_node.core import schemas
 from tocsin_node.core.command import CountedTimes
 from tocsin_node.core.model import Job, Overlap, Period, Run, RunState
@@ -24,6 +25,7 @@ from tocsin_node.core.rules.hooks import stops
 from tocsin_node.core.rules.kernel import checks
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import reruns
+from tocsin_node.core.rules.policies import exclusion
 from tocsin_node.core.rules.undone_work import written_off
 from tocsin_node.core.store import places
 from tocsin_node.core.store.lines import Place, place_of
@@ -212,7 +214,7 @@ class JobPlanner:
         if not checks.ended(run):
             return Step(row, Action.REFUSE, advice.STILL_LISTED)
         if advice.is_withdrawn(self._state, self._job.name):
-            return Step(row, Action.REFUSE, advice.REMOVED)
+            return Step(row, Action.REFUSE, str(advice.for_removed_run(row.job)))
         return self._of_run(row)
 
     def _of_counted_retry(self, name: str) -> Step | None:
@@ -258,7 +260,7 @@ class JobPlanner:
         if row.kind in (Kind.OLDER, Kind.DROPPED):
             return Step(row, Action.REFUSE, advice.OLDER if row.entry else advice.DROPPED)
         if advice.is_withdrawn(self._state, self._job.name):
-            return Step(row, Action.REFUSE, advice.REMOVED)
+            return Step(row, Action.REFUSE, str(advice.for_removed_run(row.job)))
         if row.entry is not None and not row.run:
             return (yield from self._of_times(row, row.entry))
         if row.kind is Kind.GAP and not (self._gap or row.is_running):
@@ -383,8 +385,24 @@ class JobPlanner:
 
     def _waiting(self, row: Row, run: Run | None) -> Step:
         """The step for work that has an unfinished run, or that a repair will give one (None)."""
-        why = self._obstacle(run)
-        return Step(row, Action.WAIT, why or "it has not finished", is_moving=not why)
+        if why := self._obstacle(run):
+            return Step(row, Action.WAIT, why)
+        other = self._run_ahead(run)
+        why = "it has not finished" if other is None else _advice.waits_for(other.name)
+        return Step(row, Action.WAIT, why, is_moving=True)
+
+    def _run_ahead(self, run: Run | None) -> Run | None:
+        """The active run that keeps `run` from starting, unless a repair has started that too."""
+        state = self._state
+        if run is None or run.name not in state.waiting:
+            return None
+        name = exclusion.excluded_by(state, run)
+        if name is None or name not in state.active.get(run.job, ()):
+            return None
+        other = state.runs[name]
+        if other.hand_retry_count or other.is_rerun or self._caller.is_hidden(state, other):
+            return None
+        return other
 
     def _obstacle(self, run: Run | None) -> str:
         """What a person must remove before the work can continue; "" if nothing."""
