@@ -298,6 +298,27 @@ async def test_a_backfill_that_outlasts_a_bad_calendar_runs_each_time_once(shop)
     assert await repair_and_finish(shop) == ["20:00", "21:00", "22:00", "23:00"]
 
 
+@pytest.mark.parametrize("cause", ["schedule", "backfill"])
+@pytest.mark.parametrize("bad", [GOOD, CLOSED | {"on_excluded": "next"}], ids=["none", "next"])
+async def test_a_begun_run_that_only_a_bad_calendar_allowed_is_held(shop, bad, cause):
+    await shop.client.apply_calendar(Calendar(name="shop/off", crons=["0 1,23 * * *"]))
+    shop.deploy("good", report=CLOSED)
+    await shop.cluster.advance(5)
+    failing = {"retry_initial": "10m", "args": {"version": "bad", "who": "fails"}}
+    shop.deploy("bad", report=bad | failing)
+    if cause == "backfill":
+        shop.tocsin(BACKFILL.replace("T20:00Z", "T22:30Z"))
+    await shop.cluster.advance("2m" if cause == "backfill" else "33m")
+    assert len(shop.calls) == 1
+    shop.stop()
+    assert "tocsin job reconcile shop/" in shop.deploy("good", report=CLOSED)
+    await shop.cluster.advance("15m")
+    held = shop.tocsin("job reconcile shop/", code=1)
+    assert "it has begun, but the job's calendars exclude its time" in held
+    shop.follow(held)
+    assert await repair_and_finish(shop) == []
+
+
 @pytest.mark.parametrize("why", ["succeeded before", "latest only"])
 async def test_a_rollback_names_the_left_out_times_that_no_repair_would_run(shop, why):
     own = {"latest_only": why == "latest only"}

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from tocsin_node.core import dates, schemas
 from tocsin_node.core.model import (
+    SCHEDULED_CAUSES,
     SECOND_MS,
     Cause,
     Job,
@@ -35,7 +36,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.model.periods import single, span
-from tocsin_node.core.rules.by_request import updating
+from tocsin_node.core.rules.by_request import reconciling, updating
 from tocsin_node.core.rules.by_request.finishing import Busy
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import backfill, unrepaired
@@ -45,7 +46,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import TIMES_MAX, Entry, Kind, Remainder
 from tocsin_node.planning import days, windows
 from tocsin_node.planning.exclusions import is_excluded
-from tocsin_node.planning.outdated import OFF_SCHEDULE, unfinished
+from tocsin_node.planning.outdated import EXCLUDED, OFF_SCHEDULE, unfinished
 from tocsin_node.schedule import BadSchedule
 
 NO_DELAY = "the job no longer has a fixed delay"
@@ -110,7 +111,12 @@ class Surplus:
         if run.cause is Cause.FIXED_DELAY and self._lacks_delay and not run.hand_retry_count:
             return NO_DELAY
         period = run.origin.period
-        if period is None or run.cause not in _ON_SCHEDULE or run.hand_retry_count:
+        if period is None or run.hand_retry_count:
+            return ""
+        # The edit itself cancels such a run if it has not begun.
+        if reconciling.has_begun(run) and self._is_wrongly_allowed(period, run.cause):
+            return EXCLUDED
+        if run.cause not in _ON_SCHEDULE:
             return ""
         if self._is_surplus(period):
             return OFF_SCHEDULE
@@ -118,6 +124,38 @@ class Surplus:
 
     def rows(self) -> Iterator[Remainder]:
         """Yields what stays of each entry of undone work that has such times."""
+        excluded = dict.fromkeys(self._wrongly_allowed_rows())
+        yield from (Remainder(period, ()) for period in excluded)
+        yield from (row for row in self._off_schedule_rows() if row.period not in excluded)
+
+    def _wrongly_allowed_rows(self) -> Iterator[Period]:
+        """The periods of the runs that were listed since bad calendars allowed them."""
+        if not (bad := self._rolled_back_calendars):
+            return
+        entries = undone.entries(self._state, self._job.name)
+        for entry in folding.opened(entries, span(0, bad[0].until_ms, 1)):
+            period = entry.period
+            if period is None or entry.lacks_run or not undone.is_of_series(entry, ""):
+                continue
+            if entry.time_ms > bad[-1].after_ms and self._is_wrongly_allowed(period, entry.cause):
+                yield period
+
+    def _is_wrongly_allowed(self, period: Period, cause: Cause | None) -> bool:
+        """Whether the calendars skip all the times of a run that rolled-back ones allowed."""
+        if cause not in SCHEDULED_CAUSES or not (bad := self._rolled_back_calendars):
+            return False
+        if cause in _ON_SCHEDULE and period.from_ms <= bad[-1].after_ms:
+            return False
+        state, spec = self._state, self._spec
+        if period.count >= TIMES_MAX or all(is_excluded(state, v.spec, period.to_ms) for v in bad):
+            return False
+        with suppress(BadSchedule):
+            between = islice(self._times(spec, period.from_ms, period.to_ms), TIMES_MAX)
+            times = chain((period.from_ms, period.to_ms), between)
+            return all(is_excluded(state, spec, each) for each in times)
+        return False
+
+    def _off_schedule_rows(self) -> Iterator[Remainder]:
         if not self._bad:
             return
         entries = undone.entries(self._state, self._job.name)
@@ -197,8 +235,12 @@ class Surplus:
         return times[: max(0, spec.max_runs - self._job.run_count)] if spec.max_runs else times
 
     @cached_property
+    def _rolled_back_calendars(self) -> list[Version]:
+        return self.rolled_back(self._skipping)
+
+    @cached_property
     def _bad_calendars(self) -> list[Version]:
-        return self.rolled_back(self._skipping) if self._owed.schedules else []
+        return self._rolled_back_calendars if self._owed.schedules else []
 
     def _skipping(self, spec: JobSpec) -> object:
         return self._state.calendars_of(spec) if spec.on_excluded is OnExcluded.SKIP else ()
@@ -222,8 +264,7 @@ class Surplus:
         """The first times that bad calendars took from the job's backfills."""
         state, spec = self._state, self._spec
         times = chain.from_iterable(
-            zip(self._backfill_times(bad), repeat(bad.spec))
-            for bad in self.rolled_back(self._skipping)
+            zip(self._backfill_times(bad), repeat(bad.spec)) for bad in self._rolled_back_calendars
         )
         with suppress(BadSchedule):
             first = islice(times, COMPARED_MAX)
