@@ -158,6 +158,18 @@ def _concerns(request, run, before):
     return run.name in request.names or (request.downstream and "upstream-unmet" in before.reason)
 
 
+def _may_owe_part(history, trigger):
+    """Whether a run that no trigger created has failed or was cancelled without a chosen part."""
+    life = history.jobs.get(trigger.name)
+    for run in life.runs if life else ():
+        if run.parent is None and run.cause != "TRIGGER" and run.lost_index:
+            done = (each for each in run.children if each.state == "SUCCEEDED")
+            names = {each.shown.part_name for each in done if not each.lost_index}
+            if not names.issuperset(map(str, trigger.only)):
+                return True
+    return False
+
+
 class Refusals(Check):
     """A request is refused only for a reason that concurrent users or the limits can cause."""
 
@@ -179,7 +191,8 @@ class Refusals(Check):
         elif request.method in ("repair", "backfill") and error and error.field == "name":
             assert "no scheduled times" in error.message, f"{request.method}: {error}"
         elif request.method == "trigger" and error and error.reason == "JOB_HAS_UNDONE_TIMES":
-            is_plain = not (request.again or request.only or request.payload)
-            assert is_plain, f"undone.md lets this trigger pass: {error}"
+            may_repeat = not request.only or _may_owe_part(self.history, request)
+            is_plain = may_repeat and not (request.again or request.payload)
+            assert is_plain, f"problems.md lets this trigger pass: {error}"
         elif error is not None and not (error.field or "").startswith(self.FIELDS):
             assert error.reason in self.REASONS, f"{request.method}: {error.reason}: {error}"

@@ -109,6 +109,7 @@ class Undone(Check):
         self._resumed = set()  # the teams that may have resumed since their last stop
         self._removed = set()  # the names of jobs
         self._withdrawn = {}  # by job: the log index at which a rollback had retired it
+        self._finishing = set()  # the jobs that an ordinary deploy has retired
         self._bad = {}  # by run: the request that reconciled it
         self._keys = {}  # by run, the idempotency key that its handler first got
 
@@ -121,6 +122,7 @@ class Undone(Check):
             self._stops.pop(request.name, None)
             self._removed.discard(request.name)
             self._withdrawn.pop(request.name, None)
+            self._finishing.discard(request.name)
             rivals = self._pausing(request.name)
             for each in rivals:
                 each.is_contested = len(rivals) > 1
@@ -130,7 +132,7 @@ class Undone(Check):
             lives = [
                 life
                 for life in self.history.jobs.values()
-                if site.team_of(life.name) == request.parent
+                if site.team_of(life.name) == request.parent and life.name not in self._finishing
             ]
             request.runs = {run for life in lives for run in life.unfinished.values()}
             request.first_good = {life: len(life.definitions) - 1 for life in lives}
@@ -150,6 +152,8 @@ class Undone(Check):
         elif request.method == "remove_job" and request.reply.retired:
             if request.reply.held:
                 self._withdrawn[request.name] = self.history.index
+            else:
+                self._finishing.add(request.name)
         elif request.method == "reconcile_runs":
             request.done_index = self.history.index
             request.held = {each.job for each in request.reply.jobs if each.held_count}
@@ -159,6 +163,7 @@ class Undone(Check):
     def deleted(self, life):
         self._removed.discard(life.name)
         self._withdrawn.pop(life.name, None)
+        self._finishing.discard(life.name)
 
     def ended(self, run):
         """A later retry, or a trigger that replaces the run, is a new request."""
