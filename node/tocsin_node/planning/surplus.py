@@ -129,13 +129,17 @@ class Surplus:
         yield from (row for row in self._off_schedule_rows() if row.period not in excluded)
 
     def _wrongly_allowed_rows(self) -> Iterator[Period]:
-        """The periods of the runs that were listed since bad calendars allowed them."""
+        """The periods of the cancelled runs that only bad calendars allowed.
+
+        A failed run stays listed, because it still blocks the runs that need its time.
+        """
         if not (bad := self._rolled_back_calendars):
             return
         entries = undone.entries(self._state, self._job.name)
         for entry in folding.opened(entries, span(0, bad[0].until_ms, 1)):
             period = entry.period
-            if period is None or entry.lacks_run or not undone.is_of_series(entry, ""):
+            is_cancelled = entry.kind is Kind.CANCELLED and not entry.lacks_run
+            if period is None or not is_cancelled or not undone.is_of_series(entry, ""):
                 continue
             if entry.time_ms > bad[-1].after_ms and self._is_wrongly_allowed(period, entry.cause):
                 yield period

@@ -8,6 +8,7 @@ from tocsin_node.core.model import FanOut, JobSpec
 
 FAILED_ONCE = 140, 159, 181, 200, 314, 1030, 1065, 1111, 1113, 4621, 6519, 7031, 111283
 FAILED_ONCE += 810193, 890024, 23000034, 23000082, 23010164, 25010159, 25010162, 25010167
+FAILED_ONCE += 27000253, 27000383
 
 
 @pytest.mark.parametrize("seed", [*range(2 * len(EDITS)), *FAILED_ONCE])
