@@ -2,7 +2,7 @@
 
 from tests.product_sim import site
 from tests.product_sim.checks.check import Check
-from tests.product_sim.definitions import is_left_out
+from tests.product_sim.definitions import is_left_out, nominal_times
 from tests.product_sim.model import ms
 
 
@@ -31,6 +31,7 @@ class Repairs(Check):
         super().__init__(sim)
         self._owed = {}  # by request and life: the unsuccessful times that it has yet to run
         self._pruned = set()  # the jobs that a prune has paused
+        self._withdrawn = set()  # the lives and times whose rows `reconcile` may have removed
 
     def sent(self, request):
         if request.method == "pause_job" and request.paused_by == "PRUNE":
@@ -87,6 +88,10 @@ class Repairs(Check):
                     other is request and (request.error or self._leaves_out(request, life))
                 )
             )
+        elif request.method == "reconcile_runs" and request.reply:
+            for each in request.reply.jobs:
+                if each.row_count and (life := self.history.jobs.get(each.job)):
+                    self._withdrawn.update((life, time) for time in _off_schedule_ends(life))
 
     def _leaves_out(self, request, life):
         """A repair of several jobs leaves out those that a deploy has removed."""
@@ -99,8 +104,14 @@ class Repairs(Check):
         return [
             f"{request.request_id} has not repaired {life.name} for {sorted(times)}"
             for (request, life), times in self._owed.items()
-            if any(not _is_unwanted(life, time_ms) for time_ms in times)
+            if not all(_is_unwanted(life, t) or (life, t) in self._withdrawn for t in times)
         ]
+
+
+def _off_schedule_ends(life):
+    """The failed and cancelled times that the job's current schedule lacks."""
+    ended = (time for time in life.times if life.result_at(time) in ("FAILED", "CANCELLED"))
+    return [time for time in ended if not nominal_times(life.definition, time - 1, time)]
 
 
 def _is_unwanted(life, time_ms):
