@@ -376,3 +376,23 @@ async def test_a_repair_runs_the_followers_that_a_bad_after_did_not_start(shop, 
     followed = sorted(call.context.upstream_run.rpartition("/")[2] for call in shop.calls)
     assert followed == ["20270101T020000Z", "20270101T030000Z", "manual-extra"]
     assert list(await shop.client.list_undone("shop/")) == []
+
+
+@pytest.mark.parametrize("is_removed", [False, True], ids=["bad-after", "removed"])
+async def test_missed_followers_count_as_unknown_when_every_success_was_evicted(shop, is_removed):
+    others, good = {"bill": {"keep_runs": 1}, "idle": {}}, {"after": "shop/bill"}
+    shop.deploy("good", mail=good, **others)
+    await shop.cluster.advance(60)
+    shop.deploy("good", **others, **({} if is_removed else {"mail": {"after": "shop/idle"}}))
+    await shop.client.trigger("shop/bill", request_id="missed")
+    await shop.cluster.advance(60)
+    later = await shop.client.trigger("shop/bill", delay="1h")
+    shop.tocsin(f"run cancel {later.name}")
+    await shop.cluster.advance(60)
+    assert [run.name async for run in shop.client.list_runs("shop/bill")] == [later.name]
+    shop.stop()
+    shop.deploy("good", mail=good, **others)
+    for _ in range(2):
+        shop.tocsin("job reconcile shop/")
+    rows = await shop.client.list_undone("shop/mail")
+    assert [(row.kind, row.count) for row in rows] == [("older", 1)]

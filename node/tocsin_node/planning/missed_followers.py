@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from itertools import chain
 from operator import attrgetter
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -20,12 +21,21 @@ from tocsin_node.core.rules.hooks import on_end
 from tocsin_node.core.rules.pipelines import dependants, unrepaired
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store import after_results
+from tocsin_node.core.store.last_runs import EvictedRun, last_finished
 from tocsin_node.core.store.removed import Removed
 from tocsin_node.core.store.state import State
 from tocsin_node.core.undone import Entry, Kind, split_of
 from tocsin_node.planning.surplus import Surplus, Version
 
 _ROLLED_BACK = "a definition that was rolled back did not follow its upstream run"
+
+
+class _Missed(NamedTuple):
+    """Tells which runs of its upstream jobs a job did not follow."""
+
+    has_run: Callable[[Run], bool]
+    is_in_period: Callable[[Run | EvictedRun], bool]
+    has_successes_of: Callable[[Job], bool]  # all those of an upstream job in that period
 
 
 def of_removal(state: State, deletion: Removed, spec: JobSpec, gap: Entry) -> list[Entry]:
@@ -36,13 +46,18 @@ def of_removal(state: State, deletion: Removed, spec: JobSpec, gap: Entry) -> li
     """
     since_ms = deletion.removal_time_ms or deletion.time_ms
 
-    def is_in_absence(ended: Run) -> bool:
+    def is_in_absence(ended: Run | EvictedRun) -> bool:
         return (ended.end_time_ms or 0) >= since_ms
 
     def is_missed(ended: Run) -> bool:
         return ended.origin.period is None and is_in_absence(ended)
 
-    return _entries(state, deletion.name, spec, gap, is_missed=is_missed, is_recent=is_in_absence)
+    def misses_successes(upstream: Job) -> bool:
+        return not (upstream.template.written_schedules or upstream.template.after)
+
+    return _entries(
+        state, deletion.name, spec, gap, _Missed(is_missed, is_in_absence, misses_successes)
+    )
 
 
 def of_rollback(state: State, job: Job, spec: JobSpec, judge: Surplus) -> list[Entry]:
@@ -51,7 +66,7 @@ def of_rollback(state: State, job: Job, spec: JobSpec, judge: Surplus) -> list[E
     if not bad:
         return []
 
-    def is_in_bad_period(ended: Run) -> bool:
+    def is_in_bad_period(ended: Run | EvictedRun) -> bool:
         return ended.end_index > bad[-1].start_index
 
     def is_missed(ended: Run) -> bool:
@@ -62,8 +77,14 @@ def of_rollback(state: State, job: Job, spec: JobSpec, judge: Surplus) -> list[E
             return False
         return _is_owed(state, job, spec, version, ended)
 
+    def misses_successes(upstream: Job) -> bool:
+        followed = (dependants.followed_ends(each.spec, upstream.name) for each in bad)
+        return not spec.latest_only and any(RunState.SUCCEEDED not in ends for ends in followed)
+
     blank = Entry(Kind.SKIPPED, None, state.time_ms, _ROLLED_BACK, uid=job.uid)
-    return _entries(state, job.name, spec, blank, is_missed=is_missed, is_recent=is_in_bad_period)
+    return _entries(
+        state, job.name, spec, blank, _Missed(is_missed, is_in_bad_period, misses_successes)
+    )
 
 
 def _is_owed(state: State, job: Job, spec: JobSpec, bad: Version, ended: Run) -> bool:
@@ -79,29 +100,25 @@ def _is_owed(state: State, job: Job, spec: JobSpec, bad: Version, ended: Run) ->
     return not any(each and each.result is RunState.SUCCEEDED for each in others)
 
 
-def _entries(
-    state: State,
-    job: str,
-    spec: JobSpec,
-    blank: Entry,
-    *,
-    is_missed: Callable[[Run], bool],
-    is_recent: Callable[[Run], bool],
-) -> list[Entry]:
+def _entries(state: State, job: str, spec: JobSpec, blank: Entry, missed: _Missed) -> list[Entry]:
     if state.schema < schemas.LISTS_MISSED_FOLLOWERS:
         return []
     known = {entry.run for entry in undone.entries(state, job)}
+    is_counted = any(entry.kind is Kind.OLDER for entry in undone.entries(state, job))
     found, is_partial = list[Entry](), False
     for upstream in filter(None, map(state.job, dict.fromkeys(each.job for each in spec.after))):
         ends = dependants.followed_ends(spec, upstream.name)
-        missed = (
+        entries = (
             _entry(job, spec, blank, ended)
             for ended in _ended_runs(state, upstream.name)
-            if ended.state in ends and is_missed(ended)
+            if ended.state in ends and missed.has_run(ended)
         )
-        new = [each for each in missed if each.run not in known and each.run not in state.runs]
+        new = [each for each in entries if each.run not in known and each.run not in state.runs]
         found += new
-        is_partial |= bool(new) and _may_have_evicted(state, upstream, is_recent)
+        # Successes are evicted first, so none of the missed ones may be left.
+        lacks_successes = RunState.SUCCEEDED in ends and missed.has_successes_of(upstream)
+        if new or (lacks_successes and not is_counted):
+            is_partial |= _may_have_evicted(state, upstream, missed.is_in_period)
     room = max(0, undone.ENTRIES_MAX - len(known))
     if unnamed_count := len(found[room:]) + is_partial:
         period = span(blank.time_ms, blank.time_ms, unnamed_count)
@@ -116,12 +133,21 @@ def _ended_runs(state: State, job: str) -> Iterator[Run]:
             yield run
 
 
-def _may_have_evicted(state: State, job: Job, is_recent: Callable[[Run], bool]) -> bool:
+def _may_have_evicted(
+    state: State, job: Job, is_in_period: Callable[[Run | EvictedRun], bool]
+) -> bool:
     """Whether a job's history is full, and begins within the period."""
-    own = state.run_indexes[job.name]
-    if len(own.done) + len(own.failed) < (job.template.keep_runs or state.limits.runs_per_job):
+    last = last_finished(state, job.name)
+    if last is None or not is_in_period(last):
         return False
-    return all(is_recent(state.runs[name]) for name in own.done)
+    own = state.run_indexes.get(job.name)
+    if own is None or isinstance(last, EvictedRun):
+        return True
+    is_full = (
+        len(own.done) + len(own.failed) >= (job.template.keep_runs or state.limits.runs_per_job)
+        or len(state.finished) >= state.limits.finished_runs
+    )
+    return is_full and all(is_in_period(state.runs[name]) for name in own.done)
 
 
 def _entry(job: str, spec: JobSpec, blank: Entry, ended: Run) -> Entry:

@@ -100,7 +100,14 @@ class Undoing:
                 self.left.update((row.job, label) for label in _row_labels(row))
             if row.kind == "dropped":
                 self.evicted.update(self._dropped(row.job))
+            if row.kind == "older" and self._plan.edit.field == "after":
+                self.left.update((row.job, label) for label in self._unfollowed())
         self.left.update(self.evicted)
+
+    def _unfollowed(self):
+        """The row says that upstream runs were evicted. The team finds them in the logs."""
+        calls = (call for call in self._sim.calls if call.phase == "bad" and call.has_succeeded)
+        return [label for call in calls if call.job == f"{TEAM}/load" for label in call.labels]
 
     def _dropped(self, job):
         """The row only counts its runs. The team finds them in the logs."""
@@ -272,7 +279,7 @@ class Undoing:
 
     def _dismiss_extra_times(self):
         for row in self._rows(JOB):
-            if row.kind == "dropped":
+            if row.kind in ("dropped", "older"):
                 continue  # It names no run or time, and the team looks into it at the end.
             labels = _row_labels(row)
             if all(map(self._is_good, labels)) and "spare" not in self._upstream_of(row):
