@@ -27,6 +27,9 @@ GROWTH = 1.25
 # A collection stops every thread. One that takes longer than this is repeated only for growth.
 PAUSE_S_MAX = 0.25
 TICK_S = 0.05
+# A full collection waits this long for a tick in which no attempt ends. Its pause would otherwise
+# delay a burst of runs, and send the prefetched ones back.
+BURST_S = 5.0
 
 
 class _Generation:
@@ -75,6 +78,7 @@ class Collector:
 
     def _serve(self, closed: threading.Event) -> None:
         young, full, settled_bytes = _Generation(1), _Generation(2), resident_bytes()
+        burst_time: float | None = None  # since when attempts have ended in every tick
         while not closed.is_set():
             if self._ended.wait(1.0 if young.is_wanted or full.is_wanted else None):
                 self._ended.clear()
@@ -84,5 +88,9 @@ class Collector:
             has_grown = resident_bytes() > settled_bytes * GROWTH
             share = CPU_SHARE_GROWING if has_grown else CPU_SHARE
             young.collect_within(share)
+            now = time.monotonic()
+            burst_time = (burst_time or now) if self._ended.is_set() else None
+            if burst_time and now < burst_time + BURST_S and not has_grown:
+                continue
             if (has_grown or full.cost_s <= PAUSE_S_MAX) and full.collect_within(share):
                 settled_bytes = resident_bytes()
