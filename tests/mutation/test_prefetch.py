@@ -57,8 +57,8 @@ MUTATIONS = (
     Mutation(
         "only the first run of a turn is checked",
         Placement._fill,
-        "1 if batch.takes or batch.refers else allowed",
-        "allowed",
+        "batch.takes,",
+        "None,",
         tests.test_a_long_turn_stops_at_a_slow_handler,
     ),
     Mutation(

@@ -404,17 +404,27 @@ class ReadyOrder:
         if self._garbage > self._count + GARBAGE_MIN:
             self.outdated = True
 
-    def pop(self, queue: ReadyQueue, due_by_ms: int, most: int, most_bytes: int) -> list[Ticket]:
+    def pop(
+        self,
+        queue: ReadyQueue,
+        due_by_ms: int,
+        most: int,
+        most_bytes: int,
+        takes: Callable[[Ticket], bool] | None = None,
+    ) -> list[Ticket]:
         """Removes and returns the first tickets, at least one, of a queue from `next_queue`.
 
         It takes up to `most` tickets that are due by `due_by_ms`, and stops once their total size
-        reaches `most_bytes`. The caller must set the `place` of each returned ticket.
+        reaches `most_bytes`, or before a further ticket that `takes` refuses. The caller must set
+        the `place` of each returned ticket.
         """
-        heap, taken = queue.tickets, []
+        heap, taken = queue.tickets, list[Ticket]()
         if self._contested:
             most = 1
         due_time_ms, count = heap[0].due_time_ms, 0
         while heap and most and most_bytes > 0 and (first := heap[0]).place is READY:
+            if takes and taken and not takes(first):
+                break
             if first.due_time_ms != due_time_ms:
                 if first.due_time_ms > due_by_ms:
                     break
