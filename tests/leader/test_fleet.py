@@ -192,10 +192,15 @@ async def test_assignments_to_many_workers_are_sent_in_slices(monkeypatch):
         assert max(counts) <= 11
 
 
+@pytest.mark.parametrize("is_merged", [True, False])
 @pytest.mark.parametrize("waiting", ["a/other", JOB])
 @virtual
-async def test_a_report_is_proposed_with_the_grant_that_refills_its_slot(waiting):
+async def test_a_report_is_proposed_with_the_grant_that_refills_its_slot(
+    waiting, is_merged, monkeypatch
+):
     """A waiting run of the same job cannot be granted before the report, which must not hang."""
+    if not is_merged:
+        monkeypatch.setattr("tocsin_node.service.workers._merging.SMALL_RUNS", 0)
     async with Node() as node:
         await node.create(overlap=Overlap.QUEUE_ALL)
         await node.create("a/other")
