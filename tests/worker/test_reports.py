@@ -24,8 +24,8 @@ class Stream:
         end = self.unacknowledged[key] = Lease(key, 1, 30, 60, now - took, now + 30), b""
         self.reports.add([end], now)
 
-    def due(self, running=1, is_busy=False):
-        return self.reports.due(is_busy=is_busy, running=running)
+    def due(self, running=1, is_busy=False, refill=0):
+        return self.reports.due(is_busy=is_busy, running=running, refill=refill)
 
 
 def test_a_short_attempt_waits_for_the_next_only_while_others_run():
@@ -42,6 +42,14 @@ def test_the_wait_has_a_limit_however_many_attempts_end():
     for number in range(13):
         stream.end(10 + 0.004 * number)
     assert stream.due() == 10 + SHORT_ATTEMPT
+
+
+def test_a_prefetching_worker_waits_briefly_for_the_last_runs_of_its_queue():
+    stream = Stream()
+    for _ in range(20):
+        stream.end(10)
+    assert stream.due(refill=21) == 10 + NEXT_END_WITHIN
+    assert stream.due(refill=21, running=0) == stream.due(refill=20) == stream.due() == AT_ONCE
 
 
 def test_a_long_attempt_frees_its_slot_at_once():

@@ -107,7 +107,7 @@ class Reports:
         enough = min(self._slots // SLOTS_PER_REPORT, ENOUGH_REPORTS)
         return count if count < enough and running * 2 >= self._slots else 0
 
-    def due(self, *, is_busy: bool, running: int) -> float:
+    def due(self, *, is_busy: bool, running: int, refill: int = 0) -> float:
         """Returns when the next frame of reports is due.
 
         Reports are held briefly so that they share a frame. They are due at once if they fill a
@@ -118,11 +118,13 @@ class Reports:
             is_busy: runs are waiting for their handlers to be called.
             running: how many other attempts are running. They may end soon, because attempts that
                 started together often end together.
+            refill: how many runs a prefetching worker asks for at once. Fewer reports wait briefly
+                for the last runs of its queue, which would otherwise need a cycle of their own.
         """
         if not self.unsent or len(self._unanswered) >= REPORTS_IN_FLIGHT_MAX:
             return math.inf
         if len(self.unsent) >= min(self._slots, self.batch_max):
-            return -math.inf
+            return self._held_until if running and len(self.unsent) < refill else -math.inf
         if self._is_small:
             held_until = self._held_until if running else -math.inf
             is_behind = len(self._unanswered) >= FEW_IN_FLIGHT

@@ -423,10 +423,13 @@ class Session(Leaseholder):
         return min(self._heartbeats.due(), self._credit_due(), self._reports_due(), return_time)
 
     def _reports_due(self) -> float:
-        if self.unstarted.prefetched and 2 * len(self._reports.unsent) < self._depth():
-            return float("inf")  # half of the queue is refilled at once, while the rest runs
+        if not self._reports.unsent:
+            return math.inf
+        refill = math.ceil(self._depth() / 2)
+        if self.unstarted.prefetched and len(self._reports.unsent) < refill:
+            return math.inf  # half of the queue is refilled at once, while the rest runs
         is_busy = self._worker.start_window.is_limiting and self.unstarted.count_unbegun() > 0
-        return self._reports.due(is_busy=is_busy, running=self._count_running())
+        return self._reports.due(is_busy=is_busy, running=self._count_running(), refill=refill)
 
     def _count_running(self) -> int:
         """Counts the attempts that are running, or that will once their leases are confirmed."""
