@@ -45,7 +45,7 @@ def seeds(play, count):
 
 def assert_caught(mutation, caplog, *, default=None, failures=CHECK_FAILED):
     """Runs the check with the bug planted; it must raise one of `failures`."""
-    function = mutation.function
+    function = inspect.unwrap(mutation.function)
     original, function.__code__ = function.__code__, compile_mutant(mutation)
     try:  # Swapping the code object also reaches imported names and dispatch tables.
         with pytest.raises(failures) as caught:
@@ -64,7 +64,7 @@ def assert_caught(mutation, caplog, *, default=None, failures=CHECK_FAILED):
 
 def compile_mutant(mutation):
     """Returns the code with the bug. Fails if the mutation no longer fits the source."""
-    function = mutation.function
+    function = inspect.unwrap(mutation.function)
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(mutation.old) == 1, f"{mutation.old!r} must occur once in\n{source}"
     source = source.replace(mutation.old, mutation.new)
