@@ -17,6 +17,7 @@ WEEKS = 20  # in each of three periods; the first one fills the bounds
 # Caches and spare room, which a few jobs would take years to fill.
 SLACK = dict.fromkeys(
     (
+        "rules.undone_work.folding.REPEATS_MAX",
         "rules.undone_work.undone.ENTRIES_MAX",
         "store.access_log.CHUNK_EVENTS",
         "store.due.STALE_MIN",
