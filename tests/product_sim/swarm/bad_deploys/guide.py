@@ -245,8 +245,10 @@ class Undoing:
 
     def _repair(self):
         # An evicted run does not show its definition, so the plan asks the team to decide.
-        notes = self._client.repair_undone(JOB, validate_only=True).notes
-        is_asked = any("no longer follows" in note for note in notes)
+        # For a stored one, it refuses, and advises a dismissal.
+        plan = self._client.repair_undone(JOB, validate_only=True)
+        said = *plan.notes, *(step.reason for step in plan.steps)
+        is_asked = any("no longer follows" in text for text in said)
         if is_asked or self._plan.edit.undo in (Undo.DISMISS, Undo.BY_HAND):
             self._dismiss_extra_times()
         is_refused = self._run(f"job repair {TEAM}/ --relist {UNATTENDED}", INCOMPLETE)
