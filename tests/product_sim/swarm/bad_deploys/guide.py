@@ -99,7 +99,7 @@ class Undoing:
             if not self._plan.removes:  # All the work of a job that has returned can be done.
                 self.left.update((row.job, label) for label in _row_labels(row))
             if row.kind == "dropped":
-                self.evicted.update(self._dropped(row.job))
+                self.evicted.update(self._dropped(row.job), self._dropped_without_call(row))
             if row.kind == "older" and self._plan.edit.field == "after":
                 self.left.update((row.job, label) for label in self._unfollowed())
         self.left.update(self.evicted)
@@ -116,6 +116,16 @@ class Undoing:
             work: call for call in calls for work in call.work if not isinstance(work[1], datetime)
         }
         return {(job, label) for (job, label, _), call in last.items() if not call.has_succeeded}
+
+    def _dropped_without_call(self, row):
+        """A run that matched no host has failed without a call. The row must count all of them."""
+        triggers = (options for period in self._plan.triggers.values() for options in period)
+        called = {label for call in self._sim.calls if call.job == JOB for label in call.labels}
+        uncalled = {
+            (JOB, each["request_id"]) for each in triggers if each["request_id"] not in called
+        }
+        is_counted = row.job == JOB and len(uncalled) <= row.count
+        return uncalled if is_counted and self._plan.edit.field == "fan_out.labels" else set()
 
     def _reconcile(self):
         sim = self._sim
