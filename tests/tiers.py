@@ -188,6 +188,7 @@ BROAD_FILES = (
     "raft/storage/test_slow_disk.py",
     "raft/test_clock.py",
     "raft/test_transport.py",
+    "scheduler_sim/test_crashing_tasks.py",
     "scheduler_sim/test_drains.py",
     "scheduler_sim/test_paces.py",
     "scheduler_sim/test_prefetch.py",

@@ -1,19 +1,22 @@
-"""Workers that stall or restart often, and the check that this costs no run an attempt."""
+"""Workers that stall, restart or crash often, and the check that this costs no run an attempt."""
 
 import random
 
 from tests.product_sim.checks.check import Check
 
 SHARE = 0.2  # of the seeds
+CRASHING_SHARE = 0.25  # of those
 # workers.md: the errors that a worker reports without calling the handler.
 REPORTED = {"arguments-invalid", "payload-invalid", "handler-missing", "no-thread"}
 
 
 def in_some_seeds(kind, seed):
-    """Adds `UnsteadyWorkers` to a kind of simulation."""
-    if random.Random(f"unsteady workers {seed}").random() >= SHARE:
+    """Adds `UnsteadyWorkers` or `CrashingTasks` to a kind of simulation."""
+    rng = random.Random(f"unsteady workers {seed}")
+    if rng.random() >= SHARE:
         return kind
-    return type(kind.__name__, (kind,), {"usual_checks": (*kind.usual_checks, UnsteadyWorkers)})
+    fault = CrashingTasks if rng.random() < CRASHING_SHARE else UnsteadyWorkers
+    return type(kind.__name__, (kind,), {"usual_checks": (*kind.usual_checks, fault)})
 
 
 class UsedAttempts(Check):
@@ -115,3 +118,22 @@ class UnsteadyWorkers(Check):
 
     def tick(self):
         self.sim._disturbed_time = max(self.sim._disturbed_time, self._calm_time)
+
+
+class CrashingTasks(UnsteadyWorkers):
+    """A fault in which some runs kill their worker in every call, so that retries start alone."""
+
+    def __init__(self, sim):
+        super().__init__(sim)
+        self._crashes = {}  # by run
+
+    def assigned(self, run):
+        if run not in self._crashes:
+            self._crashes[run] = self._rng.random() < self._chance / 2
+
+    def called(self, run, call):
+        if self.sim.faulty and self._crashes.get(run):
+            self.sim.note(f"fault: {run} crashes {call.worker.id}")
+            call.worker.away_for = self._rng.uniform(0, 0.3)
+            call.worker.kill(silent=False)
+            self._disturb(1)

@@ -121,6 +121,7 @@ class Ticket(msgspec.Struct, order=True, gc=False):
     key: Scope | None = None  # the run's concurrency key
     # The first value of `due_time_ms`, for a run of a key with a placeholder. See `_unblock`.
     key_due_ms: int = 0
+    starts_alone: bool = False  # see lone_starts.py
 
     def rank(self) -> int:
         """The sort key across priorities: the due time, made earlier for a higher priority."""
@@ -415,15 +416,15 @@ class ReadyOrder:
         """Removes and returns the first tickets, at least one, of a queue from `next_queue`.
 
         It takes up to `most` tickets that are due by `due_by_ms`, and stops once their total size
-        reaches `most_bytes`, or before a further ticket that `takes` refuses. The caller must set
-        the `place` of each returned ticket.
+        reaches `most_bytes`, or before a further ticket that starts alone or that `takes` refuses.
+        The caller must set the `place` of each returned ticket.
         """
         heap, taken = queue.tickets, list[Ticket]()
         if self._contested:
             most = 1
         due_time_ms, count = heap[0].due_time_ms, 0
         while heap and most and most_bytes > 0 and (first := heap[0]).place is READY:
-            if takes and taken and not takes(first):
+            if taken and (first.starts_alone or (takes and not takes(first))):
                 break
             if first.due_time_ms != due_time_ms:
                 if first.due_time_ms > due_by_ms:

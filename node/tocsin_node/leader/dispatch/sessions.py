@@ -105,6 +105,8 @@ class Session:
     is_away: bool = False  # it has no stream, but is expected; see `Returns` and `Standbys`
     # When it was sent its last two assignments, on the monotonic clock.
     assigned_ms: tuple[float, float] = (-math.inf, -math.inf)
+    has_lone_start: bool = False  # the last run that it was granted starts alone; see `LoneStarts`
+    lone_allowance_ms: int = 0  # when its allowance of such runs is full again, on the same clock
     stuck: int = 0  # slots taken by handlers that have outlasted their leases
     # By run, when its reported progress last rose. All sessions share the table of `Holders`.
     progress_times_ms: Mapping[str, int] = field(default_factory=dict)
