@@ -13,6 +13,8 @@ from tocsin_node.runtime.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 TOCSIN = [sys.executable, "-m", "tocsin"]
+# The environment's own link can lead through a private folder, such as a version manager's.
+INTERPRETER = Path(sys.executable).resolve()
 
 
 def copy_with_free_ports(folder):
@@ -47,7 +49,7 @@ def running_up(folder):
 
 def can_change_user():
     """Only root can, and the other user must be able to read this installation."""
-    folders = [*Path(sys.executable).resolve().parents, ROOT, *ROOT.parents]
+    folders = [*INTERPRETER.parents, ROOT, *ROOT.parents]
     return os.geteuid() == 0 and all(each.stat().st_mode & 0o001 for each in folders)
 
 
@@ -55,9 +57,9 @@ def as_stranger(*words, cwd="/"):
     """Runs `tocsin` without this user's settings, and as `nobody` where that is possible."""
     user = {"user": 65534, "group": 65534, "extra_groups": []} if can_change_user() else {}
     return subprocess.run(
-        [*TOCSIN, *words],
+        [INTERPRETER, "-m", "tocsin", *words],
         cwd=cwd,
-        env={"HOME": "/nonexistent"},
+        env={"HOME": "/nonexistent", "PYTHONPATH": os.pathsep.join(sys.path)},
         capture_output=True,
         text=True,
         timeout=PATIENCE_S,
