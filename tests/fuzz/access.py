@@ -73,6 +73,14 @@ def add_team_tokens(s):
         s.apply(c.ApplyAccess(s.key(), (principal,), (), (token,), True, by_owner="other"))
 
 
+def reuse_name(s):
+    """Creates several tokens with one name. One that asks for other roles is refused."""
+    s = s.cluster.home
+    for role in "viewer:default", "viewer:default", s.pick("viewer:default", "editor:default"):
+        principal, token = a.Principal("reused", (role,)), a.Token(_hash(s), "reused")
+        s.apply(c.EnableAuth(), c.ApplyAccess(s.key(), (principal,), (), (token,), merge=True))
+
+
 def log_in(s):
     s = s.cluster.home
     access = s.state.access
@@ -108,6 +116,7 @@ def record_activity(s):
 ACTIONS = {
     apply_access: 0.5,
     add_team_tokens: 0.5,
+    reuse_name: 0.2,
     log_in: 0.6,
     log_out: 0.5,
     record_activity: 0.3,

@@ -78,6 +78,15 @@ def edit_options(s):
     s.apply(s.definition(s.key(), name, spec))
 
 
+def line_up(s):
+    """Gives a job an order for each key, and some runs. Few histories draw that option."""
+    name = f"{s.namespace}/{s.cluster.focus}"
+    spec = options.spec(s.rng, [s.pick("overlap=in_order", "hold_key")], s.namespace)
+    s.apply(s.definition(s.key(), name, spec))
+    if job := s.state.job(name):
+        s.apply(*(_trigger(s, job) for _ in range(4)))
+
+
 def subscribe(s):
     s.apply(s.definition(s.key(), f"{s.namespace}/notify", s.subscription(s.namespace)))
 
@@ -443,6 +452,7 @@ ACTIONS = {
     define: 3,
     edit: 3,
     edit_options: 3,
+    line_up: 0.5,
     subscribe: 1,
     subscribe_to_all: 0.5,
     delete: 2,
