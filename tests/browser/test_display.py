@@ -48,6 +48,7 @@ async def test_a_phone_lists_schedules_and_finds_blocked_jobs(page, inspect, cli
         worker.add_handler((await cluster.client.get_job("sync")).handler, lambda ctx: None)
         await cluster.serve(worker)
         await cluster.client.pause_queue("report")
+        await cluster.client.trigger("report")  # A pause is urgent only once a run waits.
         await page.goto(f"{url}/jobs")
         await inspect("jobs-schedules")
         await page.set_viewport_size({"width": 390, "height": 800})
