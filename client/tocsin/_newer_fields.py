@@ -48,7 +48,9 @@ def newest_field(request: Message, known: int) -> NewerField | None:
 
 def _set_fields(message: Message) -> Iterator[NewerField]:
     for field, value in message.ListFields():
-        if (schema := _SCHEMAS.get(field.full_name)) is not None:
+        schema = _SCHEMAS.get(field.full_name)
+        # A flag that is set to false asks for what an older leader does anyway.
+        if schema is not None and value is not False:
             yield NewerField(schema, field.name)
         items: Iterable[Message] = ()
         if field.full_name == _ENCODED_JOBS:

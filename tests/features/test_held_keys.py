@@ -7,8 +7,10 @@ from msgspec import structs
 
 from tests.features.test_in_order import JOB, KEY, MINUTE, PARAMS, Bank
 from tests.features.test_later import HOUR, NOW
-from tocsin import InvalidArgument, Job, Notify, Permanent
-from tocsin._specs.job_words import document_of
+from tests.support.old_schemas import held_at
+from tocsin import FailedPrecondition, InvalidArgument, Job, Notify, Permanent
+from tocsin._specs.job_documents import read_documents
+from tocsin._specs.job_words import document_of, dumped
 from tocsin.cli.job.undone import _why
 from tocsin.errors import Overloaded
 from tocsin.testing import Cluster
@@ -180,6 +182,39 @@ async def test_the_report_of_a_retrying_run_stays_open_once_it_has_failed(bank):
     await bank.client.repair_undone(JOB)
     await bank.c.advance(5 * MINUTE)
     assert [event.kind for event in bank.events] == ["BLOCKED", "UNBLOCKED"]
+
+
+async def export_and_apply(client, *, is_full):
+    defaults = await client.apply_job(Job(name="other", handler="post"), validate_only=True)
+    exported = dumped(document_of(await client.get_job(JOB), None if is_full else defaults.job))
+    (document,) = read_documents({"export": exported})
+    return (await client.apply_job(document.job)).job
+
+
+@pytest.mark.parametrize("is_earlier", [False, True])
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_an_export_keeps_a_job_that_does_not_hold_its_keys(bank, is_earlier, is_full):
+    """The job is from an earlier release, or its key only implies the policy."""
+    fields = {"handler": "post", "params": PARAMS, "concurrency_key": KEY}
+    job = (await bank.client.apply_job(JOB, **fields, validate_only=True)).job
+    await bank.client.apply_job(
+        replace(job, inferred=(), has_earlier_defaults=True) if is_earlier else job
+    )
+
+    job = await export_and_apply(bank.client, is_full=is_full)
+
+    assert job.overlap_policy is OverlapPolicy.IN_ORDER
+    assert (bool(job.hold_key), job.retry_policy.max_attempts) == (False, 3)
+
+
+async def test_such_an_export_applies_before_the_upgrade_is_final():
+    with held_at(12):
+        async with Cluster.embedded(now=NOW) as c:
+            fields = {"handler": "post", "params": PARAMS, "concurrency_key": KEY}
+            stored = (await c.client.apply_job(JOB, **fields, overlap="in_order")).job
+            assert await export_and_apply(c.client, is_full=False) == stored
+            with pytest.raises(FailedPrecondition, match="hold_key"):
+                await c.client.apply_job(JOB, **fields, overlap="in_order", hold_key=True)
 
 
 async def test_the_hold_and_the_retries_are_inferred_again_and_not_exported(bank):

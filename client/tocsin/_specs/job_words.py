@@ -70,6 +70,9 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
     for key in _chosen_policies(job):
         usual.pop(key, None)
     left_out = {each.setting for each in job.inferred if each.reason or defaults is not None}
+    names_order = job.overlap_policy is OverlapPolicy.IN_ORDER and "overlap" not in left_out
+    if names_order and job.hold_key is None:
+        job = replace(job, hold_key=False)  # A file that names this policy would hold its keys.
     written = {
         key: value
         for key, value in _attributes(job).items()
@@ -118,7 +121,7 @@ def _chosen_policies(job: Job) -> Sequence[str]:
     keys = [*job.outdated_defaults] if job.has_earlier_defaults else ["misfire", "overlap"]
     if job.notify is not None:
         keys += ["max_attempts", "retry_initial", "retry_max"]
-    elif job.overlap_policy is OverlapPolicy.IN_ORDER and not job.has_earlier_defaults:
+    elif job.overlap_policy is OverlapPolicy.IN_ORDER:
         keys.append("max_attempts")
     return keys
 

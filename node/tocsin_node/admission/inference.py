@@ -117,8 +117,11 @@ def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
     Args:
         uses_time: the result of `every_time.has_placeholder` for the job's payload.
     """
-    if schema < schemas.INFERRED_SETTINGS or spec.inferred is None:
-        return replace(spec, inferred=None)
+    if schema < schemas.INFERRED_SETTINGS:
+        # No job holds its keys yet, so `hold_key: false` need not be stored.
+        return replace(spec, inferred=None, hold_key=spec.hold_key or None)
+    if spec.inferred is None:
+        return spec
     spec = in_order.applied(run_days.with_types(spec))
     spec = min_parts.applied(spec)
     spec = subscriptions.applied(spec)
