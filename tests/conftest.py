@@ -16,7 +16,7 @@ from tests import budget, tiers
 from tests.leftovers import Leftovers
 from tests.stage_report import StageReport
 
-pytest.register_assert_rewrite("tests.support")
+pytest.register_assert_rewrite("tests.support", "tests.release.printed")
 
 # Files run in parallel, so the long ones start first and the short ones fill the end.
 LONG_FIRST = (

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.imports.test_handover import FOLDER, operator, programs
-from tests.release.test_sharded_cluster import without_new_keys
+from tests.release.printed import without_new_keys
 from tests.support.released import RELEASES
 from tocsin._imports.plan import read_plan
 

@@ -5,8 +5,8 @@ import tarfile
 import time
 
 import pytest
-import yaml
 
+from tests.release.printed import assert_same_jobs, jobs_of
 from tests.release.test_secured_cluster import output
 from tests.release.test_stored_data import final_jobs
 from tests.support.cluster import PATIENCE_S, ProcessCluster
@@ -78,10 +78,10 @@ def test_jobs_come_back_as_the_release_exported_them(
     with tarfile.open(release.data / f"{archive}.tar.gz") as tar:
         (tmp_path / backup).write_bytes(tar.extractfile(backup).read())
         expected = json.load(tar.extractfile("expected.json"))
-    exported = yaml.safe_load_all(expected.get("held", expected)["jobs"])
+    exported = jobs_of(expected.get("held", expected)["jobs"])
     wanted = [job for job in exported if job["job"].startswith(f"{namespace}/")]
     assert wanted
     start_after(cluster, saved_namespace.read(tmp_path / backup, namespace).time)
     for step in (), ("--timers",), ("--resume",):
         assert restore_jobs(cluster, tmp_path / backup, namespace, *step) == {}
-    assert list(yaml.safe_load_all(output(cluster, "job", "export"))) == wanted
+    assert_same_jobs(output(cluster, "job", "export"), wanted)

@@ -11,6 +11,7 @@ import subprocess
 import pytest
 import yaml
 
+from tests.release.printed import assert_same_jobs, jobs_of
 from tests.support.cluster import PATIENCE_S, ProcessCluster
 from tests.support.released import RELEASES, V0_2, newest_release_in_ci
 from tocsin import AsyncClient, NotAllowed
@@ -67,7 +68,7 @@ def events(text):
 
 async def assert_data_and_access(cluster):
     scratch, expected = cluster.scratch, cluster.scratch.expected
-    assert output(cluster, "job", "export", "billing/report") == expected["jobs"]
+    assert_same_jobs(output(cluster, "job", "export", "billing/report"), jobs_of(expected["jobs"]))
     assert output(cluster, "access", "export") == (scratch.folder / "access.yaml").read_text()
     found = events(output(cluster, "access", "log", "--after", "0", "-o", "json"))
     before = events(expected["access_log"])

@@ -14,6 +14,7 @@ from collections import Counter
 import pytest
 from scripts.write_release_cluster import address
 
+from tests.release.printed import assert_kept, assert_same_jobs, jobs_of
 from tests.release.test_secured_cluster import events, output
 from tests.support.cluster import PATIENCE_S
 from tests.support.issuer import issuer
@@ -83,21 +84,12 @@ def start(cluster):
 def assert_whole(cluster, expected=None):
     """Call it before a worker runs. Whether and why a run waits depends on the time."""
     expected = expected or cluster.scratch.expected
-    assert output(cluster, "job", "export") == expected["jobs"]
+    assert_same_jobs(output(cluster, "job", "export"), jobs_of(expected["jobs"]))
     runs = json.loads(output(cluster, "run", "list", "--limit=0", "-o", "json"))
     found = {run["name"]: run for run in runs}
     assert found.keys() == {run["name"] for run in expected["runs"]}
-    for old in expected["runs"]:
-        kept = {key: value for key, value in old.items() if key not in ("stateReason", "deferred")}
-        assert without_new_keys(found[old["name"]], kept) == kept
-
-
-def without_new_keys(new, old):
-    if isinstance(new, list) and isinstance(old, list) and len(new) == len(old):
-        return list(map(without_new_keys, new, old))
-    if not (isinstance(new, dict) and isinstance(old, dict)):
-        return new
-    return {key: without_new_keys(new.get(key), old[key]) for key in old}
+    in_order = [found[run["name"]] for run in expected["runs"]]
+    assert_kept(in_order, expected["runs"], {"stateReason", "deferred"})
 
 
 async def assert_work_continues(cluster, admin):

@@ -4,25 +4,24 @@ A stored job keeps its settings when a default changes, so no such change may al
 """
 
 import json
-import re
 from collections import Counter
 
 import pytest
 from scripts.write_release_shop import BULK_COUNT, WORKER
 
 from tests.release import billing
+from tests.release.printed import assert_kept, assert_same_jobs, jobs_of
 from tests.release.test_secured_cluster import output
 from tests.release.test_sharded_cluster import (
     Unpacked,
     assert_whole,
     start,
     unpacked,
-    without_new_keys,
 )
-from tests.release.withdrawn import WITHDRAWN
 from tests.support.cluster import PATIENCE_S
 from tests.support.released import V0_9
 from tests.support.upgrades import until_schema
+from tests.support.waiting import until
 from tocsin import NotAllowed
 from tocsin_node.core.command import SCHEMA
 
@@ -32,7 +31,6 @@ KINDS |= {"stuck", "retrying", "dropped", "retried"}
 TIMED_ROW_KEYS = {"stuckFor"}
 TIMED_JOB_KEYS = {"waitsFor"}
 TIMED_JOB_KEYS |= {"deferredRunCount", "nextDeferredTime", "onlyDeferred"}
-WITHDRAWN_KEYS = {re.sub("_(.)", lambda found: found[1].upper(), name) for name in WITHDRAWN}
 
 
 @pytest.fixture
@@ -42,11 +40,6 @@ def cluster(tmp_path, monkeypatch):
 
 def listed(cluster, *arguments):
     return json.loads(output(cluster, *arguments, "-o", "json"))
-
-
-def assert_kept(found, recorded, ignored=frozenset()):
-    kept = [{key: each[key] for key in each.keys() - ignored} for each in recorded]
-    assert without_new_keys(found, kept) == kept
 
 
 class Shop:
@@ -112,15 +105,21 @@ async def test_the_settings_runs_and_rows_are_those_of_the_release(cluster, shop
     expected = cluster.scratch.expected
     assert {row["kind"] for row in expected["undone"]} == KINDS
     assert_whole(cluster)
-    assert_kept(
-        listed(cluster, "job", "list"), expected["definitions"], TIMED_JOB_KEYS | WITHDRAWN_KEYS
-    )
+    assert_kept(listed(cluster, "job", "list"), expected["definitions"], TIMED_JOB_KEYS)
     assert_kept(listed(cluster, "job", "list", "--undone"), expected["undone"], TIMED_ROW_KEYS)
 
     for job in expected["definitions"]:
         await shop.client.update_job(job["name"], priority=9)
         await shop.client.update_job(job["name"], priority=job["priority"])
-    assert output(cluster, "job", "export") == expected["jobs"]
+    exported = output(cluster, "job", "export")
+    assert_same_jobs(exported, jobs_of(expected["jobs"]))
+
+    (file := cluster.scratch.folder / "exported.yaml").write_text(exported)
+    output(cluster, "job", "apply", "-f", file)
+    assert output(cluster, "job", "export") == exported
+    # Some parameters now name the zone that they always had.
+    ignored = {"etag", "updateTime", "markTime", "params", *TIMED_JOB_KEYS}
+    assert_kept(listed(cluster, "job", "list"), expected["definitions"], ignored)
 
 
 async def test_each_token_keeps_its_roles(cluster, shop):
@@ -144,8 +143,14 @@ async def test_each_token_keeps_its_roles(cluster, shop):
 
 async def test_the_upgrade_sends_no_event_and_starts_only_what_is_due(cluster, shop):
     await shop.start_worker()
-    found = billing.paging_series(cluster.scratch.folder / "fixture")
-    assert set(found) == billing.in_three_kinds(cluster.scratch.expected["paging"])
+    recorded = billing.in_three_kinds(cluster.scratch.expected["paging"])
+
+    def series():
+        return set(billing.paging_series(cluster.scratch.folder / "fixture"))
+
+    # A scan from before the worker connected has also found the jobs that waited for it.
+    until(lambda: series() <= recorded, "a scan has seen the worker", logs=lambda: str(series()))
+    assert series() == recorded
     # A new failure does send an event, which any earlier one would precede.
     await shop.client.apply_job("pay/new", handler="decline", queue="pay")
     await shop.client.trigger("pay/new")
