@@ -168,6 +168,16 @@ class Link:
         return self.stubs.channel.get_state(try_to_connect=True)
 
 
+def cancel_count() -> int:
+    """How often the current task has been asked to cancel.
+
+    Only a rise shows that a call was interrupted. A task that is cleaning up after an earlier
+    cancellation must get its calls' own errors.
+    """
+    task = asyncio.current_task()
+    return 0 if task is None else task.cancelling()
+
+
 class Wait:
     """Wraps a wait for a node, and raises Superseded if the link is abandoned meanwhile.
 
@@ -177,6 +187,7 @@ class Wait:
     def __init__(self, link: Link) -> None:
         self._link = link
         self._timeout = asyncio.Timeout(None)
+        self._cancel_count = cancel_count()
 
     async def __aenter__(self) -> asyncio.Timeout:
         link = self._link
@@ -208,8 +219,7 @@ class Wait:
 
     def _raise_cause(self, error: BaseException) -> None:
         """Interrupting one direction of a stream makes gRPC cancel the other as well."""
-        task = asyncio.current_task()
-        if task is not None and task.cancelling():
+        if cancel_count() > self._cancel_count:
             raise asyncio.CancelledError from error
         if self._link._superseded:
             raise Superseded from None

@@ -35,7 +35,7 @@ from tocsin._transport.channel._endpoints import Nodes
 from tocsin._transport.channel._status import StreamBroken, with_details, with_error_details
 from tocsin._transport.directory import OWNER, SHARD, SHARD_AWARE
 from tocsin._transport.forks import Forks
-from tocsin._transport.link import Link, Superseded
+from tocsin._transport.link import Link, Superseded, cancel_count
 from tocsin._transport.retry import Again, Failure, Retry
 from tocsin._transport.schemas import Schemas
 from tocsin._transport.search import (
@@ -315,6 +315,7 @@ class Pool:
         expected_in = 0.0
         try:
             while True:
+                cancelled_before = cancel_count()
                 waiting = link.waiting(expected_in) if watch else contextlib.nullcontext()
                 async with asyncio.timeout(within), waiting:
                     message = await call.read()
@@ -325,8 +326,7 @@ class Pool:
                     within, expected_in = STREAM_SILENCE_MAX, WATCH_HEARTBEAT
                 yield cast("_Resp", message)
         except (grpc.aio.AioRpcError, Superseded, TimeoutError) as error:
-            task = asyncio.current_task()
-            if isinstance(error, grpc.aio.AioRpcError) and task is not None and task.cancelling():
+            if isinstance(error, grpc.aio.AioRpcError) and cancel_count() > cancelled_before:
                 raise asyncio.CancelledError from error  # the read was cancelled, not broken
             raise StreamBroken(self._decode(node, error)) from error
         finally:
