@@ -15,6 +15,7 @@ from tests.support.javascript import PATIENCE_S, SOURCE, needs_node, next_event,
 from tests.support.web_cluster import web_cluster
 from tocsin._transport import credentials
 from tocsin._transport.cluster_file import endpoints
+from tocsin.access import AccessPolicy, Principal
 
 pytestmark = needs_node
 
@@ -123,7 +124,8 @@ async def test_a_worker_gets_and_keeps_the_only_queue_of_its_credential(tmp_path
     async with serving(tmp_path, secured=True, queue="red") as service:
         admin = service.web.client
         await admin.apply_job("red/say", handler="say", queue="red", args={"text": ""})
-        await admin.create_token("js", ["worker:blue"])
+        both = Principal("js", ["worker:red", "worker:blue"])
+        await admin.apply_access(AccessPolicy(principals=[both]))
         await service.event("leader")
         run = await admin.trigger("red/say")
         assert await service.event("started") == run.name

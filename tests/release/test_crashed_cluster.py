@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
+from tests.release.printed import assert_same_jobs, jobs_of
 from tests.release.test_secured_cluster import output
 from tests.support.async_waiting import until
 from tests.support.cluster import PATIENCE_S, SETTINGS, ProcessCluster
@@ -80,7 +81,7 @@ async def test_the_nodes_start_and_the_other_repair_and_its_incident_end(cluster
         client.timeout = PATIENCE_S
         await until_schema(cluster, client, SCHEMA, NODES)
         assert [job.name async for job in client.list_jobs()] == JOBS
-        assert output(cluster, "job", "export") == cluster.expected["jobs"]
+        assert_same_jobs(output(cluster, "job", "export"), jobs_of(cluster.expected["jobs"]))
         assert {run.name async for run in client.list_runs()} == set(cluster.expected["runs"])
 
         async def events():

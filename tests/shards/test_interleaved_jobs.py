@@ -1,6 +1,5 @@
 """A batch of many teams' jobs takes few commands, and is still recorded for each namespace."""
 
-import pytest
 
 from tests.support.shards import sharded
 from tocsin import Job
@@ -9,7 +8,6 @@ from tocsin.v1 import job_pb2
 from tocsin_node.admission import RequestError
 from tocsin_node.core import command as c
 from tocsin_node.shards.routing import placing
-from tocsin_node.shards.routing.routing import Routing
 from tocsin_node.shards.spanning import batches, unsplit
 
 TEAMS = [f"team{n}" for n in range(20)]
@@ -70,18 +68,13 @@ async def test_a_lost_hand_over_of_many_namespaces_is_repeated_at_once(tmp_path,
         assert len(sizes) == 2 < sizes[0]
 
 
-@pytest.mark.parametrize("checks_parts", [True, False])
-async def test_only_older_releases_are_first_asked_about_a_new_batch(
-    tmp_path, monkeypatch, checks_parts
-):
+async def test_no_shard_is_first_asked_about_a_new_batch(tmp_path, monkeypatch):
     asked, recall = [], unsplit.Unsplit.recall
     monkeypatch.setattr(
         unsplit.Unsplit,
         "recall",
         lambda self, shard, *rest: asked.append(shard) or recall(self, shard, *rest),
     )
-    if not checks_parts:
-        monkeypatch.setattr(Routing, "checks_parts", False)
     async with sharded(tmp_path, 2) as cluster, cluster.client() as client:
         await cluster.place("a", 0)
         await cluster.place("b", 1)
@@ -89,7 +82,7 @@ async def test_only_older_releases_are_first_asked_about_a_new_batch(
         names = ["b/one", "a/old", "a/new", "b/two"]
         results = await client.apply_jobs([Job(name=name, handler="h") for name in names])
         assert [(each.name, each.created) for each in results] == [(n, n != "a/old") for n in names]
-        assert sorted(asked) == ([] if checks_parts else [0, 1])
+        assert asked == []
 
 
 def test_a_part_carries_only_its_own_definitions():
