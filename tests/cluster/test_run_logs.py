@@ -38,7 +38,8 @@ async def digest_of(client, run):
 
 
 async def test_50_mb_arrive_exactly_in_bounded_memory_and_survive_a_node(tmp_path):
-    data = random.Random(1).randbytes(SIZE)
+    # With an `@`, random bytes can look like a connection string, whose password is masked.
+    data = random.Random(1).randbytes(SIZE).replace(b"@", b"A")
     (tmp_path / "output").write_bytes(data)
     scratch = Scratch(tmp_path, ["n1", "n2", "n3"], SETTINGS.replace("3s", "30s"))
     scratch.config.write_text(with_web(scratch.config.read_text()))
