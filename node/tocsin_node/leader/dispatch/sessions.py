@@ -281,6 +281,8 @@ class Sessions:
         session.progress_times_ms = self._holders.progress_times_ms
         self.returns.forget(session.instance_id)
         self.departures.forget(session.worker_id, session.queues)
+        if self._holders.count(session.instance_id):  # It is back before its leases have expired.
+            self.prefetch_pauses.cancel(session.queues, session.instance_id)
         for queue in session.queues if session.host else ():
             self.by_host.setdefault((queue, session.host), {})[session] = None
             self.on_hosts()
@@ -310,7 +312,8 @@ class Sessions:
         fleet.changed.discard(session)
         self.departures.add(self.info(session))
         if self._holders.count(session.instance_id) and not session.draining:
-            self.prefetch_pauses.begin(session.queues, session.last_heartbeat_time_ms)
+            heard_ms = session.last_heartbeat_time_ms
+            self.prefetch_pauses.begin(session.queues, session.instance_id, heard_ms)
         self.backlogs.forget(session, offer)
         for queue in session.queues if session.host else ():
             del self.by_host[queue, session.host][session]
