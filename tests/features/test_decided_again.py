@@ -138,6 +138,16 @@ async def test_the_started_parts_of_an_excluded_time_are_cancelled(shop):
     assert shop.seen() == []
 
 
+async def test_the_parts_of_an_excluded_time_continue_if_one_has_had_an_attempt(shop):
+    await exclude_hours(shop, 1)
+    parts = {"cron": HOURLY, "parts": 3, "retry_initial": "10m"}
+    shop.deploy("bad", remind=parts | {"args": {"version": "bad", "who": "fails"}})
+    await shop.cluster.advance("35m")
+    shop.deploy("good", remind=parts | OFF)
+    await shop.cluster.advance("20m")
+    assert [call.version for call in shop.calls] == ["bad"] * 3 + ["good"] * 3
+
+
 @pytest.mark.parametrize(
     ("good", "hours", "count"), [(OFF, "1", 1), (OFF | {"on_excluded": "next"}, "1-3", 0)]
 )
