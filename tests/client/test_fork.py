@@ -28,7 +28,9 @@ def post_worker_init(worker):
 """
 FORKS = """
 import signal
+import warnings
 from web import *
+warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 for _ in range(10):
     call()
     if not (pid := os.fork()):

@@ -44,7 +44,9 @@ async def test_one_teams_flood_hides_no_failure_or_blocked_job_of_another(monkey
         await client.apply_job("ads/mail", handler="fail", overlap="allow")
         await client.apply_job("pay/salaries", handler="fail", cron="0 2 1 * *")
         await client.apply_job("pay/close", handler="missing", cron="0 2 1 * *")
-        await client.trigger_many(["ads/mail"] * 15)
+        # Failures in one log entry are not repeats of each other, so the first comes alone.
+        await (await client.trigger("ads/mail")).wait()
+        await client.trigger_many(["ads/mail"] * 14)
         await cluster.advance("3m")
         assert len([run async for run in client.list_runs("admin/all")]) == 12
         heard = await start_sender(cluster, "chat")

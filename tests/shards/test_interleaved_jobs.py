@@ -1,6 +1,5 @@
 """A batch of many teams' jobs takes few commands, and is still recorded for each namespace."""
 
-
 from tests.support.shards import sharded
 from tocsin import Job
 from tocsin.shards import MoveState
