@@ -88,8 +88,14 @@ def test_a_fence_of_the_cluster() -> None:
     assert written == [("reports/today.pdf", b"%PDF")]
 
 
-def test_guards_in_sql() -> None:
-    engine = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+@pytest.fixture
+def engine():
+    made = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+    yield made
+    made.dispose()
+
+
+def test_guards_in_sql(engine) -> None:
     table = sa.Table(
         "report",
         sa.MetaData(),
@@ -126,6 +132,7 @@ def test_guards_in_sql() -> None:
         names |= {"fenced": fenced, "require_row": require_row, "update": sa.update}
         run("guide/fencing.md", "require_row(", names)
     assert connection.execute("SELECT body, fence FROM report").fetchall() == [("second", 10)]
+    raw.close()
 
 
 async def test_testing_guide() -> None:

@@ -58,7 +58,7 @@ async def test_silent_and_short_commands_upload_nothing(tmp_path, monkeypatch):
         async with working(create_shell_worker(site.config.path)):
             assert await site.read(await start(site, "true"), follow=True) == b""
             assert "tocsin-logs" not in [thread.name for thread in threading.enumerate()]
-            for name, command in {"good": "echo hi", "bad": "echo hi; false"}.items():
+            for name, command in {"good": "echo hi", "bad": "echo hi; exit 1"}.items():
                 assert await site.read(await start(site, command, name), follow=True) == b"hi\n"
         assert site.logs_on("n1") == []
 

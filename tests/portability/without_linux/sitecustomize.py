@@ -22,6 +22,7 @@ LINUX_ONLY = {
 for module, names in LINUX_ONLY.items():
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # as `os` defines it without sched_getaffinity
 sys.modules.pop("selectors", None)  # it chose epoll when socket imported it
 
 
