@@ -75,7 +75,9 @@ async def assert_history(cluster, client):
     for key in ALLOWANCES:
         assert slow[key] == cluster.scratch.expected["slow"][key] != "1800s"
     for job in "pay/bill", "pay/export":
-        assert len(await client.list_undone(job)) == 1
+        # Once its lease has expired, the interrupted night is listed too.
+        kinds = [row.kind for row in await client.list_undone(job) if row.kind != "retrying"]
+        assert kinds == ["failed"]
     assert (await client.get_job("pay/refund")).undone_count == 2
 
 

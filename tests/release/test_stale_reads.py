@@ -110,7 +110,6 @@ class Reader:
     async def read_job(self, job):
         await asyncio.gather(*(self.read(name, name=job.name) for name in OF_A_JOB))
         await self.read("JobService/ListUndone", parent=job.name)
-        await self.read("JobService/ListProblems", parent=job.name)
         start = job.create_time
         period = {"from_time": start, "to_time": {"seconds": start.seconds + 86_400}}
         await self.read("JobService/ListOccurrences", name=job.name, **period)

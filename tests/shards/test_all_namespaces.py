@@ -171,7 +171,7 @@ async def test_a_blockage_in_another_shard_is_reported_after_a_resume(tmp_path, 
     monkeypatch.setattr(incidents, "LOOK_MS", 50)
     async with sharded(tmp_path, secured=True) as cluster, cluster.client() as admin:
         await add_team(cluster, admin, "a", 1)
-        await admin.create_job(ALL)
+        await admin.create_job(replace(ALL, notify=Notify(["DEAD_LETTER"], all_namespaces=True)))
         async with working(cluster) as (events, healthy):
             healthy.add("a/job")
             await run(admin, "a/job")  # the worker has connected, so its absence is no incident
