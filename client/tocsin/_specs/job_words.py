@@ -71,8 +71,9 @@ def document_of(job: Job, defaults: Job | None = None) -> dict[str, Any]:
         usual.pop(key, None)
     left_out = {each.setting for each in job.inferred if each.reason or defaults is not None}
     names_order = job.overlap_policy is OverlapPolicy.IN_ORDER and "overlap" not in left_out
-    if names_order and job.hold_key is None:
-        job = replace(job, hold_key=False)  # A file that names this policy would hold its keys.
+    if names_order and job.uid and job.hold_key is None:
+        # The stored job holds no keys, but one from a file that names this policy would.
+        job = replace(job, hold_key=False)
     written = {
         key: value
         for key, value in _attributes(job).items()
