@@ -1,16 +1,18 @@
 """Rare states in which an entry raised, or a replica that loaded a snapshot went its own way."""
 
 import pytest
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
-from tests.support import transfers
+from tests.support import following, transfers
 from tests.support.bounds import lowered
 from tests.support.shard_machines import new_machine
 from tocsin_node.core import command as c
 from tocsin_node.core import transfer
-from tocsin_node.core.model import DAY_MS, FanOut, Overlap, RunState
+from tocsin_node.core.model import DAY_MS, AttemptOutcome, FanOut, Overlap, RunState
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.snapshot import restore, snapshot
+from tocsin_node.planning import planner
+from tocsin_node.planning.undone import failure_since_success
 
 
 def test_a_purge_beyond_the_bound_on_eviction_marks_survives_a_snapshot():
@@ -31,6 +33,31 @@ def test_a_move_carries_an_aged_run_next_to_a_recent_one():
     m.now_ms += 31 * DAY_MS
     m.done(c.CancelRuns(m.request(), (recent,), ""))
     assert list(transfers.move(m.state).finished.pieces()) == [[old, recent]]
+
+
+def test_replicas_agree_on_the_newest_failure_if_one_of_two_in_an_entry_holds_its_key():
+    m = new_machine()
+    job = m.create(every_s=0, overlap=Overlap.ALLOW)
+    earlier = m.trigger().name
+    tokens = {earlier: m.grant(earlier)}
+    spec = replace(job.spec, overlap=Overlap.IN_ORDER, concurrency_key="k", hold_key=True)
+    seen = job.name, job.uid, job.version, job.mark_time_ms
+    m.done(c.UpdateJob(m.request(), *seen, spec, *planner.settle(job, m.now_ms)))
+    m.done(following.next_step(m.state, job.name))
+    holder = m.trigger().name
+    tokens[holder] = m.grant(holder)
+
+    m.apply(*(c.Complete(*each, AttemptOutcome.FAILED, retryable=False) for each in tokens.items()))
+    m.limits(runs_per_job=1)
+    m.done(c.CancelRuns(m.request(), (m.trigger().name,), ""))  # They leave the job's history.
+
+    restored = restore(snapshot(m.state))
+    assert [m.state.runs[name].stage.holds_key for name in tokens] == [False, True]
+    assert (
+        failure_since_success(m.state, job.name).name
+        == failure_since_success(restored, job.name).name
+    )
+    assert list(m.state.extras.kept(job.name)) == list(restored.extras.kept(job.name))
 
 
 @pytest.mark.parametrize("kind", [c.Fire, c.SettleJob])

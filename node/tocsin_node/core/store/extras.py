@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Iterator
-from itertools import chain
+from itertools import chain, takewhile
 
 from tocsin_node.core.model import Cause, Disposal, Extra, Job, Run, RunState, namespace_of
 from tocsin_node.core.store.tally import Tally
@@ -35,7 +35,7 @@ class Extras:
 
     Attributes:
         aged: by job, how many aged runs it has. They are the first of its finished runs.
-        undone: by job, its failed undone runs in order of their end.
+        undone: by job, its failed undone runs in order of their end, each with its end index.
         cancelled: likewise, its cancelled undone runs.
         counts: the number of undone runs.
         bytes: the size of what extra runs keep in memory, without their outputs.
@@ -56,8 +56,8 @@ class Extras:
 
     def __init__(self, usage: Usage, versions: PastVersions) -> None:
         self.aged = Counter[str]()
-        self.undone: dict[str, OrderedDict[str, None]] = {}
-        self.cancelled: dict[str, OrderedDict[str, None]] = {}
+        self.undone: dict[str, OrderedDict[str, int]] = {}
+        self.cancelled: dict[str, OrderedDict[str, int]] = {}
         self.counts, self.bytes = Tally(), Tally()
         self._usage, self._versions = usage, versions
         self._holders: dict[str, set[str]] = {}  # by job, its undone runs that hold their keys
@@ -85,15 +85,16 @@ class Extras:
     def evictable_count(self, job: str) -> int:
         return self.kept_count(job) - len(self._holders.get(job, ()))
 
-    def _table_for(self, run: Run) -> dict[str, OrderedDict[str, None]]:
+    def _table_for(self, run: Run) -> dict[str, OrderedDict[str, int]]:
         return self.undone if run.stage.state is RunState.FAILED else self.cancelled
 
     def add(self, run: Run) -> None:
         if run.stage.extra is Extra.UNDONE:
-            self._table_for(run).setdefault(run.job, OrderedDict())[run.name] = None
+            ends = self._table_for(run).setdefault(run.job, OrderedDict())
             if run.stage.holds_key:
-                self._holders.setdefault(run.job, set()).add(run.name)
+                self._add_holder(run, ends)
                 return
+            ends[run.name] = run.end_index
             self.counts.add(run.job, 1)
         else:
             self.aged[run.job] += 1
@@ -123,6 +124,19 @@ class Extras:
         if not self._uses[key]:
             del self._uses[key]
             self._take(run.job, -self._past.pop(key, 0))
+
+    def _add_holder(self, run: Run, ends: OrderedDict[str, int]) -> None:
+        """Of the runs that one log entry ended, holders come first, as they do in a snapshot."""
+        holders = self._holders.setdefault(run.job, set())
+
+        def is_passed(name: str) -> bool:
+            return ends[name] == run.end_index and name not in holders
+
+        passed = list(takewhile(is_passed, reversed(ends)))
+        holders.add(run.name)
+        ends[run.name] = run.end_index
+        for name in reversed(passed):
+            ends.move_to_end(name)
 
     def _remove_holder(self, run: Run) -> None:
         self._holders[run.job].remove(run.name)
