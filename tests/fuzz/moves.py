@@ -2,13 +2,14 @@
 
 import msgspec
 
+from tests.fuzz import leader, users
 from tests.fuzz.shard import NAMESPACES, Shard
 from tests.release.mixed_history import MINUTE_MS, NO_REQUEST, QUEUES
 from tocsin_node.core import command as c
 from tocsin_node.core import transfer
 from tocsin_node.core.access import ROOT, AccessEvent
 from tocsin_node.core.copies import Row
-from tocsin_node.core.model import WideKind, namespace_of
+from tocsin_node.core.model import JobSpec, Overlap, WideKind, namespace_of
 from tocsin_node.core.movement import ExclusiveKind, Step
 from tocsin_node.core.moving import departures
 from tocsin_node.core.moving.home import shard_of
@@ -56,6 +57,24 @@ def exchange(s):
         events = tuple(state.relay.outbox)
         if events and home.apply(c.RelayEvents(state.sharding.shard_id, events)):
             shard.apply(c.ConfirmRelayed(events[-1].position))
+
+
+def flood_outbox(s):
+    """Fails runs on another shard, whose events wait there for a subscription of the home shard."""
+    home, shards = s.cluster.home, s.cluster.shards
+    if len(shards) == 1:
+        add_shard(s)
+    if len(shards) == 1:
+        return
+    if placed := home.apply(c.PlaceNamespace("far", max(shards))):
+        shards[placed.shard].apply(c.AdoptNamespace("far", placed.epoch))
+    users.subscribe_to_all(s)
+    exchange(s)
+    far = s.cluster.owner("far")
+    far.namespaces = ("far",)
+    far.apply(far.definition(far.key(), "far/j0", JobSpec("h", overlap=Overlap.ALLOW)))
+    far.apply(*(c.TriggerJob(far.key(), "far/j0", b"%d" % number) for number in range(5)))
+    leader.drain(far)
 
 
 def place(s):
@@ -158,6 +177,7 @@ ACTIONS = {
     add_shard: 0.3,
     remove_shard: 0.2,
     exchange: 1,
+    flood_outbox: 0.3,
     place: 0.5,
     administer: 0.3,
     move: 4,

@@ -87,6 +87,15 @@ def line_up(s):
         s.apply(*(_trigger(s, job) for _ in range(4)))
 
 
+def miss_deadlines(s):
+    """Lets several triggered runs of one job miss their start deadline."""
+    name = f"{s.namespace}/{s.cluster.focus}"
+    s.apply(s.definition(s.key(), name, m.JobSpec("h", start_deadline_ms=MINUTE_MS)))
+    s.apply(*(c.TriggerJob(s.key(), name, b"%d" % number) for number in range(3)))
+    s.cluster.now_ms += 2 * MINUTE_MS
+    s.apply(*s.timeouts())
+
+
 def subscribe(s):
     s.apply(s.definition(s.key(), f"{s.namespace}/notify", s.subscription(s.namespace)))
 
@@ -453,6 +462,7 @@ ACTIONS = {
     edit: 3,
     edit_options: 3,
     line_up: 0.5,
+    miss_deadlines: 0.3,
     subscribe: 1,
     subscribe_to_all: 0.5,
     delete: 2,
