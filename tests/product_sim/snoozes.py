@@ -82,7 +82,10 @@ class Snoozes(Check):
             if not (shown.cancel_requested or run.root.is_superseded):
                 last = shown.attempts[-1]
                 wait_ms = shown.ready_time_ms - last.end_time_ms
-                assert run.state == "RETRY_WAIT", f"{run} is {run.state} after a snooze"
+                # An edit in the same entry can make the run wait for its turn again, or hold it.
+                is_edited = shown.version != before.version or shown.stage.misfit
+                states = ("RETRY_WAIT", "PENDING") if is_edited else ("RETRY_WAIT",)
+                assert run.state in states, f"{run} is {run.state} after a snooze"
                 assert wait_ms == max(1_000, int(last.error_message)), f"{run} waits {wait_ms} ms"
                 self._snoozed[run] = shown
 
