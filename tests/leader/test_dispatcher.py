@@ -16,7 +16,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.batch import pack
 from tocsin_node.core.model import Overlap, RunState, Schedule, ScheduleKind, ScopeKind
 from tocsin_node.core.result import Applied, Rejected
-from tocsin_node.leader.dispatch import placement
+from tocsin_node.leader.dispatch import picking
 from tocsin_node.leader.dispatch.ready import ReadyOrder
 from tocsin_node.leader.dispatch.sessions import FRAME_BYTES_MAX
 from tocsin_node.runtime import slicing
@@ -189,7 +189,7 @@ async def test_behind_many_cancelled_runs_a_herd_goes_on() -> None:
     each_minute = Schedule(ScheduleKind.CRON, cron="* * * * *", time_zone="Europe/Paris")
     names = [f"default/{number:02}" for number in range(30)]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(placement, "SKIPS_MAX", 3)
+        patch.setattr(picking, "SKIPS_MAX", 3)
         async with Node() as node:
             for name in names:
                 await node.create(name, schedules=(each_minute,))
@@ -209,7 +209,7 @@ async def test_behind_many_cancelled_runs_a_herd_goes_on() -> None:
 async def test_behind_many_cancelled_runs_nobody_else_waits() -> None:
     """Not even a worker that has more to do than the one for which they are passed over."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(placement, "SKIPS_MAX", 1)
+        patch.setattr(picking, "SKIPS_MAX", 1)
         patch.setattr(slicing, "SLICE_MS", 0)  # this loop's time stands still while it works
         async with Node() as node:
             for name in ("default/many", "default/other"):
@@ -684,7 +684,7 @@ async def test_workers_are_listed_with_what_they_hold() -> None:
 async def test_namespaces_share_a_worker_while_very_many_runs_wait(
     monkeypatch: pytest.MonkeyPatch, differs: str
 ) -> None:
-    monkeypatch.setattr(placement, "BACKLOG_MIN", 100)
+    monkeypatch.setattr(picking, "BACKLOG_MIN", 100)
     async with Node() as node:
         deadline_ms = 3_600_000 if differs == "deadline" else None
         for number in range(100):

@@ -10,7 +10,7 @@ from tocsin_node.core import command as c
 from tocsin_node.core.model import After, Overlap, RunState
 from tocsin_node.core.rules.resources import splitting
 from tocsin_node.leader import ticker
-from tocsin_node.leader.dispatch import dispatcher, placement
+from tocsin_node.leader.dispatch import dispatcher, picking
 from tocsin_node.runtime.gathering import REFILL_MS
 from tocsin_node.service.workers import stream
 from tocsin_node.service.workers.admission import OPENING_MAX
@@ -154,7 +154,7 @@ async def test_heartbeat_answers_do_not_queue_behind_incoming_frames(monkeypatch
 
 @pytest.mark.parametrize(("jobs", "first_frame"), [(8, 1), (100, 4)])
 def test_due_jobs_count_as_backlog_before_they_fire(monkeypatch, jobs, first_frame):
-    monkeypatch.setattr(placement, "BACKLOG_MIN", 50)
+    monkeypatch.setattr(picking, "BACKLOG_MIN", 50)
     monkeypatch.setattr(dispatcher, "AHEAD_MAX", 0)
     monkeypatch.setattr(ticker, "BATCH_MAX", 4)
     monkeypatch.setattr(ticker, "BATCHES_IN_FLIGHT_MAX", 1)

@@ -19,7 +19,7 @@ from tests.support.leader import Node, until, virtual
 from tocsin.v1 import worker_pb2
 from tocsin_node.core import command as c
 from tocsin_node.core.model import Overlap, RetryPolicy, Schedule, ScheduleKind, ScopeKind
-from tocsin_node.leader.dispatch import placement
+from tocsin_node.leader.dispatch import picking, placement
 from tocsin_node.raft.errors import NotLeader, OutcomeUnknown
 from tocsin_node.replica import Refused
 from tocsin_node.runtime import slicing
@@ -143,7 +143,8 @@ def test_nothing_waits_for_ever_and_nothing_is_remembered(
     monkeypatch.setattr(slicing, "SLICE_MS", rng.choice((0, 4)))
     monkeypatch.setattr(slicing, "STEPS_PER_CHECK", rng.choice((1, 50)))
     monkeypatch.setattr(placement, "BATCH_MAX", rng.choice((1, 3, 250)))
-    monkeypatch.setattr(placement, "SKIPS_MAX", rng.choice((1, 3, 1_000)))
+    monkeypatch.setattr(picking, "BATCH_MAX", placement.BATCH_MAX)
+    monkeypatch.setattr(picking, "SKIPS_MAX", rng.choice((1, 3, 1_000)))
     play(seed, rng)
 
 

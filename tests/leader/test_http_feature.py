@@ -52,8 +52,8 @@ async def test_a_run_waits_for_a_worker_with_the_feature(stored, override):
         new.hello.features.append("http-services")
         await old.greet()
         await asyncio.sleep(1)
-        placement, sessions = node.dispatcher._placement, node.dispatcher.sessions
-        assert placement.pick_ahead(sessions, [(JOB, f"{JOB}/manual-1", override)]) == []
+        picker, sessions = node.dispatcher._picker, node.dispatcher.sessions
+        assert picker.pick_ahead(sessions, [(JOB, f"{JOB}/manual-1", override)]) == []
         run = await node.trigger(payload=override)
         await asyncio.sleep(1)
         assert node.dispatcher.explain(node.run(run)).endswith(

@@ -8,7 +8,7 @@ import pytest
 from tests.support.leader import JOB, T0_MS, Node, freeze, until, virtual
 from tocsin_node.core import command as c
 from tocsin_node.core.model import DAY_MS, Overlap, Schedule, ScheduleKind
-from tocsin_node.leader.dispatch import crowd, dispatcher, placement
+from tocsin_node.leader.dispatch import crowd, dispatcher, picking
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.leader.dispatch.ready import DELAYED, NOWHERE
 
@@ -87,7 +87,7 @@ async def test_a_new_leader_dispatches_before_it_has_loaded_the_runs_for_later(m
 @virtual
 async def test_a_herd_reaches_a_few_workers_at_a_time_and_urgent_runs_go_ahead(monkeypatch, why):
     monkeypatch.setattr(crowd, "SPARSE_FACTOR", 1)  # as if each team had many runs
-    monkeypatch.setattr(placement, "BACKLOG_MIN", 10)
+    monkeypatch.setattr(picking, "BACKLOG_MIN", 10)
     monkeypatch.setattr(dispatcher, "BATCHES_IN_FLIGHT_MAX", 1)
     teams = [f"t{number}" for number in range(80)]
     async with Node() as node:

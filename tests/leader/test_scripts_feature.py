@@ -37,8 +37,8 @@ async def test_a_script_waits_for_a_worker_with_the_feature():
         new.hello.features.append("scripts")
         await old.greet()
         await asyncio.sleep(1)
-        placement, sessions = node.dispatcher._placement, node.dispatcher.sessions
-        assert placement.pick_ahead(sessions, [(JOB, f"{JOB}/manual-1", None)]) == []
+        picker, sessions = node.dispatcher._picker, node.dispatcher.sessions
+        assert picker.pick_ahead(sessions, [(JOB, f"{JOB}/manual-1", None)]) == []
         run = await node.trigger()
         await asyncio.sleep(1)
         assert node.dispatcher.explain(node.run(run)).endswith("supports scripts; upgrade one")

@@ -27,6 +27,7 @@ from tocsin_node.core.rules.pipelines import backfill
 from tocsin_node.fitness import NodeFitness
 from tocsin_node.leader.dispatch.capacity import Capacity
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
+from tocsin_node.leader.dispatch.picking import Picker
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.leader.dispatch.sessions import Sessions
 from tocsin_node.leader.leases import Leases, LeaseTime
@@ -138,7 +139,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a run is given out past one that is ready",
-        Placement._idle_session,
+        Picker._idle_session,
         "ready.next_queue(offer) is None",
         "True",
         noticed_by=test_ahead.test_no_run_is_given_out_past_one_that_is_ready,
@@ -168,7 +169,7 @@ MUTATIONS = (
     ),
     Mutation(
         "what is behind many cancelled runs is forgotten",
-        Placement.pick,
+        Picker.pick,
         "taken or ready.skips_left > 0",
         "True",
         noticed_by=test_dispatcher.test_behind_many_cancelled_runs_nobody_else_waits,

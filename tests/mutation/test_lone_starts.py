@@ -5,6 +5,7 @@ import pytest
 from tests.mutation.mutant import Mutation, assert_caught, seeds
 from tests.scheduler_sim import test_crashing_tasks as tests
 from tocsin_node.leader.dispatch.lone_starts import LoneStarts, starts_alone
+from tocsin_node.leader.dispatch.picking import Picker
 from tocsin_node.leader.dispatch.placement import Placement
 from tocsin_node.leader.dispatch.ready import ReadyOrder
 
@@ -22,21 +23,21 @@ MUTATIONS = (
     ),
     Mutation(
         "a worker does not wait before such a run",
-        Placement._fill,
+        Picker._fill,
         "(taken or self._waits_for_calm(sessions, session))",
         "taken",
         _on_a_busy_worker,
     ),
     Mutation(
         "a worker does not wait after such a run",
-        Placement._fill,
+        Picker._fill,
         "if session.has_lone_start and",
         "if False and",
         _on_a_busy_worker,
     ),
     Mutation(
         "a new trigger does not wait after such a run",
-        Placement._idle_session,
+        Picker._idle_session,
         "if session.has_lone_start:",
         "if False:",
         seeds(tests.test_a_trigger_waits_for_a_run_that_has_just_started_alone, 20),
@@ -57,7 +58,7 @@ MUTATIONS = (
     ),
     Mutation(
         "any number of runs start alone",
-        Placement._fill,
+        Picker._fill,
         " and self._lone_starts.has_allowance(session)",
         "",
         tests.test_a_worker_starts_only_so_many_runs_alone,

@@ -9,7 +9,7 @@ from tests.scheduler_sim import prefetching
 from tests.scheduler_sim import test_prefetch as tests
 from tocsin.worker._link._session import Session
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
-from tocsin_node.leader.dispatch.placement import Placement
+from tocsin_node.leader.dispatch.picking import Picker
 from tocsin_node.leader.dispatch.prefetch import may_wait
 from tocsin_node.leader.dispatch.sessions import Sessions
 
@@ -34,8 +34,8 @@ MUTATIONS = (
             ("part limit", may_wait, "not spec.max_parallel", "True"),
             ("deadline", may_wait, "spec.start_deadline_ms is None", "True"),
             ("no retry after a drain", may_wait, "DRAINING not in", "None not in"),
-            ("queue limit", Placement._fill, "room < UNLIMITED or ", ""),
-            ("slow or unknown handler", Placement._may_prefetch, "session.prefetch_", "session."),
+            ("queue limit", Picker._fill, "room < UNLIMITED or ", ""),
+            ("slow or unknown handler", Picker._may_prefetch, "session.prefetch_", "session."),
         )
     ),
     Mutation(
@@ -47,7 +47,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a queue prefetches while its workers crash",
-        Placement._may_prefetch,
+        Picker._may_prefetch,
         "not sessions.prefetch_pauses.covers(ticket.spec.queue, state.time_ms)",
         "True",
         functools.partial(
@@ -56,7 +56,7 @@ MUTATIONS = (
     ),
     Mutation(
         "only the first run of a turn is checked",
-        Placement._fill,
+        Picker._fill,
         "batch.takes,",
         "None,",
         tests.test_a_long_turn_stops_at_a_slow_handler,
@@ -84,7 +84,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a run is prefetched although a worker with a free slot has yet to be served",
-        Placement._may_prefetch,
+        Picker._may_prefetch,
         "each in postponed or sessions.has_free_slot(each)",
         "False",
         tests.test_free_slots_come_first_even_if_their_worker_is_served_later,

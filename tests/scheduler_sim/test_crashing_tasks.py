@@ -11,7 +11,7 @@ from tests.scheduler_sim.test_paces import call, lasting
 from tests.scheduler_sim.test_prefetch import burst, finish, job
 from tests.scheduler_sim.workers import WorkerProcess
 from tocsin_node.core.model import RunState
-from tocsin_node.leader.dispatch import lone_starts, placement
+from tocsin_node.leader.dispatch import lone_starts, picking
 
 CALM_S = lone_starts.CALM_MS / 1_000
 SLOTS = 8  # the default
@@ -144,7 +144,7 @@ def test_older_runs_do_not_take_such_a_run_along():
         assert [run in older for run, _ in started] == [True, True, True, False]
         assert span(started[-2:]) > CALM_S / 2
 
-    with mock.patch.object(placement, "BACKLOG_MIN", 1):  # A turn then takes several runs.
+    with mock.patch.object(picking, "BACKLOG_MIN", 1):  # A turn then takes several runs.
         prefetching.play_prefetching(1, script)
 
 

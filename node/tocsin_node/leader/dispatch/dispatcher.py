@@ -1,6 +1,6 @@
 """The leader loop that grants waiting runs to workers.
 
-It follows the applied entries, proposes the grants that placement.py picks, and sends a worker its
+It follows the applied entries, proposes the grants that picking.py chooses, and sends a worker its
 assignments only after their entry has been applied.
 """
 
@@ -27,6 +27,7 @@ from tocsin_node.core.result import HALTED, Applied, Reason, Rejected, Result
 from tocsin_node.leader.dispatch import explain, features, prefetch
 from tocsin_node.leader.dispatch.holders import Holders
 from tocsin_node.leader.dispatch.paces import Paces
+from tocsin_node.leader.dispatch.picking import Picker
 from tocsin_node.leader.dispatch.placement import Batch, Placement
 from tocsin_node.leader.dispatch.prompts import ROUND_MS
 from tocsin_node.leader.dispatch.ready import BLOCKED, NOWHERE, READY, Offer, Ticket
@@ -80,6 +81,7 @@ class Dispatcher(LeaderLoop):
         self._replica = replica
         self._leases = leases
         self._placement = Placement(replica)
+        self._picker = Picker(replica, self._placement)
         # Spreads the sending of assignments over several event loop iterations, because one log
         # entry can grant runs to thousands of workers.
         self._assigning = SharedSlice(replica.clock)
@@ -191,7 +193,7 @@ class Dispatcher(LeaderLoop):
             return "a success waits for the subscription's other deliveries"
         if (engine := self._replica.engine).disk_low:
             return f"the leader, {engine.node_id}, is low on disk space (see raft.disk_min_free)"
-        if self._placement.awaits_better_worker(run.name, self.sessions):
+        if self._picker.awaits_better_worker(run.name, self.sessions):
             return "it waits for a busy worker, because the free ones keep failing its handler"
         offering = self.sessions.serving(spec.queue, spec.handler)
         required = features.required_by(run, state.payload_of(run))
@@ -236,6 +238,7 @@ class Dispatcher(LeaderLoop):
 
     def _on_stop(self) -> None:
         self._placement, self._inherited = Placement(self._replica), None
+        self._picker = Picker(self._replica, self._placement)
         self.sessions.reset(self._placement.ready)
         self.holders.clear()
         self._replica.gathering.is_crowded = False
@@ -311,7 +314,7 @@ class Dispatcher(LeaderLoop):
             backlogs = self.sessions.backlogs
             if backlogs.is_used:
                 backlogs.note(placement.ready.candidates)
-            if batches := placement.pick(self.sessions, self.upcoming()):
+            if batches := self._picker.pick(self.sessions, self.upcoming()):
                 self._tasks.spawn(self._grant(placement, batches), "a batch of grants")
             self._replica.gathering.is_crowded = self.is_crowded()
             if backlogs.is_used:
@@ -326,7 +329,9 @@ class Dispatcher(LeaderLoop):
         await self._wake.wait(self._sleep_ms())
 
     def _sleep_ms(self) -> int | None:
-        next_ms, round_ms = self._placement.next_time_ms(), self._placement.prompts.left_ms()
+        times = self._placement.next_time_ms(), self._picker.recheck_time_ms()
+        next_ms = min((time_ms for time_ms in times if time_ms is not None), default=None)
+        round_ms = self._placement.prompts.left_ms()
         if round_ms is None and self._placement.ready.crowd.is_paused():
             round_ms = ROUND_MS
         if next_ms is None:
@@ -420,7 +425,7 @@ class Dispatcher(LeaderLoop):
             return []
         if self.sessions.avoided:  # The loop may not have run since the time was up.
             self.sessions.expire_avoided(self._replica.clock.now_ms())
-        batches = self._placement.pick_ahead(self.sessions, _runs_of(making))
+        batches = self._picker.pick_ahead(self.sessions, _runs_of(making))
         if self.permit_time_ms is not None or self._placement.prompts.postponed:
             # Runs may now wait for a rate limit or a prompt, so the loop must recompute its sleep.
             self._wake.set()

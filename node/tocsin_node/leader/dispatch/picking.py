@@ -1,0 +1,339 @@
+"""Picks the ready runs to grant, and their workers. Its state lasts for one term."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from heapq import heapify, heappop, heapreplace
+
+from tocsin_node.core.job_traits import has_gates
+from tocsin_node.core.model import (
+    Job,
+    JobSpec,
+    namespace_of,
+)
+from tocsin_node.core.store.counters import PLACEHOLDER, key_scope
+from tocsin_node.leader.dispatch import features, prefetch
+from tocsin_node.leader.dispatch.lone_starts import CALM_RECHECK_MS, LoneStarts
+from tocsin_node.leader.dispatch.placement import BATCH_MAX, Batch, Placement
+from tocsin_node.leader.dispatch.ready import (
+    GRANTING,
+    NAMESPACE,
+    QUEUE,
+    READY,
+    SKIPS_MAX,
+    UNLIMITED,
+    Key,
+    Offer,
+    ReadyQueue,
+    Ticket,
+    without_alerts_mark,
+)
+from tocsin_node.leader.dispatch.referrals import RECHECK_MS, Referrals
+from tocsin_node.leader.dispatch.sessions import Session, Sessions
+from tocsin_node.replica import Replica
+from tocsin_node.runtime.slicing import SHARED_SLICE_MS, SLICE_MS, TimeSlice
+
+# Workers take turns to get runs. One turn fills about 1/64 of a worker's free slots, and always at
+# least one slot.
+SESSION_SHARE = 64
+# This many ready runs count as a backlog. There are then enough for every worker, so each gets more
+# runs per turn, which takes fewer messages.
+BACKLOG_MIN = 1_000
+BACKLOG_SESSION_SHARE = 2
+PREFETCH_SHARE = 2  # likewise for a worker that can only prefetch
+# While at least `BACKLOG_MIN` runs are ready, a turn of a namespace or worker may take at least
+# this many runs.
+BACKLOG_TURN_RUNS = 20
+# `pick` may run for 1 ms per this many connected workers before it yields. With many workers, their
+# messages take up most of each event loop iteration, so picking needs a larger share to keep up.
+SESSIONS_PER_MS = 10
+
+
+class Picker:
+    """Fills batches with the runs that a `Placement` has made ready."""
+
+    def __init__(self, replica: Replica, placement: Placement) -> None:
+        self._replica, self._placement = replica, placement
+        self._ready, self._capacity = placement.ready, placement.capacity
+        self._prompts = placement.prompts
+        self._referrals = Referrals(replica, self._ready, self._prompts)
+        self._lone_starts = LoneStarts(replica.clock)
+        # Groups of workers for which the last `pick` gave up looking for a run, because it ran out
+        # of time or met too many outdated heap items. These groups go last in the next `pick`.
+        self._interrupted: set[Offer] = set()
+
+    def recheck_time_ms(self) -> int | None:
+        """When to look again at the workers that have stepped aside, if any have."""
+        if not self._referrals.aside:
+            return None
+        recheck_in_ms = CALM_RECHECK_MS if self._lone_starts.is_waiting else RECHECK_MS
+        return self._replica.clock.now_ms() + recheck_in_ms
+
+    def awaits_better_worker(self, run: str, sessions: Sessions) -> bool:
+        """Whether some workers have a slot for a ready retry, but all leave it to others."""
+        ticket = self._placement.ticket_of(run)
+        if ticket is None or ticket.place is not READY or not sessions.failures.is_retry(run):
+            return False
+        offers = self._ready.offers_for(ticket.spec.queue, ticket.spec.handler, ticket.features)
+        free = [each for each in sessions.of_offers(offers) if each.free() > 0]
+        return bool(free) and all(self._referrals.refers(sessions, each, ticket) for each in free)
+
+    def pick(self, sessions: Sessions, upcoming: int) -> list[Batch]:
+        """Chooses the runs to grant in one proposal. Workers take turns, the least loaded first.
+
+        Args:
+            upcoming: how many more runs are about to be created. They are added to the number of
+                ready runs when choosing the length of a turn.
+        """
+        ready, batches = self._ready, dict[Session, Batch]()
+        last, self._interrupted = self._interrupted, set()
+        suspects, aside = sessions.failures.suspects, self._referrals.aside
+        if aside:
+            self._referrals.recall(sessions)
+            self._lone_starts.is_waiting = False
+        turns, served, now_ms = [], dict[Offer, None](), self._replica.clock.now_ms()
+        due_runs = len(ready) + upcoming
+        counts_turns = ready.crowd.is_near()
+        for offer in ready.crowd.next_offers(due_runs):
+            if (found := sessions.least_loaded(offer)) is None:
+                del ready.candidates[offer]
+            else:
+                turns.append((offer in last, found, offer))
+        heapify(turns)
+        backlog = due_runs >= BACKLOG_MIN
+        share = BACKLOG_SESSION_SHARE if backlog else SESSION_SHARE
+        turn_runs = BACKLOG_TURN_RUNS if backlog else 1
+        slice_ms = min(max(SLICE_MS, len(sessions) // SESSIONS_PER_MS), SHARED_SLICE_MS)
+        time_slice, left = TimeSlice(self._replica.clock, slice_ms), BATCH_MAX
+        while turns and left:
+            _, (load, _, session), offer = turns[0]
+            batch = batches.get(session) or Batch(session)
+            if (free := session.free()) <= 0:
+                free, batch.takes = session.room(), self._prefetch_test(sessions, session)
+            if session.worker_id in suspects:
+                batch.refers = partial(self._referrals.refers, sessions, session)
+            most = min(
+                left, free, max(turn_runs, 1 + free // (PREFETCH_SHARE if batch.takes else share))
+            )
+            if (session.resting or self._prompts.postponed) and self._waits(session, load, offer):
+                taken = 0
+            elif taken := self._fill(
+                sessions, batch, offer, most=most, turn_runs=turn_runs, time_slice=time_slice
+            ):
+                batch.prefetched += taken if batch.takes else 0
+                left -= taken
+                batches[session] = batch
+                sessions.end_turn(session)
+            elif session in aside and ready.skips_left > 0:
+                sessions.step_aside(session)
+                if (found := sessions.least_loaded(offer)) is not None:
+                    heapreplace(turns, (False, found, offer))
+                    continue
+            if taken or session.prompted:
+                served[offer] = None
+                if counts_turns and not session.is_away:  # Calls have their own window.
+                    ready.crowd.begin_turn(offer, self._replica.clock.elapsed_ms())
+            if (taken or session.prompted) and (found := sessions.least_loaded(offer)) is not None:
+                heapreplace(turns, (False, found, offer))
+            elif taken or ready.skips_left > 0:
+                del ready.candidates[heappop(turns)[2]]
+            else:
+                self._interrupted.add(heappop(turns)[2])
+            if ready.crowd.begins(served, now_ms, has_backlog=backlog) or time_slice.expired():
+                break
+        ready.crowd.end_pass(served)
+        return list(batches.values())
+
+    def _waits(self, session: Session, load: float, offer: Offer) -> bool:
+        """Whether a worker gets no runs yet, because it or another must answer a prompt first."""
+        self._ready.skips_left = SKIPS_MAX
+        if (found := self._ready.next_queue(offer)) is None:
+            return True
+        first = found[0].tickets[0]
+        return self._prompts.delays(session, load, self._ready.pool_of(first.spec, first.features))
+
+    def _prefetch_test(self, sessions: Sessions, session: Session) -> Callable[[Ticket], bool]:
+        """Returns the test for the runs of one turn. No worker's slots change during a turn."""
+        state, allowed = self._replica.state, dict[Key, bool]()
+
+        def takes(ticket: Ticket) -> bool:
+            key = ticket.spec.queue, ticket.spec.handler, ticket.features
+            if key not in allowed:
+                allowed[key] = self._may_prefetch(sessions, session, ticket)
+            return allowed[key] and prefetch.may_wait(state, state.runs[ticket.run])
+
+        return takes
+
+    def _may_prefetch(self, sessions: Sessions, session: Session, ticket: Ticket) -> bool:
+        """Whether a worker may prefetch runs with this one's queue, handler and features."""
+        state, postponed = self._replica.state, self._prompts.postponed
+        offers = self._ready.pool_of(ticket.spec, ticket.features).offers
+        return (
+            ticket.spec.handler in session.prefetch_handlers
+            and not sessions.prefetch_pauses.covers(ticket.spec.queue, state.time_ms)
+            and not any(each in postponed or sessions.has_free_slot(each) for each in offers)
+        )
+
+    def _fill(
+        self,
+        sessions: Sessions,
+        batch: Batch,
+        offer: Offer,
+        *,
+        most: int,
+        turn_runs: int,
+        time_slice: TimeSlice,
+    ) -> int:
+        """Adds up to `most` ready runs that the worker can take to its batch; returns how many.
+
+        Prefetching stops at the first run that `batch.takes` refuses, so that none overtakes it.
+        A run that `batch.refers` to another worker holds back only those of its pool and priority.
+        A run that starts alone holds back all others of this worker.
+        """
+        ready, taken, size_bytes, resume = self._ready, 0, 0, False
+        session = batch.session
+        turn_length, free_bytes = ready.turn_length(turn_runs), session.free_bytes()
+        ready.skips_left = SKIPS_MAX
+        if session.has_lone_start and self._waits_for_calm(sessions, session):
+            return 0
+        referred: tuple[ReadyQueue, ...] = ()
+        while taken < most and size_bytes < free_bytes:
+            if (found := ready.next_queue(offer, resume=resume)) is None:
+                break
+            queue, due_by_ms = found
+            if batch.refers and batch.refers(queue.tickets[0]):
+                ready.pass_over(offer, queue)
+                # An interrupted search would pass over the same queues again, and never end.
+                ready.skips_left = UNLIMITED
+                self._referrals.aside[session] = None
+                referred, resume = (*referred, queue), False
+                continue
+            room = ready.room(queue)
+            if batch.takes and (room < UNLIMITED or not batch.takes(queue.tickets[0])):
+                break
+            is_alone = queue.tickets[0].starts_alone and self._lone_starts.has_allowance(session)
+            if is_alone and (taken or self._waits_for_calm(sessions, session)):
+                break
+            allowed = min(most - taken, room, max(1, turn_length - queue.turn.taken))
+            popped = ready.pop(
+                queue,
+                due_by_ms,
+                1 if is_alone or batch.refers else allowed,
+                free_bytes - size_bytes,
+                batch.takes,
+            )
+            count, more_bytes = self._placement.admit(batch, popped)
+            if count and room < UNLIMITED:
+                self._reserve(batch, queue, count)
+            ready.charge(queue, count, turn_length)
+            taken, size_bytes, resume = taken + count, size_bytes + more_bytes, count < room
+            if is_alone and count:
+                self._lone_starts.begin(session)
+                break
+            if time_slice.expired():
+                ready.skips_left = 0
+                break
+        for queue in referred:
+            ready.reveal(offer, queue)
+        batch.count(taken, size_bytes)
+        return taken
+
+    def _waits_for_calm(self, sessions: Sessions, session: Session) -> bool:
+        """Whether a worker must wait because a run starts alone. If so, it steps aside."""
+        must_wait = self._lone_starts.must_wait(sessions, session)
+        if must_wait:
+            self._referrals.aside[session] = None
+        return must_wait
+
+    def _reserve(self, batch: Batch, queue: ReadyQueue, count: int) -> None:
+        for scope in filter(None, (queue.turn.namespace, queue.level.limited_queue)):
+            self._capacity.reserve(scope, count, batch.reserved)
+            if queue.level.has_alerts:
+                self._capacity.reserve(without_alerts_mark(scope), count, batch.reserved)
+
+    def pick_ahead(
+        self, sessions: Sessions, expected: Iterable[tuple[str, str, bytes | None]]
+    ) -> list[Batch]:
+        """Chooses workers for runs that are about to be created, to grant them in the same entry.
+
+        A run is left out if it could not start at once, or if it would overtake ready runs.
+
+        Args:
+            expected: each run's job, name and payload (None if it uses the job's payload).
+        """
+        if self._placement.is_regrouping():
+            return []
+        state, batches = self._replica.state, dict[Session, Batch]()
+        self._ready.skips_left = SKIPS_MAX
+        time_slice, gathers = TimeSlice(self._replica.clock), self._replica.gathering.is_active()
+        for name, run, own_payload in expected:
+            job = state.jobs.get(name)
+            if job is None or run in state.runs or not self._can_start_at_once(job):
+                continue
+            spec, namespace = job.template, namespace_of(name)
+            scopes = (QUEUE, spec.queue), (NAMESPACE, namespace)
+            if not (
+                self._ready.closed.isdisjoint(scopes) and all(map(self._capacity.room, scopes))
+            ):
+                continue
+            payload = job.payload if own_payload is None else own_payload
+            if features.of_payload(spec.handler, payload):
+                continue
+            if (session := self._idle_session(sessions, spec)) is not None:
+                batch = batches.setdefault(session, Batch(session))
+                ticket = Ticket(0, 0, run, name, namespace, spec, 0, place=GRANTING)
+                if spec.concurrency_key:
+                    ticket.key = key_scope(name, spec)
+                self._placement.add_granting(ticket)
+                self._ready.pool_of(spec).due_time_ms = self._replica.clock.now_ms()
+                batch.tickets.append(ticket)
+                self._capacity.reserve_run(ticket, batch.reserved)
+                for scope in filter(self._capacity.has_limits, scopes):
+                    self._capacity.reserve(scope, 1, batch.reserved)
+                batch.count(1, len(payload))
+                # Under heavy load, small proposals are batched (see `Gathering`). In that case,
+                # keep choosing the same worker until this batch has taken half of its free slots,
+                # so that fewer messages are sent. Otherwise the next run goes to the next worker.
+                if not gathers or len(batch.tickets) >= session.free():
+                    sessions.end_turn(session)
+            if time_slice.expired():
+                break
+        for session in batches if gathers else ():
+            sessions.end_turn(session)
+        return list(batches.values())
+
+    def _can_start_at_once(self, job: Job) -> bool:
+        spec = job.template
+        if has_gates(spec) or self._replica.state.access.lacks_grant(spec.queue, job.name):
+            return False
+        if PLACEHOLDER in spec.concurrency_key:
+            return False  # Only the run will show its key.
+        key = key_scope(job.name, spec) if spec.concurrency_key else None
+        if key is not None and (
+            self._placement.has_blocked(key) or not self._capacity.key_has_room(key)
+        ):
+            return False
+        return not self._capacity.is_granting(job.name) and self._replica.state.is_idle(job)
+
+    def _idle_session(self, sessions: Sessions, spec: JobSpec) -> Session | None:
+        """The least loaded session that can take a new run of `spec` at once.
+
+        Returns None if no session has room, or if ready runs may be waiting for the chosen one. A
+        resting worker is prompted instead, and can answer while the run is being created.
+        """
+        ready = self._ready
+        pool = ready.pool_of(spec)
+        free = [(found, offer) for offer in pool.offers if (found := sessions.least_loaded(offer))]
+        if not free:
+            return None
+        (load, _, session), offer = min(free)
+        if session.free() <= 0 or self._prompts.delays(session, load, pool):
+            return None
+        if session.has_lone_start:
+            return None  # `pick` waits until that run has started.
+        if session.worker_id in sessions.failures.suspects:
+            now_ms = self._replica.clock.now_ms()
+            if sessions.failures.suspicion(session, "", spec, now_ms).has_streak:
+                return None  # `pick` looks for a better worker.
+        return session if ready.next_queue(offer) is None and ready.skips_left > 0 else None
