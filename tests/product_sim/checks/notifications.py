@@ -81,7 +81,8 @@ class Notifications(Check):
             state = self._state_of(life)
             if life.deleted or life.name not in state.jobs or life.name in state.failing:
                 continue
-            assert self._waits_for_work, f"{life.name} recovers without a success"
+            if state.subscriptions:  # Without any, the cluster does not track failing jobs.
+                assert self._waits_for_work, f"{life.name} recovers without a success"
             self._recover(life)
 
     @property

@@ -28,7 +28,7 @@ class Updates(Check):
 
     def _may_keep_definition(self, run):
         """Its work has begun, and the job's definition could repeat it. Or it was withheld."""
-        if run.shown.checkpoint or self.sim.withdraws_grants:
+        if run.shown.checkpoint or self.sim.withdraws_grants or self.sim.is_hidden(run):
             return True
         root, job = run.root, run.life.definition
         is_split_otherwise = any(
