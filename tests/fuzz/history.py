@@ -153,7 +153,7 @@ class Cluster:
 
 
 @contextmanager
-def low_bounds(observer, bounds=BOUNDS):
+def low_bounds(observer, bounds):
     with lowered(bounds) as crossed:
         yield
     observer.crossed.update(crossed)

@@ -7,14 +7,16 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from tests.fuzz import leader, moves, users
-from tests.fuzz.history import SCHEMAS, Cluster, low_bounds
+from tests.fuzz.history import SCHEMAS, Cluster, uncounted
 from tests.fuzz.log import Observer
 from tests.release.mixed_history import MINUTE_MS, seen
+from tests.support.bounds import BOUNDS
 from tocsin_node.core import command as c
 from tocsin_node.core import model as m
 
 CALENDAR = "default/holidays"
 STEPS_MAX = 500
+LOW_BOUNDS = {name: bound.low for name, bound in BOUNDS.items()}
 _SCHEDULED = m.JobSpec(
     "h",
     schedules=(m.Schedule(m.ScheduleKind.CRON, "* * * * *", time_zone="Europe/Berlin"),),
@@ -207,7 +209,7 @@ def cases(schemas=SCHEMAS, operations=OPERATIONS):
 def play(case, observer):
     """Returns the number of steps. Raises if an entry does, or if the work never ends."""
     try:
-        with low_bounds(observer):
+        with uncounted(LOW_BOUNDS):
             cluster = Cluster(0, observer, schema=case.schema, limits=m.Limits(runs_per_job=1))
             _prepare(cluster.home)
             OPERATIONS[case.operation][0](cluster.home)
