@@ -12,6 +12,10 @@ def test_archives_are_whole_after_kills_snapshots_lost_files_and_moves(seed):
     assert archived.play_sharded(seed)["definitions"]
 
 
+def test_history_that_is_erased_just_before_a_move_leaves_the_archives():
+    assert archived.play_sharded(16)["definitions"]
+
+
 def test_the_archives_wait_in_some_seeds():
     assert archived.play_sharded(1)["postponed"]
 

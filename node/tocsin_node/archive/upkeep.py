@@ -119,10 +119,13 @@ class Upkeep:
 
     async def _apply_deletions(self) -> None:
         """Keeps or removes the history of each deleted job, as the replicated state decides."""
-        archive, removed = self._archive, self._replica.state.removed
-        if (removed, removed.change_count) == self._removed or not await archive.flush(PAUSE_S):
+        archive, state = self._archive, self._replica.state
+        removed = state.removed
+        # A namespace can arrive before its earlier shard has applied a deletion to the file.
+        seen = removed, removed.change_count, state.sharding.put_count
+        if seen == self._removed or not await archive.flush(PAUSE_S):
             return
-        self._removed = removed, removed.change_count
+        self._removed = seen
         try:
             records = removed.rows(list(removed.by_namespace))
             while part := list(islice(records, removing.STEP_ROWS)):
