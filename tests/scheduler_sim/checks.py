@@ -231,6 +231,7 @@ class NeedsAreMet(Check):
         super().__init__(sim)
         self._succeeded = set()  # job, uid and nominal time
         self._released = {}
+        self._versions = {}
         self._met = Counter()  # ticks for which a waiting run's needs have been met
 
     def run_changed(self, run):
@@ -240,6 +241,9 @@ class NeedsAreMet(Check):
             self._succeeded.update((run.job, run.uid, time_ms) for time_ms in times)
         assert not (run.lease and run.awaits_needs), f"{run.name} started before its release"
         before, self._released[key] = self._released.get(key, 0), run.stage.released_to_ms
+        earlier_version, self._versions[key] = self._versions.get(key, run.version), run.version
+        if run.attempt_count and run.version != earlier_version:
+            return  # A run that has started does not wait for the needs that an edit adds.
         job = state.jobs[run.job]
         # After an edit in the same entry, these are not the needs that released it.
         if run.stage.released_to_ms <= before or job.version == state.index:

@@ -28,7 +28,10 @@ def check_entry(state):
         is_full = name in state.relay.dropped or (dropped and dropped.index == state.index)
         for run in state.ended:
             got = [event for to, event in sent if (to, event.run) == (name, run.name)]
-            counts = _expected(state, subscription, run) | ({0} if is_full else set())
+            # Under schema 9, one entry can end a parent twice.
+            ends = (each for each in state.ended if each.name == run.name)
+            counts = set().union(*(_expected(state, subscription, each) for each in ends))
+            counts |= {0} if is_full else set()
             assert len(got) in counts, f"{name} got {len(got)} successes of {run.name}"
             assert notify.include_output or not any(e.output for e in got), f"{name} got output"
     return len(sent)
