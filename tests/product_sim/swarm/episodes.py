@@ -119,7 +119,9 @@ class Episode:
         await asyncio.sleep(self._duration)
         if fate == "snooze" and context.snooze_count < 3:
             raise Snooze(1)
-        fails = fate == "fail" or (fate, context.attempt) == ("fail once", 1)
+        if fate == "fail halfway":
+            await context.save_checkpoint_async(b"halfway")
+        fails = fate == "fail" or (fate in ("fail once", "fail halfway") and context.attempt == 1)
         fails |= self.is_broken and context.job == self.name
         outcome = "failed" if fails else "succeeded"
         self.work.update((context.job, label, context.part, outcome) for label in labels)
@@ -174,13 +176,18 @@ async def changed_timers(episode, rng):
 
 
 async def correction(episode, rng):
-    """A job with waiting retries is held, edited and tried out. Then their backoffs are ended."""
+    """A job with waiting retries is held, edited and tried out. Then their backoffs are ended.
+
+    Retries with a checkpoint keep their definition, because the edit changes the payload.
+    """
+    fate = rng.choice(("fail once", "fail halfway"))
     await episode.call("apply_job", episode.job(overlap_policy="ALLOW", backoff=3_600))
-    for label in [await episode.trigger("fail once") for _ in range(rng.randint(1, 5))]:
+    for label in [await episode.trigger(fate) for _ in range(rng.randint(1, 5))]:
         await episode.await_outcome(label, "failed")
     failed = episode.called_runs()
     await episode.call("pause_job", episode.name, hold=True)
-    await episode.call("apply_job", episode.job(overlap_policy=rng.choice(LOSSLESS)))
+    corrected = replace(episode.job(overlap_policy=rng.choice(LOSSLESS)), payload=b'{"fixed": 1}')
+    await episode.call("apply_job", corrected)
     await episode.await_outcome(await episode.trigger(), "succeeded")
     await episode.call("resume_job", episode.name, skip=True)
     for run in failed:  # A variation may have hidden the run from its team.
