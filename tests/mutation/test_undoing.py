@@ -12,6 +12,7 @@ from tocsin_node.core.rules.by_request import following, reconciling, relisting,
 from tocsin_node.core.rules.definitions import retiring
 from tocsin_node.core.rules.fan_out import listings
 from tocsin_node.planning import outdated
+from tocsin_node.service.jobs.reconciling import _JobPass
 
 TWINS_MAX = 400
 
@@ -53,10 +54,10 @@ MUTATIONS = (
         noticed_by=_by("Undone", _undoes_a_deploy),
     ),
     Mutation(
-        "the timers of a removed job are cancelled",
-        reconciling.obstacle,
-        "if run.origin.is_deferred or",
-        "if",
+        "the triggered runs of a removed job are cancelled",
+        _JobPass._examine,
+        " or retiring.is_routine(run)",
+        " or True",
         noticed_by=_by("Cancellations", _undoes_a_deploy),
     ),
     Mutation(

@@ -188,9 +188,9 @@ class Cancellations(Check):
         return is_asked and (is_listing or not run.is_running)
 
     def _is_reconciled(self, run, before):
-        """deploys.md: the waiting runs of a removed job, but no timer."""
+        """deploys.md: the waiting runs of a removed job, but no triggered one."""
         is_removed = run.life.paused and run.life.name in self._pruned
-        is_spared = run.root.shown.origin.is_deferred or run.is_running
+        is_spared = run.root.shown.origin.is_triggered or run.is_running
         return is_removed and not is_spared and self.history.asked(run.name, "reconcile_runs")
 
     def _is_unwanted(self, run, before):
