@@ -24,7 +24,7 @@ stages=(
   --stage kills scripts/chaos_quick.sh
   --stage raft "$pytest tests/chaos/test_raft.py -k 'not damage' -s"
   --stage seeds 'make test-slow ARGS=--tier=seeds'
-  --stage repeats 'make test-slow ARGS=--tier=repeats'
+  --stage repeats 'make test-slow ARGS=--tier=repeats TIME_LIMIT=' # a day's backlog takes over ten minutes
   --stage mutation 'make mutation'
   --stage raft-sim "$python tests.raft_sim.chaos"
   --stage membership "$python tests.raft_sim.membership"
