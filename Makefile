@@ -76,7 +76,7 @@ test-kubernetes: .venv/.installed .tools/kubernetes/.installed ## test the Kuber
 test-containers: .venv/.installed .tools/compose/.installed .tools/containers/.installed .tools/kubernetes/.installed ## build the image and run the Compose file and the chart's pods on podman; needs root, micromamba and the packages in .ci/packages
 	$(BIN)/python -m pytest tests/containers $(TIME_LIMIT) $(ARGS)
 
-mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each
+mutation: .venv/.installed ## plant bugs in the source, one at a time, and check that tests catch each; takes about 40 minutes
 	$(BIN)/python -m pytest tests/mutation $(SIDE_BY_SIDE) --dist worksteal $(ARGS)
 
 check: check-format check-lint check-imports check-types check-stubs check-oldest check-docs ## format, lint, types, stubs, docs
