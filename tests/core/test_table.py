@@ -65,6 +65,8 @@ A run starts as `PENDING` and ends as `SUCCEEDED`, `FAILED` or `CANCELLED`.
   cancelled when its attempt ends, unless that attempt succeeds.
 - A `PENDING` run that misses its start deadline becomes `CANCELLED`.
 - A [snooze](../guide/workers.md#snooze) makes a `LEASED` run `RETRY_WAIT`, and uses no attempt.
+- An edit that changes the overlap policy, or [holds](jobs.md#runs-that-cannot-take-the-definition) a
+  run, makes a `RETRY_WAIT` run `PENDING`. Its backoff or snooze continues.
 - A manual retry returns a `FAILED` or `CANCELLED` run to `PENDING`.
 - A [parent](../guide/fan-out.md) is `LEASED` without a lease until its last child ends.
 

@@ -26,7 +26,7 @@ from tocsin_node.core.store.state import State
 from tocsin_node.leader import incidents
 from tocsin_node.leader.dispatch import crowd, dispatcher, paces, standbys, window
 from tocsin_node.leader.dispatch.due_times import Preparation
-from tocsin_node.leader.dispatch.placement import Placement
+from tocsin_node.leader.dispatch.picking import Picker
 from tocsin_node.leader.leases import Leases
 from tocsin_node.service.workers.stream import SessionStream
 
@@ -190,7 +190,7 @@ def test_a_crowd_waits_for_unanswered_prompts_but_only_briefly(monkeypatch):
         sim.run_for(5)
         for worker in workers[:-1]:
             worker.kill(silent=True)
-        with counting(SessionStream, "prompt") as prompts, counting(Placement, "pick") as passes:
+        with counting(SessionStream, "prompt") as prompts, counting(Picker, "pick") as passes:
             call(sim, sim.client.trigger_many([f"default/{team}" for team in teams[:-1]]))
             sim.run_for(0.3)
             assert prompts.call_count == 4
