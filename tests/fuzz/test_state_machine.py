@@ -38,6 +38,11 @@ def test_parents_whose_parts_run_one_at_a_time_all_end():
     Search(0).play_swarm(942578)
 
 
+@pytest.mark.parametrize("history", [1908, 2433, 3115])
+def test_runs_behind_a_held_key_end_once_its_holder_is_retried(history):
+    Search(0).play_swarm(history)
+
+
 @pytest.mark.parametrize("operation", interruptions.OPERATIONS)
 def test_an_interrupted_operation_ends(operation):
     cases = list(interruptions.cases((SCHEMA - 1, SCHEMA), [operation]))
