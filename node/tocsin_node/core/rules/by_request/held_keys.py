@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from tocsin_node.core.command import DismissFailures, DismissRuns
-from tocsin_node.core.model import Overlap, Run, RunState, changed
+from tocsin_node.core.model import Overlap, Run, RunState, changed, namespace_of
 from tocsin_node.core.rules.events import failed_runs
 from tocsin_node.core.rules.undone_work import undone
 from tocsin_node.core.store.runs import put_quietly, retire_run
@@ -35,6 +35,8 @@ def release(state: State, commands: Sequence[object]) -> None:
         run = state.runs.get(name)
         if run is None or not run.stage.holds_key or _is_listed(state, run):
             continue
+        if state.transfers.is_installing and not state.sharding.owns(namespace_of(name)):
+            continue  # A move installs a run before the records that list it.
         if run.stage.extra:
             retire_run(state, name)  # Only its hold had kept it from being evicted.
         else:
