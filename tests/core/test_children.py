@@ -7,6 +7,7 @@ from tests.support import following
 from tests.support.machine import NAME, Machine
 from tocsin_node.core import command as c
 from tocsin_node.core import machine
+from tocsin_node.core.access import NamespacePolicy
 from tocsin_node.core.batch import Grants, Successes
 from tocsin_node.core.model import (
     After,
@@ -303,3 +304,28 @@ def test_no_host_starts_beside_an_earlier_part_after_an_edit_forbids_overlap(m):
     assert m.refused(c.Grant(host.name, "w", "w")) is Reason.BLOCKED
     m.succeed(part.name, token)
     m.grant(host.name)
+
+
+@pytest.mark.parametrize("is_executing", [False, True])
+def test_a_parent_passes_a_withheld_one_after_an_edit_forbids_overlap(m, is_executing):
+    access = NamespacePolicy("default", ("default",))
+    m.apply(c.EnableAuth())
+    m.done(c.ApplyAccess(m.request(), namespaces=(access,)))
+    m.create(every_s=0, fan_out=FanOut(2), overlap=Overlap.ALLOW)
+    earlier = m.children(m.start(m.trigger().name))
+    token = m.grant(earlier[0].name) if is_executing else None
+    for policy in NamespacePolicy("default"), access:
+        m.done(c.ApplyAccess(m.request(), namespaces=(policy,), offboard=True))
+        m.now_ms += 1
+    parts = m.children(m.start(m.trigger().name))
+    m.edit(overlap=Overlap.QUEUE_ALL)
+    if is_executing:
+        assert m.refused(c.Grant(parts[0].name, "w", "w")) is Reason.BLOCKED
+        m.succeed(earlier[0].name, token)
+    token = m.grant(parts[0].name)
+
+    m.done(c.ApplyAccess(m.request(), namespaces=(access,), release_runs=True))
+    assert m.refused(c.Grant(earlier[1].name, "w", "w")) is Reason.BLOCKED
+    m.succeed(parts[0].name, token)
+    m.succeed(parts[1].name, m.grant(parts[1].name))
+    m.grant(earlier[1].name)

@@ -277,12 +277,54 @@ def make_way(state: State, own: RunIndex, run: Run) -> None:
     if can_pass(state, own, run):
         for name in sorted(own.active):
             other = state.runs[name]
-            if other.state is RunState.LEASED and (family := other.stage.family) is not None:
+            if _is_started_parent(other):
                 if own.max_held or not may_run_together(state, run, other):
-                    family = replace(family, is_passed=True)
-                    put_run(state, changed(other, family=family, revision=state.index))
+                    _overtake(state, other)
             elif not _are_concurrent(run, other):
-                put_run(state, changed(other, state=RunState.PENDING, revision=state.index))
+                _overtake(state, other)
+
+
+def make_way_for_child(state: State, child: Run) -> None:
+    """Like `make_way`, for a child whose parent has waited for its turn; see `passed_by`."""
+    assert child.origin.child is not None, f"{child.name} is no child"
+    parent = state.runs.get(child.origin.child.parent)
+    if parent is not None and is_passed(parent):
+        for other in _giving_way_to(state, parent):
+            _overtake(state, other)
+
+
+def _giving_way_to(state: State, parent: Run) -> list[Run]:
+    """The idle runs that are held back, and that an overtaken parent therefore need not wait for.
+
+    An edit makes the job's parents take turns, but a withheld run follows no edit.
+    """
+    own = state.run_indexes[parent.job]
+    if not (is_holding(state, parent.job) or offboarding.withholds(state, parent.job)):
+        return []
+    if state.schema < schemas.RUNS_FOLLOW_EDITS or is_held_back(state, parent):
+        return []
+    if len(own.active) > most_passed(state, own):
+        return []
+    return [
+        other
+        for other in map(state.runs.__getitem__, sorted(own.active))
+        if other.lease is None
+        and not is_passed(other)
+        and is_held_back(state, other)
+        and not has_running_child(state, other)
+    ]
+
+
+def _overtake(state: State, run: Run) -> None:
+    if run.state is RunState.LEASED and (family := run.stage.family) is not None:
+        run = changed(run, family=replace(family, is_passed=True))
+    else:
+        run = changed(run, state=RunState.PENDING)
+    put_run(state, changed(run, revision=state.index))
+
+
+def _is_started_parent(run: Run) -> bool:
+    return run.state is RunState.LEASED and run.stage.family is not None
 
 
 def may_overlap(run: Run) -> bool:
@@ -329,7 +371,8 @@ def passed_by(state: State, parent: Run) -> str | None:
     several parents have been overtaken, the one that started last continues first.
     """
     own, place = state.run_indexes[parent.job], (parent.last_token, parent.name)
-    others = (state.runs[name] for name in sorted(own.active))
+    giving_way = {other.name for other in _giving_way_to(state, parent)}
+    others = (state.runs[name] for name in sorted(own.active) if name not in giving_way)
     ahead = [each for each in others if not is_passed(each) or (each.last_token, each.name) > place]
     is_full = 0 < own.max_held <= len(ahead)
     for other in ahead:
