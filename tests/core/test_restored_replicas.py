@@ -9,6 +9,7 @@ from tests.support.shard_machines import new_machine
 from tocsin_node.core import command as c
 from tocsin_node.core import transfer
 from tocsin_node.core.model import DAY_MS, AttemptOutcome, FanOut, Overlap, RunState
+from tocsin_node.core.result import Reason
 from tocsin_node.core.sharding import Phase
 from tocsin_node.core.snapshot import restore, snapshot
 from tocsin_node.planning import planner
@@ -33,6 +34,24 @@ def test_a_move_carries_an_aged_run_next_to_a_recent_one():
     m.now_ms += 31 * DAY_MS
     m.done(c.CancelRuns(m.request(), (recent,), ""))
     assert list(transfers.move(m.state).finished.pieces()) == [[old, recent]]
+
+
+@pytest.mark.parametrize("is_extra", [False, True])
+def test_a_failed_run_still_holds_its_key_after_a_move_in_small_steps(is_extra):
+    m = new_machine()
+    m.create(every_s=0, overlap=Overlap.IN_ORDER, concurrency_key="k", hold_key=True)
+    holder, waiting = m.trigger().name, m.trigger().name
+    m.fail(holder, m.grant(holder), retryable=False)
+    if is_extra:
+        m.limits(runs_per_job=1)
+        m.done(c.CancelRuns(m.request(), (m.trigger().name,), ""))
+    assert bool(m.state.runs[holder].stage.extra) == is_extra
+
+    with lowered({"transfer.exporting.UNIT_ROWS": 1, "transfer.installing.STEP_ROWS": 1}):
+        m.state = transfers.move(m.state)
+
+    assert m.state.runs[holder].stage.holds_key
+    assert m.refused(c.Grant(waiting, "w", "w")) is Reason.BLOCKED
 
 
 def test_replicas_agree_on_the_newest_failure_if_one_of_two_in_an_entry_holds_its_key():

@@ -1,7 +1,6 @@
 """A seeded part of `python -m tests.fuzz`. A failure prints the command that replays it."""
 
 import random
-from pathlib import Path
 
 import pytest
 
@@ -42,11 +41,6 @@ def test_parents_whose_parts_run_one_at_a_time_all_end():
 @pytest.mark.parametrize("history", [1908, 2433, 3115])
 def test_runs_behind_a_held_key_end_once_its_holder_is_retried(history):
     Search(0).play_swarm(history)
-
-
-def test_a_move_installs_a_run_that_holds_its_key():
-    steps = (Path(__file__).parents[1] / "data" / "moved-holder.history").read_text().strip()
-    history.play(history.History.parse(steps), Observer())
 
 
 @pytest.mark.parametrize("operation", interruptions.OPERATIONS)

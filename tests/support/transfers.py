@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from tests.support.histories import usage
 from tocsin_node.core import machine, transfer
 from tocsin_node.core.model import namespace_of
+from tocsin_node.core.rules.by_request import held_keys
 from tocsin_node.core.rules.sharding.fence_ties import fence_namespace
 from tocsin_node.core.sharding import Ownership, Phase
 from tocsin_node.core.snapshot import restore, snapshot
@@ -17,9 +18,10 @@ from tocsin_node.core.store.state import State
 
 
 def entry(state, step, *arguments):
-    """Applies a function as the only command of an entry, and returns its result."""
+    """Applies a function as the only command of an entry that evicts nothing."""
     state.begin_entry(state.index + 1, state.time_ms)
     result = step(state, *arguments)
+    held_keys.release(state, ())
     state.end_entry()
     return result
 
