@@ -242,7 +242,8 @@ class NeedsAreMet(Check):
         assert not (run.lease and run.awaits_needs), f"{run.name} started before its release"
         before, self._released[key] = self._released.get(key, 0), run.stage.released_to_ms
         earlier_version, self._versions[key] = self._versions.get(key, run.version), run.version
-        if run.attempt_count and run.version != earlier_version:
+        has_started = run.attempt_count or (run.is_parent and 0 < run.last_token < state.index)
+        if has_started and run.version != earlier_version:
             return  # A run that has started does not wait for the needs that an edit adds.
         job = state.jobs[run.job]
         # After an edit in the same entry, these are not the needs that released it.

@@ -29,7 +29,7 @@ from tocsin.client import AsyncClient
 from tocsin.errors import ApiError, NotAllowed
 from tocsin.types import Job, OverlapPolicy, RetryPolicy
 from tocsin_node.leader import self_check
-from tocsin_node.leader.dispatch import standbys
+from tocsin_node.leader.dispatch import paces, standbys
 
 # Each is a queue and a job, with one worker that no fault strikes. The second has others too.
 PROBES = LONE, SHARED = "lone", "shared"
@@ -290,6 +290,15 @@ class Simulation(simulation.Simulation):
         self._ping_s = self.rng.choice((3, 15))  # either side of the leader's wait for an answer
         self._broken_since = {}
         self.streams = {}  # including those that only one end has left
+
+    @property
+    def recovers_within(self):
+        """A worker returns later if the shard had no jobs for it at its last heartbeat.
+
+        The runs that come due meanwhile can take as long again.
+        """
+        late_s = paces.INTERVAL_MS_MAX / 1000 if self.shard else 0
+        return super().recovers_within + 2 * late_s
 
     def opened_stream(self, connection):
         self.streams[connection] = None
