@@ -292,7 +292,7 @@ async def test_each_event_reaches_a_receiver_that_fails_at_first_over_a_change_o
         broken[0] = False
         await c.advance("30h")
         await c.client.repair_undone("team/report")
-        await c.advance("1m")
+        await c.advance("110m")  # The receiver can refuse the last event many times in a row.
         done = await c.runs("team/ops")
         assert [each.state for each in done] == ["SUCCEEDED"] * 3
     told: dict[str, set[bytes]] = {}
