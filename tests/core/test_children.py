@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from tests.core.test_holds import pause, resumption
 from tests.support import following
 from tests.support.machine import NAME, Machine
 from tocsin_node.core import command as c
@@ -329,3 +330,21 @@ def test_a_parent_passes_a_withheld_one_after_an_edit_forbids_overlap(m, is_exec
     m.succeed(parts[0].name, token)
     m.succeed(parts[1].name, m.grant(parts[1].name))
     m.grant(earlier[1].name)
+
+
+def test_a_triggered_parent_passes_a_held_retry_after_an_edit_forbids_overlap(m):
+    m.create(every_s=0, overlap=Overlap.ALLOW)
+    earlier = m.trigger().name
+    m.fail(earlier, m.grant(earlier))
+    pause(m, hold=True)
+    m.edit(fan_out=FanOut(1))
+    (part,) = m.children(m.start(m.trigger().name))
+    m.edit(overlap=Overlap.QUEUE_ALL)
+    assert m.state.runs[earlier].state is RunState.RETRY_WAIT
+    token = m.grant(part.name)
+
+    m.now_ms += 60_000
+    m.done(resumption(m))
+    assert m.refused(c.Grant(earlier, "w", "w")) is Reason.BLOCKED
+    m.succeed(part.name, token)
+    m.grant(earlier)
