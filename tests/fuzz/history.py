@@ -51,6 +51,9 @@ COMMON |= {"pause resume": 0.6, "toggle_grant": 0.15, "subscribe": 0.2, "cancel"
 # A pause holds a started run, and a run with other options passes it. Every third swarm history
 # ends by repeating this, because random steps seldom get there.
 OVERTAKING = "cancel resume edit_options trigger serve pause edit_options trigger serve"
+# Edits between these options give a job active runs with different rules for whose turn it is.
+# Every tenth swarm history has just these, because a draw among all options seldom does.
+TURN_OPTIONS = ["fan_out.count", "overlap=allow", "overlap=per_key"]
 
 
 class History(NamedTuple):
@@ -119,6 +122,8 @@ class Cluster:
         self.slowness = 0.2  # the share of steps whose commands stay in flight
         if is_swarm:
             self._narrow(rng)
+            if seed % 10 == 1:
+                self.options = TURN_OPTIONS
             (drawn,) = rng.choices((c.SCHEMA, c.SCHEMA - 1, rng.choice(SCHEMAS)), (6, 3, 1))
             schema = schema or drawn
         self.home = Shard(self, schema or rng.choice((*SCHEMAS, *SCHEMAS[-2:], *SCHEMAS[-1:] * 3)))
