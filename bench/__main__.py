@@ -7,8 +7,6 @@ build/bench.jsonl, and a picture of them to build/bench.html.
     python -m bench [--full] [--only herd,lone]
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

@@ -1,7 +1,5 @@
 """Access settings for benchmarks on a secured cluster."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tocsin import AsyncClient

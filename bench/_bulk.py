@@ -1,7 +1,5 @@
 """`bench.shards --bulk`: storing interleaved jobs, listing their runs, and moving a namespace."""
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import gc

@@ -3,8 +3,6 @@
 The cluster is asked, not the workers: a run is done when its record says SUCCEEDED.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ acknowledgement, history, ledger, request ids and the archive. Workers are proce
 `bench._worker`, one handler call per run. Every process is started here and ended by its own id.
 """
 
-from __future__ import annotations
-
 import argparse
 import array
 import asyncio

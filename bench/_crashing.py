@@ -3,8 +3,6 @@
 python -m bench._crashing CONFIG FOLDER
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """What benchmarks give a cluster to do: jobs due at one instant, and questions meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -5,8 +5,6 @@ to see a gap. Whatever keeps the loop from running a callback that is due counts
 another thread that holds the interpreter, other processes on the CPU.
 """
 
-from __future__ import annotations
-
 import array
 import asyncio
 import gc

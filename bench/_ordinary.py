@@ -5,8 +5,6 @@ python -m bench._ordinary worker CONFIG SLOTS        runs the plain functions
 python -m bench._ordinary bare KIND COUNT SLOTS URL PEM   does the work without Tocsin
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """What nodes cost while they have little to do, in nanoseconds rather than the kernel's ticks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """A worker session without the worker library, so that one process can hold a thousand."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Adds shards to a benchmark's cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from bench._cluster import Cluster, until

@@ -6,8 +6,6 @@ FILE.plan may hold a `Plan` as JSON. FILE holds the number of calls so far (8 by
 After SIGTERM, FILE.json holds the run, token, due time and start time of each call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

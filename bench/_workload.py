@@ -1,7 +1,5 @@
 """A seeded, company-like workload: many teams whose jobs all differ."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Iterator, Sequence

@@ -6,8 +6,6 @@ Plays one midnight without the archive and two with it. Memory keeps five sixths
 runs, as in a new cluster of the full size. Exits with 1 if a sampled run lacks its output.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

@@ -23,8 +23,6 @@ figures from one sitting.
     python -m bench.core [--jobs 1000000] [--runs 20000] [--rounds 6] [--mixed]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

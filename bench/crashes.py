@@ -7,8 +7,6 @@ Two workers with default options serve a backlog of short runs, and are restarte
 Exits 1 if a run is lost, or called too often. bench/README.md describes the faults and fields.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -3,8 +3,6 @@
 python -m bench.create [--jobs 20000] [--singles 200] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from typing import Any

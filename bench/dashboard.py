@@ -6,8 +6,6 @@ Then each page is timed alone. The exit code is 1 after an election, a failed pa
     python -m bench.dashboard [--jobs 100000] [--baseline 1000] [--dashboards 10]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -3,8 +3,6 @@
 python -m bench.drain [--jobs 10000] [--workers 2] [--slots 2000] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from typing import Any

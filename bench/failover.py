@@ -5,8 +5,6 @@ The exit code is 1 if this checkout loses an attempt or leaves a run waiting.
     python -m bench.failover [--teams 600] [--faults kill stop freeze] [--against COMMIT] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

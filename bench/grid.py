@@ -6,8 +6,6 @@ lateness is measured first alone, then while a client loads the grid without a p
     python -m bench.grid [--jobs 100000] [--baseline 100] [--seconds 15]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

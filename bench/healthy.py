@@ -7,8 +7,6 @@ because the machine's speed drifts.
     python -m bench.healthy --against COMMIT [--jobs 100000] [--pairs 3] [--seconds 60] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

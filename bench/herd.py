@@ -9,8 +9,6 @@ starts.
     python -m bench.herd [--jobs 10000] [--workers 2] [--slots 2000] [--one-off] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -12,8 +12,6 @@ the next call. Exits with 1 if a search of this version misses a run.
     python -m bench.history --against COMMIT [--jobs 300000] [--folder DIR]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

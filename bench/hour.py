@@ -7,8 +7,6 @@ this checkout runs every handler once, not early and to its end, and stores its 
     python -m bench.hour [instant 1-10s kill@-2 freeze@1 starved] [--teams 2000] [--against COMMIT]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import functools

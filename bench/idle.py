@@ -6,8 +6,6 @@ first, `after_storing_percent`, has those in it, and the second is what idle nod
 python -m bench.idle [--jobs 20000] [--seconds 10] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -8,8 +8,6 @@ the keys, and then among all. Each cost is the CPU time of the nodes and the wor
     python -m bench.keys [--keys 100000] [--runs 10000] [--rounds 5] [--backlog 800]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -3,8 +3,6 @@
 python -m bench.lone [--seconds 20] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 from datetime import timedelta
 from typing import Any

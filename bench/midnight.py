@@ -6,8 +6,6 @@ With fewer workers than teams, all teams share one queue. Prints a line of JSON 
 bench/README.md describes the options and fields.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -6,8 +6,6 @@ one success for every job, or the exit code is 1. bench/README.md describes the 
     python -m bench.mixed [--jobs 10000] [--mix all] [--firings 3] [--jitter 60] [--kill-leader]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

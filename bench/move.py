@@ -6,8 +6,6 @@ was lost or started early. bench/README.md describes the fields.
     python -m bench.move [--jobs 1000] [--rounds 5] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import dataclasses

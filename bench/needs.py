@@ -3,19 +3,15 @@
 python -m bench.needs [--jobs 5000] [--json]
 """
 
-from __future__ import annotations
-
+import argparse
 import asyncio
 import time
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from bench import _cluster
 from bench._cluster import Cluster
 from tocsin import At, Job
-
-if TYPE_CHECKING:
-    import argparse
 
 
 def main() -> None:

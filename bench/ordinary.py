@@ -7,8 +7,6 @@ on the Tocsin of another commit or checkout, in turns. bench/README.md explains 
     python -m bench.ordinary [SHAPE ...] [--jobs 2000] [--rounds 3] [--against VERSION] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

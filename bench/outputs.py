@@ -5,8 +5,6 @@ Prints each node's memory after every round. Every run stays in the history.
     python -m bench.outputs [--jobs 3000] [--rounds 12] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

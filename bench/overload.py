@@ -3,8 +3,6 @@
 python -m bench.overload [--calls 10000] [--rounds 3] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

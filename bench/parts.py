@@ -6,8 +6,6 @@ Exits 1 if there was an election, or a part did not succeed exactly once.
 python -m bench.parts [--parts 10000] [--workers 2] [--slots 2000] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -9,8 +9,6 @@ The cluster uses TLS and tokens, and has the archive on. Each round measures, fo
     python -m bench.prefetch [--jobs 2000] [--rounds 5] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -7,8 +7,6 @@ call each, as clients without that do, and with a single one outstanding.
     python -m bench.propose [--calls 20000] [--unary 2000] [--outstanding 256] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import resource

@@ -13,8 +13,6 @@ lateness divided by the herd's duration. The exit code is 1 if a run was lost or
                              [--kill-leader] [--shared-workers] [--no-archive]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -6,8 +6,6 @@ to start first, and their runs never coincide. Workers are of their cluster's ve
     python -m bench.quiet [--against 1fb1fc82] [--pairs 3] [--seconds 10] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -9,8 +9,6 @@ same minute and what else the machine was doing.
     python -m bench.raft [--seconds 2] [--kills 5] [--folder DIR] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -6,8 +6,6 @@ a checkout.
     python -m bench.ratios OTHER [--jobs 30000] [--rounds 5] [--herd-only] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

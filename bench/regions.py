@@ -6,8 +6,6 @@ time, and loses none. The nodes have the default `raft.profile`.
     python -m bench.regions [--one-way-ms 35] [--seconds 8] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -6,8 +6,6 @@ It shows the lateness curve of a herd, who used the CPU, and how time grows with
     python -m bench.report herds.jsonl [--starts starts.txt] [--out build/bench.html]
 """
 
-from __future__ import annotations
-
 import argparse
 import html
 import json

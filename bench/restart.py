@@ -3,8 +3,6 @@
 python -m bench.restart [--jobs 20000] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from typing import Any

@@ -3,8 +3,6 @@
 python -m bench.scaling [--jobs 10000] [--only queues,sessions] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import os

@@ -6,8 +6,6 @@ Each round runs bench.mixed twice, on new clusters. The exit code is 1 if a run 
     python -m bench.shards [--jobs 100000] [--shards 4] [--rounds 1] [--bulk] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

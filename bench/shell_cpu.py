@@ -4,8 +4,6 @@ Counts the worker and its monitor processes, but not the command itself. Workers
 one node, so that they see the same background load.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -6,8 +6,6 @@ runs from dropping all of the leader's packets to the first start that was due a
     python -m bench.silent_host [--cuts 20] [--jobs 50] [--load-balancer] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

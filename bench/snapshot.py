@@ -9,8 +9,6 @@ leader's status meanwhile.
     python -m bench.snapshot [--jobs 20000] [--snapshots 10] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import dataclasses

@@ -5,8 +5,6 @@ History fills up to its limits first, so the growth is taken over the second hal
     python -m bench.soak [--seconds 60] [--jobs 500] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from datetime import timedelta

@@ -3,8 +3,6 @@
 python -m bench.steady [--jobs 1000] [--seconds 30] [--burst 2000] [--at-once 5000] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

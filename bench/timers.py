@@ -6,8 +6,6 @@ timers, cancels a tenth, moves a tenth to the near future, and loses its leader 
     python -m bench.timers [--timers 1000000] [--baseline 10000] [--calls 2000] [--rounds 5]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

@@ -8,8 +8,6 @@ process alone, all threads, from the first run to the last answer.
     python -m bench.worker --slots 8 --frame 8 --answer-ms 2
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

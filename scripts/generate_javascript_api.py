@@ -3,8 +3,6 @@
 A bundler copies JSON that a module requires, but no .proto files. `make proto` runs this.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

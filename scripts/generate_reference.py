@@ -1,7 +1,5 @@
 """Generates the CLI, configuration, job file and Python references from the source."""
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import re

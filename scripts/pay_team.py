@@ -2,14 +2,12 @@
 
 import random
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
+
+lazy from scripts.dashboard_pictures import SecuredCluster
 
 from tocsin import Calendar, CalendarDates, Context, Job, Notify, Permanent, Snooze, Worker
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.workers.notify_payload import NotifyPayload, Webhook
-
-if TYPE_CHECKING:
-    from scripts.dashboard_pictures import SecuredCluster
 
 START_MS = int(datetime(2027, 3, 1, 12, 10, tzinfo=UTC).timestamp() * 1_000)
 DISMISSED_RUN = "pay/bill/20270302T010000Z"

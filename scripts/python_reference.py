@@ -3,14 +3,13 @@
 Docstrings use Google-style sections. An entry can describe several names: `a, b: text`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import importlib
 import inspect
 import re
 import textwrap
+from annotationlib import Format, get_annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -125,10 +124,15 @@ def literal(value: object) -> str:
     return repr(value) if isinstance(value, str) else short(repr(value))
 
 
+def as_written(function: Any) -> inspect.Signature:
+    """The signature with the annotations' source text, which keeps the names of aliases."""
+    return inspect.signature(function, annotation_format=Format.STRING)
+
+
 def signature(name: str, value: Any) -> str:
     if isinstance(value, property):
-        return f"{name}: {short(inspect.signature(value.fget).return_annotation)}"
-    found, parts = inspect.signature(value), []
+        return f"{name}: {short(as_written(value.fget).return_annotation)}"
+    found, parts = as_written(value), []
     for each in found.parameters.values():
         if each.name == "self":
             continue
@@ -226,14 +230,15 @@ class Page:
             rows = [[f"`{each.name}`", texts.get(each.name, "")] for each in cls]
             return table(("Value", "Description"), rows)
         rows = []
+        types = get_annotations(cls, format=Format.STRING)
         for field in dataclasses.fields(cls):
-            if field.name in inspect.get_annotations(cls):
+            if field.name in types:
                 default = (
                     field.default_factory() if callable(field.default_factory) else field.default
                 )
                 shown = "" if default is dataclasses.MISSING else f" = {literal(default)}"
                 rows.append(
-                    [f"`{field.name}`", f"`{field.type}{shown}`", texts.get(field.name, "")]
+                    [f"`{field.name}`", f"`{types[field.name]}{shown}`", texts.get(field.name, "")]
                 )
         width = 3 if texts else 2
         return table(

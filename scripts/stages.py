@@ -5,8 +5,6 @@ NAME.log is its output so far, NAME.json its result, and NAME.tests has a line f
 session (see tests/stage_report.py).
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Prepares the test process, selects and orders the tests, and lists skipped ones at the end."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

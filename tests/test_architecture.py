@@ -4,8 +4,6 @@ Each rule is a function from source to offences, and each is tried on code that 
 rule which stopped finding anything would be noticed.
 """
 
-from __future__ import annotations
-
 import ast
 import graphlib
 import json
@@ -29,7 +27,6 @@ CORE = NODE / "core"
 # caught below, and local zones by the linter.
 CORE_MAY_IMPORT = frozenset(
     {
-        "__future__",
         "abc",
         "bisect",
         "collections",
@@ -450,7 +447,7 @@ def _names_bound_by_import(tree: ast.Module) -> set[str]:
     return {
         alias.asname or alias.name
         for node in tree.body
-        if isinstance(node, ast.ImportFrom) and node.module != "__future__"
+        if isinstance(node, ast.ImportFrom)
         for alias in node.names
         if not (alias.asname or alias.name).startswith("_")
     }

@@ -4,8 +4,6 @@ make cost [ARGS='herd --top 30 --against COMMIT']
 make cost ARGS=--update
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

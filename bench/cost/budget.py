@@ -1,7 +1,5 @@
 """Compares counts with their budgets, and explains the difference."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from bench.cost.counting import Counts

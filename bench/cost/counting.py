@@ -1,7 +1,5 @@
 """Counts what each Python function executes on this thread."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections import Counter

@@ -3,8 +3,6 @@
 Everything runs on one thread in virtual time, so the machine's load changes nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

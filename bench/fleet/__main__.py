@@ -3,8 +3,6 @@
 python -m bench.fleet SCENARIO [--workers N] [--teams 2000] [--faults kill freeze] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

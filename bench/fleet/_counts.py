@@ -1,7 +1,5 @@
 """Passes a worker process's counters to the benchmark, through a file."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """Takes a share of one core until its parent ends: python -m bench.fleet._hog CORE SHARE."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """Compares scripted workers with real processes: what they send, and what it costs the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from argparse import Namespace

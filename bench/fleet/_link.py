@@ -4,8 +4,6 @@ It does not decode HPACK. It disables header tables and asks for raw binary meta
 details appear as plain bytes in the trailers. Its frames are too small to need flow control.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

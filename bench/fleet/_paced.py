@@ -1,7 +1,5 @@
 """A scripted worker that follows the leader's `Pace`, as the library of release 0.6.0 does."""
 
-from __future__ import annotations
-
 import random
 
 from bench.fleet._link import Link

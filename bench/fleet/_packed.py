@@ -7,8 +7,6 @@ The handler `work` records its start. `slow` does the same and then sleeps, and 
 the process gets SIGUSR1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

@@ -1,7 +1,5 @@
 """A process of scripted workers: python -m bench.fleet._process PLAN. It ends with its parent."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

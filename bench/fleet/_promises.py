@@ -1,7 +1,5 @@
 """Scenarios that must hold on any machine. Each lists what did not under `broken`."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

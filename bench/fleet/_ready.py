@@ -1,7 +1,5 @@
 """A scripted worker that gets ready for due times, as the library of release 0.8.0 does."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -3,8 +3,6 @@
 It also runs with the library of release 0.4.0. Its handler `tick` records its due and start times.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

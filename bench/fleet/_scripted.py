@@ -4,8 +4,6 @@ Attempts of the handler `work` end at once, and those of `long` never do. The sc
 compares it with real workers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Counts what the worker library of any release sends, under the names that stand-ins use."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ Attempts of `work` end at once, and those of `slow` after the `seconds` in their
 has one `StandIn` for each shard. They divide its slots with the library's own `Sharing`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """A scripted worker's standby on one node, and the session that a parked one carries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 It reaches every node directly, so it has none of the library's rules for load balancers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """Steps that several scenarios share: measuring a period, failing the leader, and long attempts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """What an idle fleet costs: the nodes' CPU, and a lone job's start."""
 
-from __future__ import annotations
-
 import asyncio
 from argparse import Namespace
 

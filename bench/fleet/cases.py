@@ -1,7 +1,5 @@
 """The conditions under which a benchmark measures one due time."""
 
-from __future__ import annotations
-
 import random
 import re
 from argparse import ArgumentTypeError

@@ -4,8 +4,6 @@ Team N has the namespace, queue and worker token `tN`, and may also use the queu
 nodes run on one half of the cores, and the workers on the other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Gives every team a run in the same second, and measures and checks those runs."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

@@ -3,8 +3,6 @@
 It has TLS, a connection for each worker and the same cores, but no Raft, token or run log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import multiprocessing

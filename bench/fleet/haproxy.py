@@ -1,7 +1,5 @@
 """Puts HAProxy in front of a company's API ports, with the manual's settings."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

@@ -1,7 +1,5 @@
 """Checks runs that were due together, from the workers' records and from the cluster's."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterable, Sequence
 from statistics import median

@@ -1,7 +1,5 @@
 """Divides the CPU time of a herd among the shards and their processes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from statistics import mean

@@ -1,7 +1,5 @@
 """Fails a company's nodes, and records how long its teams wait and which attempts they lose."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

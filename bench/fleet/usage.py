@@ -1,7 +1,5 @@
 """Measures the CPU time of the nodes' processes, by node, shard and duty."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections import Counter

@@ -5,8 +5,6 @@ With `--against`, it instead prints the ratios that have targets, from alternati
     python -m bench.interfaces [--jobs 20000] [--runs 100000] [--only WORD,...] [--against COMMIT]
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The calls that are timed. Each can be repeated, and leaves the cluster much as it was."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@
 This stores the jobs and triggers the runs, with the client of the version under test.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import sys

@@ -1,7 +1,5 @@
 """A filled cluster of one version, and what a call costs its client and its nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

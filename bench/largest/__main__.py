@@ -6,8 +6,6 @@ row gets an unexpected answer.
     python -m bench.largest [--jobs 100000] [--only ApplyJobs,heartbeat]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """The costliest valid requests of each RPC that a team may call, except a worker's session."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

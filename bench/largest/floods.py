@@ -1,7 +1,5 @@
 """Invalid messages in which one list has as many empty items as fit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor

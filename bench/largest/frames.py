@@ -1,7 +1,5 @@
 """The costliest valid frames of a worker's session, for leases that the worker holds."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence

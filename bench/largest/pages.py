@@ -1,7 +1,5 @@
 """The costliest pages and HTTP calls of a team, and how they delay another team's call."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

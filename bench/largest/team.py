@@ -1,7 +1,5 @@
 """The team whose messages are measured: its credential, its connection and its stored data."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -21,8 +21,6 @@ Tocsin prefetches by default. graphile-worker does not, so it also runs with its
     make bench-peers [SIZES='--mixed 100000 --rounds 5 --own 0']
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import json

@@ -1,7 +1,5 @@
 """The stores of other queues, each in a folder of its own, and what processes have cost."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

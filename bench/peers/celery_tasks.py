@@ -4,8 +4,6 @@ python celery_tasks.py enqueue COUNT DUE_S   prints the seconds that it took
 python celery_tasks.py wait                  prints the seconds until the broker held no task
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

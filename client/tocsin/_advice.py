@@ -4,8 +4,6 @@ Every message takes them from here. `tocsin_node.planning.advice` chooses among 
 Names of jobs, runs and parts have no character that a shell interprets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -5,8 +5,6 @@ written out, such as `\\x1b`. The result is plain text: a page or chat format mu
 own markup. Stored output, pipes and downloads do not pass through here.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 A file's name is stored in its folder, so both are synced. Every function raises OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

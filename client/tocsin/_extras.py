@@ -1,7 +1,5 @@
 """Explains how to install an optional part of Tocsin."""
 
-from __future__ import annotations
-
 import importlib.util
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Accepts one string in place of a list of strings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TypeVar
 

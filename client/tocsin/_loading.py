@@ -1,17 +1,12 @@
 """Imports an application's worker from a reference such as `shop.jobs:worker`."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys
 import traceback
-from typing import TYPE_CHECKING
 
 from tocsin.errors import TocsinError
-
-if TYPE_CHECKING:
-    from tocsin.worker import Worker
+lazy from tocsin.worker import Worker
 
 
 class LoadError(TocsinError):
@@ -37,8 +32,6 @@ def load_worker(reference: str) -> Worker:
     Raises:
         LoadError: The reference is malformed, the import failed, or the object is not a worker.
     """
-    from tocsin.worker import Worker  # noqa: PLC0415 - needs grpc
-
     check_reference(reference)
     name, _, attribute = reference.partition(":")
     if name.endswith(".py") and os.path.isfile(name):

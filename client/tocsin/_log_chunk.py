@@ -1,7 +1,5 @@
 """The public type that `read_log` yields."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

@@ -1,7 +1,5 @@
 """The JSON format that nodes and workers share for their own logs."""
 
-from __future__ import annotations
-
 import json
 import logging
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """What a destructive command takes with it, and the words in which every command reports that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """The names of the mistakes that a deploy refuses, and the label that allows them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 

@@ -3,8 +3,6 @@
 Commands use this before they load the client.
 """
 
-from __future__ import annotations
-
 import re
 
 from tocsin.errors import NotFound

@@ -1,7 +1,5 @@
 """The public types of `Job.needs`. `tocsin.types` exports them."""
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
 from typing import Literal

@@ -4,8 +4,6 @@ The client and the node both read this table. The client asks for the cluster's 
 sends such a field, and a node does not forward one to a leader that may be too old.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The rules for a run's list of parts. The worker and the leader both check a list with them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from numbers import Integral

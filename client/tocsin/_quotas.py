@@ -1,7 +1,5 @@
 """The quotas of a namespace. This table drives the access file, the CLI and the conversions."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tocsin._input import sizes

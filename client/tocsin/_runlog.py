@@ -1,15 +1,10 @@
 """What workers, readers and nodes share about run logs: sizes, attempt selection and excerpts."""
 
-from __future__ import annotations
-
 import hmac
 import json
-from typing import TYPE_CHECKING
 
 from tocsin.v1 import run_pb2
-
-if TYPE_CHECKING:
-    from tocsin._transport.channel import Router
+lazy from tocsin._transport.channel import Router
 
 HEAD_BYTES = 32 * 1024 * 1024  # a longer log loses what lies between its head and its tail
 TAIL_BYTES = 32 * 1024 * 1024

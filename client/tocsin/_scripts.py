@@ -8,8 +8,6 @@ A client gives any other job without `shell` the `STRICT_SHELL`. A stored payloa
 runs in the `PLAIN_SHELL`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

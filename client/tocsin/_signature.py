@@ -1,7 +1,5 @@
 """The parameters of a function that is declared with `Worker.job`, and their conversion."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import inspect

@@ -5,8 +5,6 @@ waiting runs against it, and the cluster expects old workers to refuse the new a
 label also shows the cluster that a job without a schedule is a task, whose runs may overlap.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 import typing

@@ -1,7 +1,5 @@
 """Hides the differences between DB-API drivers from the fencing and idempotency helpers."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import re

@@ -3,8 +3,6 @@
 Each stands in for `default`, and only where the roles do not allow `default`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 # The metadata key by which a client states that it reads a bare job name as the nodes do.

@@ -1,7 +1,5 @@
 """Removes the keys and passwords of URLs and connection strings from text that others will read."""
 
-from __future__ import annotations
-
 import re
 import urllib.parse
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The values of access control: principals, tokens, grants, quotas and the access log."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

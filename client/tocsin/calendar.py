@@ -3,8 +3,6 @@
 Store one with `Client.apply_calendar`, and list it in a job's `exclusions`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from dataclasses import dataclass

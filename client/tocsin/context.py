@@ -3,8 +3,6 @@
 A context belongs to one attempt, and is safe to use from any thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

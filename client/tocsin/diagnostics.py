@@ -1,7 +1,5 @@
 """What is wrong with jobs, and what one node reports about its own health."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

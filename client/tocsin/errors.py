@@ -36,16 +36,13 @@ BaseException
     └── Draining                 the worker is shutting down
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._base_errors import ResultUnavailable, TocsinError
-
-if TYPE_CHECKING:
-    from tocsin.types import ItemResult, Run
+lazy from tocsin._input import durations
+lazy from tocsin.types import ItemResult, Run
 
 __all__ = [
     "AlreadyExists",
@@ -367,7 +364,6 @@ class Snooze(TocsinError):
     """
 
     def __init__(self, delay: timedelta | float | str, message: str = "") -> None:
-        from tocsin._input import durations  # noqa: PLC0415 - every program loads this module
 
         if isinstance(delay, str):
             if (delay_ms := durations.milliseconds(delay)) is None:

@@ -8,8 +8,6 @@ Equal tokens pass, because one attempt can write many times. Overlapping runs ca
 use the job's overlap policy or a limit to keep them apart. See docs/guide/fencing.md.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

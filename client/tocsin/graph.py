@@ -1,7 +1,5 @@
 """The jobs that a job depends on and that depend on it, with their state by time."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

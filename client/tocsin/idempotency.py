@@ -5,8 +5,6 @@ Concurrent attempts wait for each other on the key. This covers only changes in 
 rollback cannot recall an email.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any, Protocol

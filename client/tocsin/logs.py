@@ -1,7 +1,5 @@
 """Adds the current attempt to `logging` records."""
 
-from __future__ import annotations
-
 import logging
 
 from tocsin.context import current

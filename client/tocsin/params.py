@@ -1,7 +1,5 @@
 """The parameters that a job declares, and the text form of their values."""
 
-from __future__ import annotations
-
 import enum
 import json
 import math

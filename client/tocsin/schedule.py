@@ -4,11 +4,10 @@ The cluster validates cron expressions and time zones when a job is stored. Use 
 check a schedule first.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+lazy from zoneinfo import ZoneInfo
 
 from tocsin._input.durations import milliseconds
 
@@ -118,8 +117,6 @@ class Cron:
         if rest or days < 1:
             raise ValueError("a local interval must be whole days or weeks, such as 3d or 2w")
         if start.tzinfo is not None:
-            from zoneinfo import ZoneInfo  # noqa: PLC0415 - rarely needed
-
             start = start.astimezone(ZoneInfo(time_zone)).replace(tzinfo=None)
         length = f"{days}d" if days % 7 else f"{days // 7}w"
         first = start.isoformat(timespec="seconds" if start.second else "minutes")

@@ -1,7 +1,5 @@
 """`tocsin.shards` describes the shards of a cluster, and moves of namespaces between them."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ and API in this process, on a clock that the test controls. It replaces Raft wit
 and instant elections, and the network with in-memory calls. `Cluster` needs the `node` extra.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect

@@ -1,7 +1,5 @@
 """`tocsin.usage` describes what namespaces use, and how much work queues have for workers."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass

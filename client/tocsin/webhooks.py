@@ -5,8 +5,6 @@ languages can verify these requests too. The ID is the notification's idempotenc
 same for all attempts. The timestamp is that of the attempt. See docs/reference/webhook.md.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

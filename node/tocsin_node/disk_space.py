@@ -6,8 +6,6 @@ and whatever the other leaves unused. So a limit is below a store's size only on
 Inodes are divided in the same way, but only the run logs need many.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -15,15 +13,13 @@ import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from tocsin_node.config import Config
 from tocsin_node.raft.storage.datadir import JOURNAL_NAME, SNAPSHOTS_NAME
 from tocsin_node.raft.storage.disk import DISK
 from tocsin_node.runtime.threads import in_own_thread
-
-if TYPE_CHECKING:
-    from tocsin_node.replica import Replica
+lazy from tocsin_node.replica import Replica
 
 MEASURE_EVERY_S = 2.0
 CUSHION_BYTES, CUSHION_INODES = 1024**3, 16_384  # at most a quarter of the volume

@@ -4,8 +4,6 @@ Other modules act on the result. The Raft layer uses it in elections and leaders
 the ticker skips jobs that an outdated time zone database cannot plan.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tocsin_node.core.model import release_order

@@ -1,7 +1,5 @@
 """One node's part of a Raft group: the replica, the Raft engine and the leader loops."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable
 

@@ -7,15 +7,12 @@ pytest finds it through an entry point in every environment that has Tocsin, so 
 is imported before a test asks for the fixture.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from tocsin.testing import Cluster
+lazy from tocsin.testing import Cluster
 
 _MARKER = (
     "tocsin_cluster(nodes=1, now=..., patience=...): what tocsin.testing.Cluster.embedded takes"
@@ -29,8 +26,6 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture
 def tocsin_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """An embedded cluster, as the marker of the same name says."""
-    from tocsin.testing import Cluster  # noqa: PLC0415 - it costs what importing grpc costs
-
     marker = request.node.get_closest_marker("tocsin_cluster")
     arguments = marker.kwargs if marker is not None else {}
     with Cluster.embedded(**arguments) as cluster:

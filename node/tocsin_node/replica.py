@@ -5,8 +5,6 @@ Everything runs on the node's event loop, so readers see the state between two e
 locks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence

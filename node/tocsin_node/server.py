@@ -4,8 +4,6 @@ Start order: time zones, API port check, Raft (folder, journal, port), API, lead
 Stop order: handover, health and watches, leader loops, API (calls may finish), Raft, archive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

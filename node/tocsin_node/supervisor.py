@@ -5,8 +5,6 @@ holds no state, and reads the shards from the data directory. It ends when it is
 every shard has failed to start, met a fatal error or removed this node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

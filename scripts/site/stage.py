@@ -5,8 +5,6 @@ in docs/README.md is the navigation. A source file or folder that a page links t
 shows it.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

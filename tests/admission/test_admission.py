@@ -1,7 +1,5 @@
 """What is admitted, with which defaults, and what is refused, all of it at once."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path

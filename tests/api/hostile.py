@@ -3,8 +3,6 @@
 Nothing here knows a method by name, so that a new one is tried without anybody remembering it.
 """
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 import random

@@ -6,8 +6,6 @@ the cluster and at most one line in that of the node, in which nothing from outs
 line. `TOCSIN_FUZZ=20` is 20 times as much, and `TOCSIN_FUZZ_SEED` replaces the fixed seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

@@ -1,7 +1,5 @@
 """Any node answers: by itself, through the leader, or with a refusal that says whom to ask."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """A part of a node that raises when it is told of an entry: the node goes on."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """A node's beginning and end: who serves, and what is said when it cannot start."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """`@worker.job`: its options, its functions and the values that they take and return."""
 
-from __future__ import annotations
-
 import enum
 import inspect
 import json

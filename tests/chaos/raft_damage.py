@@ -10,8 +10,6 @@ back an earlier watermark, as a power failure can. The outcome must be one of:
 - exception: writes are lost to damage that docs/internals/storage.md lists as undetectable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

@@ -6,8 +6,6 @@ its state and holds it against the account: each acknowledged number is there, o
 all nodes have applied the same commands in the same order.
 """
 
-from __future__ import annotations
-
 import json
 import queue
 import random

@@ -8,8 +8,6 @@ have the same chain only if they applied the same commands in the same order.
     python -m tests.chaos.raft_node --node n1 --peers JSON --folder DIR
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

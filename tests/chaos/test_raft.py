@@ -5,8 +5,6 @@ Chance decides on instants only as far as processes let it, so a seed repeats th
 very interleaving.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from pathlib import Path

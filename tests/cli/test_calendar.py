@@ -1,7 +1,5 @@
 """`tocsin calendar`, and what `tocsin job` says of calendars."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime

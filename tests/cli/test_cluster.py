@@ -1,7 +1,5 @@
 """`tocsin cluster status` and `tocsin worker list`: how nodes and workers are shown."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Names that a shell completes: asked of the cluster, and nothing at all when it is away."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`tocsin crontab import`: the plan, what is applied, and that a second import changes nothing."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`tocsin fence`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Every command has help with an example; every failure is one line, a hint and an exit code."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

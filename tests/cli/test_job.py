@@ -1,7 +1,5 @@
 """`tocsin job`: what options make of a definition, and how jobs are shown."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`tocsin job backfill`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

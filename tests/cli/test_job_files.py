@@ -1,7 +1,5 @@
 """`tocsin job apply` and `tocsin job diff`, against a cluster in process."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

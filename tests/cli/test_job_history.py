@@ -1,7 +1,5 @@
 """`tocsin job audit` and `tocsin job explain`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

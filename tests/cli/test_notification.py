@@ -1,7 +1,5 @@
 """`tocsin notification`, and subscriptions in files, against a cluster in this process."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Tables, JSON, YAML and names; durations and instants."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

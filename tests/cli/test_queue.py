@@ -1,7 +1,5 @@
 """`tocsin queue` and `tocsin namespace`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import timedelta

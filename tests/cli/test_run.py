@@ -1,7 +1,5 @@
 """`tocsin run`: lists, watching, and the exit codes of waiting and cancelling."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

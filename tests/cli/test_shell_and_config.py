@@ -1,7 +1,5 @@
 """Completion, `tocsin config`, and how lists are shown: wide, in a zone, again and again."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

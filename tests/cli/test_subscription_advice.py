@@ -1,7 +1,5 @@
 """What the command line says about subscriptions that would hear nothing."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`tocsin cluster tzdata`: what is in use, what an update would move, and its application."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`tocsin up` with a real node: it says who leads, stops on a signal, fails when a node fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Calendars as values."""
 
-from __future__ import annotations
-
 from datetime import date
 
 import pytest

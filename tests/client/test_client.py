@@ -1,7 +1,5 @@
 """The client against nodes that answer as the test says: which node is asked, and how often."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """Guards for SQLite, files and HTTP. tests/system covers PostgreSQL."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import stat

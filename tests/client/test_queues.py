@@ -1,7 +1,5 @@
 """Queues and wide changes, as the client asks for them of nodes that answer as the test says."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any

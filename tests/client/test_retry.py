@@ -1,7 +1,5 @@
 """Which calls repeat, and what is said when time is up: the rules alone, without a transport."""
 
-from __future__ import annotations
-
 import re
 
 import grpc

@@ -1,7 +1,5 @@
 """Triggers that are outstanding together: one stream, and each answered as if it were alone."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import threading

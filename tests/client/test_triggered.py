@@ -1,7 +1,5 @@
 """Runs that were triggered, one or many, and waited for; jobs that are made from their handlers."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import operator

@@ -1,7 +1,5 @@
 """The rules of cluster time, one by one: whose clock counts, how fast it moves, what it refuses."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """What a node thinks of itself and of others, and what it tells an operator."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -7,8 +7,6 @@ stopped, messages are late and lost, leaders change, nodes restart and forget.
 Run one again: TOCSIN_CLOCK_SEED=n pytest tests/clock/test_histories.py -k again
 """
 
-from __future__ import annotations
-
 import os
 import random
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What fires when, over leader changes, restarts, outages and wrong clocks, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

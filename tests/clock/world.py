@@ -5,8 +5,6 @@ can be set. Heartbeats and clock measurements take no time here; how they behave
 test_histories.py. Raft is stood in for by a list: what the leader proposes, all that are up apply.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A short slice of the benchmarks: they run, and what they find is whole and can be drawn."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The demonstration holds: a crontab survives a killed leader and a frozen worker."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Draining a worker process from afar, over the death of the leader that was asked."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Ten kills at random instants of a Raft group of real processes; `make chaos RAFT=1` has more."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.chaos.raft_group import kill_many

@@ -1,7 +1,5 @@
 """Notifications with real processes: kills of the leader and of a sender."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The plain gRPC client of docs/reference/api.md follows the leader through a kill."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

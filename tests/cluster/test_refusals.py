@@ -1,7 +1,5 @@
 """Bad input at the edges of a node: one clear line with the fix, an exit code, nothing changed."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A cluster of real processes that is lost and made again from a backup, under its worker."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """A restored VM snapshot of one node, as an operator sees it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

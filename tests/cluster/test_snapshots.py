@@ -1,7 +1,5 @@
 """Real nodes with a log that does not last: snapshots carry the state to whoever is behind."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

@@ -1,7 +1,5 @@
 """A retry storm over real connections: the leader is killed while two hundred clients trigger."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Clusters of real processes that are killed: what was acknowledged is still there, and goes on."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 

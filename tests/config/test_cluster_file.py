@@ -1,7 +1,5 @@
 """What a client reads: a cluster.yaml or a list of addresses, without the node's validation."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """cluster.yaml: what each setting becomes, and that every fault is found at once and named."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The dead-man's switch on one machine: raised from the state alone, and taken back by success."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tests.support.machine import NAME, Machine

@@ -1,7 +1,5 @@
 """Packs: what is packed comes out as it went in, and the machine does the same with it."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Exclusion calendars in the state machine: who may set, name and delete them, and wide changes."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Jobs that run after others: what one end starts, in its own entry."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.machine import Machine

@@ -1,7 +1,5 @@
 """Which jobs are due when: what is found, and that nothing is kept of times that jobs have left."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fences: one machine, one resource or a few."""
 
-from __future__ import annotations
-
 from tests.support.machine import Machine
 from tocsin_node.core import command as c
 from tocsin_node.core.machine import apply_entry

@@ -1,7 +1,5 @@
 """Fires, grants and successes in groups, and the records that their runs share."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.log import single_commands

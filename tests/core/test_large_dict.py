@@ -1,7 +1,5 @@
 """Dicts of very many names keep the hashes themselves, as long as Python does as it did."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

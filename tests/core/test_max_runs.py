@@ -1,7 +1,5 @@
 """`max_runs`: a job is finished when as many of its occurrences ran or were covered."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tests.support.machine import NAME, T0, Machine

@@ -1,7 +1,5 @@
 """Subscriptions: what makes a run of one, in the entry that causes it, and what never does."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.machine import Machine

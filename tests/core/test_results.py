@@ -1,7 +1,5 @@
 """An occurrence's result outlives its run, and an unknown result never reads as a success."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

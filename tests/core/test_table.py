@@ -5,8 +5,6 @@ command or a state without its row or column fails the test. docs/reference/tran
 printed from here: `python -m tests.core.test_table` writes it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

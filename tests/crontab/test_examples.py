@@ -1,7 +1,5 @@
 """The examples say in their comments what becomes of each line; these are the plans."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

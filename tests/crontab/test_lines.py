@@ -1,7 +1,5 @@
 """What each line of a crontab becomes: schedules, commands, inputs, settings and names, exactly."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

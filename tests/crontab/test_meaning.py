@@ -5,8 +5,6 @@ what Tocsin makes of a field: five sets of values, Sunday as 0 and 7, and the ru
 fields must match if either begins with a star.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The payload of a shell job: canonical bytes, and typed refusal of everything else."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

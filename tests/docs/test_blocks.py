@@ -1,7 +1,5 @@
 """Runs the code fragments of the manual that need surrounding context."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sqlite3

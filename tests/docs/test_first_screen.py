@@ -4,8 +4,6 @@ The tree is copied, so that pip installs into an environment of its own, at the 
 Only the ports of cluster.yaml are changed, since the machine may run another cluster.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Every command and option that the manual mentions exists, including those in running text."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

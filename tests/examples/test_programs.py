@@ -1,7 +1,5 @@
 """The programs of examples/, run as their users run them, against one real cluster."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """Backfills of a whole cluster, over the loss of its leader, by the client that everybody has."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

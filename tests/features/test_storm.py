@@ -1,7 +1,5 @@
 """Many clients at once, while leaders die: a change that is repeated under its id is done once."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

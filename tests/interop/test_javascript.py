@@ -1,7 +1,5 @@
 """A client and a worker in another language, made from nothing but the protos."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta

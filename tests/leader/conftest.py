@@ -1,7 +1,5 @@
 """No test here may pass while the node calls something a bug in its log."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Runs that are granted in the entry that makes them, and those for which too much was expected."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

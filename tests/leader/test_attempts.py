@@ -1,7 +1,5 @@
 """An attempt is refunded only if its code cannot have started, and no lease is left behind."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

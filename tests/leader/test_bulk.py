@@ -1,7 +1,5 @@
 """Wide changes: carried through in pieces, by whoever leads, in time driven by hand."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

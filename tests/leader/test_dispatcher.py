@@ -1,7 +1,5 @@
 """Who gets what, when, and why a run waits."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """A worker is asked to leave, and the call is answered when it has said that it will."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

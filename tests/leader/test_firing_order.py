@@ -1,7 +1,5 @@
 """Who goes first when more jobs are due than can fire at once."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

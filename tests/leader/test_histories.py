@@ -5,8 +5,6 @@ In the end nothing may wait for ever, and nothing be remembered of what is over.
 seed; `TOCSIN_SEED=<seed> pytest tests/leader/test_histories.py` plays it again alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Lease time: who loses a lease, when, and when nobody may be told that it is kept."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

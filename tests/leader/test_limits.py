@@ -1,7 +1,5 @@
 """Limits, pauses, rates and start deadlines, as the leader's loops live with them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What is counted, and by whom."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import urllib.error

@@ -1,7 +1,5 @@
 """The order of ready runs: aging, fair turns, and that nothing starves."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """What must not be refused goes on where users' requests are: there is a share kept for it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The alarm for leases, runs and jobs that the leader's loops have overlooked."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

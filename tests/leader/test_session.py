@@ -1,7 +1,5 @@
 """The worker session, frame by frame, and once over a real connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -4,8 +4,6 @@ A leader whose loops hold the event loop for an election timeout sends no heartb
 before it has begun.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The ticker: never early, nothing lost, nothing twice, whatever happens to the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """New commands: used once every member has said that it understands them, and not before."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import ClassVar
 

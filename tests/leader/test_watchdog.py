@@ -1,7 +1,5 @@
 """Alerts: whoever leads raises them, in time driven by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """Plants a bug in one function by editing its source, and checks that a test catches it."""
 
-import __future__
-
 import builtins
 import dis
 import inspect
@@ -68,7 +66,7 @@ def compile_mutant(mutation):
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(mutation.old) == 1, f"{mutation.old!r} must occur once in\n{source}"
     source = source.replace(mutation.old, mutation.new)
-    module = compile(source, "mutant", "exec", flags=__future__.annotations.compiler_flag)
+    module = compile(source, "mutant", "exec")
     (code,) = (each for each in _nested(module) if each.co_name == function.__name__)
     unknown = set(_globals(code)) - function.__globals__.keys() - vars(builtins).keys()
     assert not unknown, f"the mutant is stale: {unknown} undefined"
@@ -76,7 +74,8 @@ def compile_mutant(mutation):
 
 
 def _nested(code):
-    return [each for each in code.co_consts if isinstance(each, CodeType)]
+    nested = (each for each in code.co_consts if isinstance(each, CodeType))
+    return [each for each in nested if each.co_name != "__annotate__"]
 
 
 def _globals(code):

@@ -4,8 +4,6 @@ As in tests/mutation/test_core.py, each is a change of one line that somebody co
 mistake. The test of its rule must then fail.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.clock import test_fitness

@@ -1,7 +1,5 @@
 """The audit: silent about a true ledger, and not about one that was tampered with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Backfills of one job: what never ran runs once, the ledger says so, and the audit stays clean."""
 
-from __future__ import annotations
-
 import os
 import random
 

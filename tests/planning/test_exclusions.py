@@ -1,7 +1,5 @@
 """What the leader decides about a job that names exclusion calendars, as values."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

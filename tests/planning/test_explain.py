@@ -1,7 +1,5 @@
 """Explanations: each link of the chain is there, at its log index."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the leader decides about a job at an instant, as values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

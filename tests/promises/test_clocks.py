@@ -1,7 +1,5 @@
 """Real nodes whose wall clocks are set by hours while they run, by a library loaded into them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of docs/guarantees.md, which names the test of each guarantee in a comment."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

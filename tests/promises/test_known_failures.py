@@ -4,8 +4,6 @@ Some are in this folder; the others are where their subject is tested. A test th
 removed is missed here.
 """
 
-from __future__ import annotations
-
 import importlib
 
 import pytest

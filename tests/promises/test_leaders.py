@@ -1,7 +1,5 @@
 """What users of other schedulers lost, or had twice, when a leader went."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 

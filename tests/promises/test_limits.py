@@ -1,7 +1,5 @@
 """What is promised of limits, rates, pauses, turns, start deadlines and repairs by hand."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any

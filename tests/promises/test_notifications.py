@@ -1,7 +1,5 @@
 """What is promised of notifications."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from tests.support.machine import Machine

@@ -1,7 +1,5 @@
 """A leader that is frozen and wakes up long after another has taken its place."""
 
-from __future__ import annotations
-
 import signal
 from collections import Counter
 from datetime import UTC, datetime, timedelta

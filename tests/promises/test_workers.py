@@ -1,7 +1,5 @@
 """What users of other schedulers ran into when a worker went, or worked for long, as tests."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

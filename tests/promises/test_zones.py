@@ -1,7 +1,5 @@
 """Promises about updates of the time zone database, shown on one state machine."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from itertools import count
 

@@ -4,8 +4,6 @@ Workers speak for their leases, fall silent, or are dead from the start. What a 
 must hold, whoever leads; and the lease of a dead one ends, however often leaders change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 

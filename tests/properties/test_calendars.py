@@ -5,8 +5,6 @@ whether it was excluded when it was decided, is worked out anew from what was sa
 walk over the seconds, and not by the planner.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections import Counter

@@ -4,8 +4,6 @@ Counted are the entries of every container that the state has, indexes included,
 leads and on one that only applies: it is never asked what is due.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Sized
 from typing import Any

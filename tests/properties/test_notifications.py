@@ -1,7 +1,5 @@
 """Random histories with subscriptions: each event is told once, in its own entry, and alone."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections import Counter

@@ -7,8 +7,6 @@ that an expression names, when it was under the old rules, when it is under the 
 was decided by then.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Zone files (RFC 8536) of zones that change their clock once, for tests of two releases."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ each call has a request and a response of its own, and every field says what it 
 compares with the descriptors of the previous release, which are in tests/data.
 """
 
-from __future__ import annotations
-
 import importlib
 import re
 from collections.abc import Iterator

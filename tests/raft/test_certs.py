@@ -1,7 +1,5 @@
 """Certificates: what is made, what is kept secret, and what is refused before a node starts."""
 
-from __future__ import annotations
-
 import datetime
 import stat
 

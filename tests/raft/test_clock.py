@@ -1,7 +1,5 @@
 """Cluster time on heartbeats, clock pings, and who should not lead by its clock or its zones."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

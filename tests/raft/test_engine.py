@@ -1,7 +1,5 @@
 """Whole engines on loopback: what a proposal may rely on, and what it is told when it may not."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """Full collections of garbage: none by themselves, and none while the node leads."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import subprocess

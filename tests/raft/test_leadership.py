@@ -1,7 +1,5 @@
 """Whole engines whose links run through a relay that can cut them: who leads, and who knows it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The poller adapter: asyncio's loop under a library that closes before it unsubscribes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Pre-votes and leadership rounds by themselves, over a core that only records."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """When the next batch enters the log: a lone request at once, others with what else has come."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A node whose disk was lost: it comes back without a vote, and gets it when it can do no harm."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

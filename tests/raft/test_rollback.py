@@ -1,7 +1,5 @@
 """A node that returns with less than it had stored is refused; one that only crashed is not."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

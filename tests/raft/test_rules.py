@@ -1,7 +1,5 @@
 """The message rules alone, between a recording core and a real journal."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots: what a node starts from, what a lagging one is sent, and what members compare."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import replace

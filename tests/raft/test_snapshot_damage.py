@@ -1,7 +1,5 @@
 """Every reader of snapshot files survives one that is damaged, missing or unreadable."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from unittest import mock

@@ -1,7 +1,5 @@
 """Links between nodes, attacked: who gets in, what is kept for those who do not, what is said."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import logging

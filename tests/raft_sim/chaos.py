@@ -5,8 +5,6 @@ every history that breaks a promise, as `tests.raft_sim.history.play(seed)` repl
 end how many there were. Ends with 1 if any did.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -15,8 +15,6 @@
   confirmed covers all that was acknowledged before it began.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A whole cluster on virtual time: real engines over simulated clocks, links and disks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Damage to one node's disk: a rollback to an earlier copy, or a shortened journal."""
 
-from __future__ import annotations
-
 import random
 import shutil
 

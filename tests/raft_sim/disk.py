@@ -8,8 +8,6 @@ process that is killed loses nothing that it had written, but what was not synce
 A crash may be armed to hit at any operation: before it, after it, or in the middle of a write.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable

@@ -5,8 +5,6 @@ A script says who stands for election, who proposes, and which messages arrive; 
 not carry is on its way for ever.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Random histories: clients at work while everything that can fail does, all out of one seed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Every message is encoded and decoded as on a real link. Chance is drawn per dire
 so that it does not depend on the order in which a node addresses its peers.
 """
 
-from __future__ import annotations
-
 import collections
 import random
 from collections.abc import Callable

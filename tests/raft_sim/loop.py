@@ -5,8 +5,6 @@ A process is what asyncio code sees as its running loop. It can be stopped for g
 of its loop it runs what was due, then what came in, then its timers, as asyncio does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import heapq

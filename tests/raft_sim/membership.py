@@ -3,8 +3,6 @@
 `python -m tests.raft_sim.membership [FIRST [COUNT]]` plays seeds, by default 2,000 from 0.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import random

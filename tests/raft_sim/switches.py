@@ -1,7 +1,5 @@
 """Rules that can be broken, to see whether the simulation notices; not a part of the product."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A fixed set of random histories, each played to its end; `make chaos SIM=1` plays new ones."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

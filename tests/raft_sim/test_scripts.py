@@ -3,8 +3,6 @@
 Each is played twice: on the library, which must fail, or the script shows nothing; and on ours.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

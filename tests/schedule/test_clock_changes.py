@@ -3,8 +3,6 @@
 The oracle test covers all of it at random; these are the cases that people have lost jobs to.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Exclusion calendars against a walk through the seconds, by hand-made rules and by random ones."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Jobs that run after others, over a real channel, on a cluster of one node."""
 
-from __future__ import annotations
-
 from tests.support.api import Stubs, create, job, refusal, rid
 from tocsin.v1 import job_pb2
 

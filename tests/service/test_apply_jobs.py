@@ -1,7 +1,5 @@
 """ApplyJobs: many definitions in one call, each for itself, and a repeat that changes nothing."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Cancelling and retrying many runs: by names and by filter, over a real channel."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator

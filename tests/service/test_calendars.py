@@ -1,7 +1,5 @@
 """Exclusion calendars over a real channel: what is stored, refused, previewed, and replanned."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, date, datetime, timedelta
 from typing import Any

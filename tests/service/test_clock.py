@@ -1,7 +1,5 @@
 """Cluster time through the API: what status tells of it, and whom nobody may trust."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta

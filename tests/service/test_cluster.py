@@ -1,7 +1,5 @@
 """Backups over the API, and leadership moved by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -4,8 +4,6 @@ One node and one worker in this process, over real sockets and a real journal. C
 else the machine does moves it little, and it moves the loop that it is compared with alike.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """FenceService over a real channel, on a cluster of one node."""
 
-from __future__ import annotations
-
 from google.protobuf.duration_pb2 import Duration
 
 from tests.support.api import Stubs, create, refusal, rid

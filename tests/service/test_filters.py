@@ -1,7 +1,5 @@
 """What lists can be asked for, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

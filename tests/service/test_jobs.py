@@ -1,7 +1,5 @@
 """JobService over a real channel, on a cluster of one node."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

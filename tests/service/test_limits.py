@@ -1,7 +1,5 @@
 """Limits, start deadlines and dead letters of jobs, over a real channel."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Page tokens, page sizes, and names kept in order."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import random

@@ -1,7 +1,5 @@
 """QueueService over a real channel, on a cluster of one node."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """RunService over a real channel, on a cluster of one node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

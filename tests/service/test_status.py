@@ -1,7 +1,5 @@
 """The table from reasons to codes is complete, and every row can be answered."""
 
-from __future__ import annotations
-
 import logging
 import re
 from pathlib import Path

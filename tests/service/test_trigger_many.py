@@ -1,7 +1,5 @@
 """TriggerJobs: many runs in one call, each under an id of its own, each refused for itself."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """StreamTriggers: one-item requests as fast as a program likes, each with an outcome of its own."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An update of the time zone database, node by node: what is planned, moved and refused."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

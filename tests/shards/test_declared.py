@@ -1,7 +1,5 @@
 """Every part of the state says what a move does with it, in core/transfer/declared.py."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.support import transfers

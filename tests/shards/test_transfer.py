@@ -1,7 +1,5 @@
 """What a move carries, what the target refuses, and what the source forgets."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Random histories continue on another shard. `TOCSIN_SEED=<seed>` repeats one of them."""
 
-from __future__ import annotations
-
 import os
 import random
 

@@ -1,7 +1,5 @@
 """Whole nodes in this process, reached over real channels, with quick elections."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """A client that answers from memory and notes what it was asked, and a runner that uses it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Nodes for the client's tests: real gRPC servers whose behaviour a test scripts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Real node and worker processes on loopback, each ended by its own process id."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

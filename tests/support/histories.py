@@ -1,7 +1,5 @@
 """Plays and replays random histories of the state machine, and reads the derived state."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tests.properties.world import World, held_in

@@ -3,8 +3,6 @@
 The bridge lives in a namespace of its own, and no namespace has a route to the outside.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs single attempts of the HTTP worker against loopback servers."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Scripted HTTP servers on loopback, and a resolver that keeps tests there."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import socket

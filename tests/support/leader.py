@@ -6,8 +6,6 @@ proposed, unless the test holds it, makes it lose an outcome or deposes it. It s
 alone, which tests/raft covers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections import deque

@@ -1,7 +1,5 @@
 """A machine that is told what happens, one entry at a time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Several engines in one process and on one loop, over a state machine that is a dict."""
 
-from __future__ import annotations
-
 import functools
 import os
 import pickle

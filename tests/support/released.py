@@ -3,8 +3,6 @@
 The released source comes from the git history and runs on the current environment's libraries.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import functools

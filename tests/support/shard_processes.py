@@ -3,8 +3,6 @@
 `scratch.processes[node]` is the supervisor, so `scratch.kill(node)` ends the whole node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests of the SQL guards that run on both SQLite and PostgreSQL."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable

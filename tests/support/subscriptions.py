@@ -1,7 +1,5 @@
 """Creates subscriptions on a `Machine`, and reads the events that they receive."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.machine import Machine

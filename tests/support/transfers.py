@@ -1,7 +1,5 @@
 """Moves namespaces between two `State`s without Raft, and compares what they hold."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The fencing and idempotency helpers on a real PostgreSQL server."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The embedded cluster: real scheduling in time that the test drives."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

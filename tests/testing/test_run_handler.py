@@ -1,7 +1,5 @@
 """One handler without a cluster."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The judge itself: a history that breaks a rule is noticed, one that keeps all of them is not."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A few drills with real processes; `make chaos` holds all of them, with three seeds each."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

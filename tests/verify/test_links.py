@@ -1,7 +1,5 @@
 """The relay and the preload library do what drills ask of them."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The drill on a cluster in use: it judges, it touches nothing of others, and it leaves nothing."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

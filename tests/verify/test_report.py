@@ -1,7 +1,5 @@
 """What is said of drills: within 80 columns, against what is asked, with skips counted."""
 
-from __future__ import annotations
-
 import io
 import json
 import pickle

@@ -1,7 +1,5 @@
 """The checks of the scenarios with shards, on made-up histories."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.verify.toy import Bug, Toy

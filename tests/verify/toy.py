@@ -4,8 +4,6 @@ It plays a history by a seed, with crashed and frozen workers, lost answers and 
 changes. Each switch of `Bug` breaks one promise, so that the judge can be seen to notice.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Handlers that processes of their own import by name."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

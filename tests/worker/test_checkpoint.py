@@ -1,7 +1,5 @@
 """Checkpoints: what a handler saves reaches the leader, and what it finds came from there."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

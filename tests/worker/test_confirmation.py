@@ -1,7 +1,5 @@
 """A handler starts only after the leader has confirmed that its attempt counts."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tocsin import Context, Worker

@@ -1,7 +1,5 @@
 """Handing work between loops, and running async calls without a task for each."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading

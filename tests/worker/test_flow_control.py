@@ -1,7 +1,5 @@
 """How many assignments a worker takes before it has begun those it has."""
 
-from __future__ import annotations
-
 from tocsin.worker._link._flow_control import EARLY, LATE, WINDOW_FIRST, WINDOW_MIN, StartWindow
 
 

@@ -1,7 +1,5 @@
 """What many runs have in common is said once, both ways; to a node that reads it, and no other."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from datetime import UTC, datetime, timedelta

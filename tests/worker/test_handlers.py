@@ -1,7 +1,5 @@
 """How handlers are called: in processes, with a retry policy of their own, interrupted."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

@@ -1,7 +1,5 @@
 """When a worker may go on: the lease table, with the time given by hand."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

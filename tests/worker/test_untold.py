@@ -1,7 +1,5 @@
 """What a handler raises or returns and no frame can carry: it is told all the same."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The worker against a node whose every frame the test decides."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import dataclasses

@@ -1,7 +1,5 @@
 """The HTTP worker against servers of this machine."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import json

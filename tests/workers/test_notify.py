@@ -1,7 +1,5 @@
 """Notifications all the way: an event, its run, the sender, and a receiver that checks it."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import random

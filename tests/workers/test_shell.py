@@ -1,7 +1,5 @@
 """The shell worker, with real shells: what they get, what is kept of them, and what is killed."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """Converts an access policy to its request."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from tocsin._convert.common import timestamp

@@ -1,7 +1,5 @@
 """Converts a calendar to its message."""
 
-from __future__ import annotations
-
 from tocsin._convert.common import to_enum
 from tocsin.calendar import (
     Calendar,

@@ -1,7 +1,5 @@
 """Conversions shared by all proto files: times, durations and enums."""
 
-from __future__ import annotations
-
 import enum
 import functools
 from datetime import UTC, datetime, timedelta

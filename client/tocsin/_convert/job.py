@@ -1,7 +1,5 @@
 """Converts between the messages of job.proto and the public types."""
 
-from __future__ import annotations
-
 import functools
 import operator
 import sys

@@ -1,7 +1,5 @@
 """Converts `Job.needs`."""
 
-from __future__ import annotations
-
 from tocsin._convert.common import wire_duration
 from tocsin.types import Need
 from tocsin.v1 import job_pb2

@@ -1,7 +1,5 @@
 """Converts the parameters of jobs, and the input of triggers."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Converts a queue to and from its message."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tocsin._convert.common import (

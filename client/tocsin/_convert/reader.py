@@ -1,7 +1,5 @@
 """Builds a public dataclass from a message that has the same field names."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

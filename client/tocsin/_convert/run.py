@@ -1,7 +1,5 @@
 """Converts between the messages of run.proto and the public types."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Translates the `beat_schedule` of a loaded Celery application."""
 
-from __future__ import annotations
-
 import enum
 import importlib
 import math

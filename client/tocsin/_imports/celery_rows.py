@@ -1,7 +1,5 @@
 """Reads and switches the entries that django-celery-beat stores."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import sys

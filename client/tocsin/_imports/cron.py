@@ -1,7 +1,5 @@
 """Writes cron expressions from the sets of values that another scheduler matches."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterator, Set
 from dataclasses import dataclass

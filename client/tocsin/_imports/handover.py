@@ -1,7 +1,5 @@
 """What a handover needs from an importer: how to stop, restart and inspect an old job."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Callable, Mapping, Sequence

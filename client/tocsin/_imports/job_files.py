@@ -1,7 +1,5 @@
 """Names imported jobs and renders their files."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """Translates a Kubernetes CronJob into a job for `tocsin worker kubernetes`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

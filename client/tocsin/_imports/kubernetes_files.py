@@ -1,7 +1,5 @@
 """Finds the CronJobs in manifests."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Suspends, resumes and inspects CronJobs with kubectl, in its current context."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Records which CronJob a job came from, and finds jobs that conflict over one."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Set

@@ -1,7 +1,5 @@
 """Translates a CronJob's schedule, which Kubernetes reads with robfig/cron version 3."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Writes the manifests of one worker that serves the queues of imported CronJobs."""
 
-from __future__ import annotations
-
 import hashlib
 import textwrap
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The plan of a handover: a step for each scheduled job, and the file that stores the steps."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass

@@ -1,7 +1,5 @@
 """The result of translating one definition: a job, and a verdict on each of its settings."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Literal
 

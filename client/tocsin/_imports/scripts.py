@@ -3,8 +3,6 @@
 Names come from the imported files. They appear only as quoted words, never in comments.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import shlex

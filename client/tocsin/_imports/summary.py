@@ -1,7 +1,5 @@
 """Groups the findings of an import by cause."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

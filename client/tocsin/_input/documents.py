@@ -5,8 +5,6 @@ keys. Here a scalar stays text until the reader that knows its unit parses it, a
 tags are errors. Limits are checked while parsing, and an alias counts at its expanded size.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

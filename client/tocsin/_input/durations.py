@@ -1,7 +1,5 @@
 """The spellings of a duration."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 

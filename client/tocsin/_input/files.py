@@ -1,7 +1,5 @@
 """Reads the files and folders that users name, within a size limit."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ YAML parsers reject or alter some valid JSON (tabs, surrogate pairs, long keys).
 reports no line numbers for values and cannot stop at a limit.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Sizes with a unit, such as 256KiB."""
 
-from __future__ import annotations
-
 import re
 
 UNITS_BYTES = {"B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3}

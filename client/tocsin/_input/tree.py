@@ -1,7 +1,5 @@
 """Parsed documents, the positions of their values, and errors that point to them."""
 
-from __future__ import annotations
-
 import difflib
 import functools
 import re

@@ -1,7 +1,5 @@
 """Reads the variables of job files from options, and from YAML, JSON and .env files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """A steady clock that all processes share and that keeps counting while the host is suspended."""
 
-from __future__ import annotations
-
 import functools
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """How much processor time a process has used, and has waited for."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -3,8 +3,6 @@
 The node's sync helper loads this file by path, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -1,7 +1,5 @@
 """How much more memory this process can use."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath

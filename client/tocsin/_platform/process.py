@@ -1,7 +1,5 @@
 """Finding and adopting processes. Without Linux's subreaper and /proc, this falls back to `ps`."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import mmap

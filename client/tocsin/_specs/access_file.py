@@ -1,7 +1,5 @@
 """Reads and writes the file of `tocsin access apply`. The nodes validate names and roles."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import asdict

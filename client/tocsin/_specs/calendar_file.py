@@ -3,8 +3,6 @@
 This module checks the file's structure. The cluster validates its dates, times and expressions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Translates Quartz and EventBridge expressions to ones that match the same local times."""
 
-from __future__ import annotations
-
 import enum
 import re
 

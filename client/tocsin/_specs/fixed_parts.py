@@ -4,8 +4,6 @@
 so only the decorator's source shows the mistake.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import functools

@@ -1,7 +1,5 @@
 """Reads the all-day events of an iCalendar file (RFC 5545) as an exclusion calendar."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable, Iterator

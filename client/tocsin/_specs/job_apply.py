@@ -1,12 +1,9 @@
 """Has the cluster validate and store the jobs of files, which may depend on each other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from tocsin._input.tree import Fault
 from tocsin._owner_labels import from_file
@@ -14,9 +11,7 @@ from tocsin._specs.job_documents import Document, comes_after, full_needs, layer
 from tocsin._specs.job_related import Related
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotAllowed, NotFound
 from tocsin.types import Applied, Job, JobResult, OverlapPolicy
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 CALLS_MAX = 16  # documents that the cluster validates at a time
 CHUNK = 5_000  # jobs in flight, which bounds memory

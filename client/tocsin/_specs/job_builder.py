@@ -1,7 +1,5 @@
 """Builds a `Job` from parsed field values, given as options or in a job file."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any

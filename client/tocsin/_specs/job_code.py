@@ -1,7 +1,5 @@
 """Reads the options of `Worker.job` with the job file reader."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Builds another job from a function's declared options, for `JobFunction.as_job`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any

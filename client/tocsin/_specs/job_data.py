@@ -3,8 +3,6 @@
 Values are literal, so `payload: "@FILE"` opens nothing.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 from collections.abc import Mapping

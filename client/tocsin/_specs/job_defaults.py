@@ -1,7 +1,5 @@
 """The settings of a `Worker` that apply to all the jobs that it declares."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Any

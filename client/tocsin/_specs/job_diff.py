@@ -1,11 +1,9 @@
 """How a job would change: its settings and its next times, before and after."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._specs.job_fields import DEFINED_ATTRIBUTES
 from tocsin._specs.job_masking import masked, masked_versions
@@ -14,9 +12,7 @@ from tocsin._specs.line_diff import changed_lines
 from tocsin._specs.times import shown_instant
 from tocsin.errors import NotFound
 from tocsin.types import Applied, Job, JobChange
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 TIMES = 5  # how many upcoming times are compared
 NEVER = datetime.max.replace(tzinfo=UTC)

@@ -15,8 +15,6 @@ Numbers, true, false and null have their JSON meaning only in `args`, `params`, 
 `kubernetes`, unless quoted. All faults of all documents are found before anything is sent.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

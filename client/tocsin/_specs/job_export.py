@@ -5,8 +5,6 @@ name, schedules, and the values of their labels and simple arguments form a fami
 job is converted that way, and the others get that document with their own values.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable, Hashable

@@ -4,8 +4,6 @@ One row defines an option of `tocsin job create`, a key in job files, and what `
 `tocsin job export` print. A new `Job` attribute needs only a row in ATTRIBUTE_FIELDS.
 """
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Job keys that people guess, often from other schedulers, and what to use instead."""
 
-from __future__ import annotations
-
 _KEYS = {
     "attempt_timeout": "timeout time_limit execution_timeout max_duration max_runtime",
     "max_attempts": "retries retry max_retries attempts tries retry_policy backoff_limit",

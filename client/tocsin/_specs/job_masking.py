@@ -4,8 +4,6 @@ A secret is the password of a URL or connection string, or a value whose name ma
 that of a variable, an argument, a parameter or a header. Masked jobs are only for display.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -5,13 +5,11 @@ paused, which is how a rollback starts. Otherwise it is a warning. The cluster a
 to the mistakes that it can see without the source.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from dataclasses import dataclass, replace
 from datetime import date
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._input.tree import Fault, matching_key
 from tocsin._mistakes import Mistake
@@ -22,9 +20,7 @@ from tocsin._specs.job_fields import ATTRIBUTE_FIELDS, SCHEDULE_FIELDS
 from tocsin._specs.job_undo import is_stopped
 from tocsin._specs.job_words import document_of
 from tocsin.types import Applied, Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 # Marks a job that was stored with a decorator above `@worker.job`, which no setting would show.
 BYPASSED_LABEL = "tocsin.bypassed-decorator"

@@ -3,11 +3,9 @@
 An application creates such jobs while it runs, for example one for each customer.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._convert import from_job
 from tocsin._owner_labels import APP_LABEL
@@ -18,10 +16,8 @@ from tocsin._specs.payload import json_object
 from tocsin.errors import ApiError
 from tocsin.types import Job
 from tocsin.v1 import job_pb2
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
-    from tocsin.worker._attempts._attempt import Handler
+lazy from tocsin.client import Client
+lazy from tocsin.worker._attempts._attempt import Handler
 
 BUSY_MAX = 20  # jobs whose waiting runs are checked too
 

@@ -1,23 +1,18 @@
 """What a deploy reports about the future of its jobs, from the cluster's outlook for each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from tocsin._owner_labels import from_file
 from tocsin._specs.job_stranded import grouped
 from tocsin.diagnostics import Caveat, Outlook
 from tocsin.errors import ApiError
 from tocsin.types import Applied
-
-if TYPE_CHECKING:
-    from tocsin._specs.job_documents import Document
-    from tocsin.client import Client
+lazy from tocsin._specs.job_documents import Document
+lazy from tocsin.client import Client
 
 NEXT_RUNS_MAX = 50  # changed jobs whose next run is reported; each costs a call
 

@@ -1,17 +1,12 @@
 """Who is in charge of a stored job: the application that declares it, or whoever paused it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from tocsin._losses import Losses, suffix
 from tocsin._owner_labels import APP_LABEL
 from tocsin.errors import Conflict, FailedPrecondition
 from tocsin.types import Job, PauseCause
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 DEPLOYS = PauseCause.SYNC, PauseCause.PRUNE
 # For a cluster that cannot retire jobs yet.

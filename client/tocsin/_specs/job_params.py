@@ -1,7 +1,5 @@
 """Reads and writes the `params` of a job: in files, in options and in `Worker.job`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Keeps a job's `parts` consistent with the options that imply listed parts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Recognizes a new job that would run at once, because one of its `at` times has passed."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from tocsin._specs.times import shown_instant

@@ -1,7 +1,5 @@
 """Applies the options of `tocsin job update` to a stored job, and keeps everything else."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

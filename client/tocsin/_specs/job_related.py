@@ -1,7 +1,5 @@
 """Selects the definitions in a set of files that the cluster needs to review one of them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tocsin._specs.job_documents import Document, comes_after, full_needs

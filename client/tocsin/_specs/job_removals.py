@@ -1,19 +1,14 @@
 """What a sync or a prune refuses and reports about the jobs that it would remove."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
-from typing import TYPE_CHECKING
 
 from tocsin._losses import Losses, suffix
 from tocsin._specs.job_owners import DEPLOYS, is_paused_by_a_person
 from tocsin._specs.job_undo import is_stopped
 from tocsin.types import Applied, Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 def newly_removed(obsolete: Iterable[Job]) -> list[Job]:

@@ -1,7 +1,5 @@
 """Recognizes a renamed function among the jobs that a sync creates and removes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 

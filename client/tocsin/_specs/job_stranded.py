@@ -4,18 +4,13 @@ A stranded run has kept a queue or handler that nothing serves. That takes a che
 cluster whose upgrade is not complete.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from tocsin.diagnostics import Problem
 from tocsin.errors import ApiError
 from tocsin.types import Applied, Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 NAMES_SHOWN = 3
 

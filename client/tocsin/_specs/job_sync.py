@@ -5,12 +5,10 @@ a job that someone else creates or changes meanwhile is refused instead of overw
 that change was the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._losses import Losses
 from tocsin._owner_labels import APP_LABEL
@@ -49,9 +47,7 @@ from tocsin.errors import (
 )
 from tocsin.sync_report import SyncReport
 from tocsin.types import Applied, Job, PauseCause
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 _REFUSED = (AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotAllowed, NotFound)
 _NO_EDITOR = (

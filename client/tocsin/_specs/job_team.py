@@ -4,12 +4,10 @@ This happens once, before anything is compared or stored. A prune therefore comp
 even if the credential's roles change meanwhile.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from tocsin._input.tree import Fault
 from tocsin._owner_labels import BARE_LABEL, LABELS_MAX
@@ -18,9 +16,7 @@ from tocsin._specs.job_diff import stored_job
 from tocsin._specs.job_documents import Document
 from tocsin.errors import NotAllowed
 from tocsin.types import After, Job, Need
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 _DEFAULT_QUEUE = "default"
 _Link = TypeVar("_Link", After, Need)

@@ -1,17 +1,12 @@
 """Names the waiting runs of changed and removed jobs, in the output of a deploy or a resume."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from tocsin._transport import partial
 from tocsin.errors import ApiError
 from tocsin.types import Job, QueueKind, ReconciledJob, Reconciliation
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 JOBS_SHOWN = 20
 RUNS_SHOWN = 3

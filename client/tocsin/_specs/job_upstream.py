@@ -4,19 +4,14 @@ The API reads it as a job in `default`, and existing definitions rely on that. W
 exists, it means the job of that name in the dependent job's own namespace.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence, Set
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from tocsin._specs.job_documents import Document, comes_after
 from tocsin.errors import InvalidArgument, NotAllowed, NotFound
 from tocsin.types import After, Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 class Upstreams:

@@ -3,8 +3,6 @@
 Each value is replaced once and stays one value, so a variable cannot change a file's structure.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -1,12 +1,10 @@
 """Checks an application's new code against the runs that already wait for it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import chain, islice, starmap
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._advice import counted
 from tocsin._owner_labels import SIGNATURE_LABEL
@@ -17,9 +15,7 @@ from tocsin._specs.job_undo import is_stopped
 from tocsin.errors import NotFound
 from tocsin.params import Param
 from tocsin.types import Job, Run, RunState
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 RUNS_MAX = 1_000  # checked for each job; reading the arguments of a run takes one call
 NAMES_MAX = 5  # in one warning

@@ -3,8 +3,6 @@
 This is the inverse of `job_documents`.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

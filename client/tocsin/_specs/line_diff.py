@@ -1,7 +1,5 @@
 """Compares two texts, such as scripts, line by line, with a bound on the work."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Sequence
 from itertools import accumulate

@@ -1,17 +1,12 @@
 """Counts what a command is about to destroy. A failed count never refuses the command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from tocsin._losses import Losses
 from tocsin.errors import ApiError, Unavailable
 from tocsin.types import Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 def of_jobs(client: Client, jobs: Iterable[Job | str], *, keep: bool = False) -> dict[str, Losses]:

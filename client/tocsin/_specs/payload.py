@@ -1,7 +1,5 @@
 """Validates payloads before they are sent to the cluster."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Never
 

@@ -1,7 +1,5 @@
 """Times that depend on when a command runs: `now`, `+2h`, `09:00` and `tomorrow 09:00`."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta

@@ -4,8 +4,6 @@ PyYAML decides how each unusual scalar is written, and writes any document that 
 line for a scalar. tests/test_simple_yaml.py compares the two.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Any

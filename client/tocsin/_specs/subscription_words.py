@@ -1,7 +1,5 @@
 """Describes what a subscription receives, for the CLI and the dashboard."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 

@@ -4,20 +4,18 @@ A duration needs a unit, and an instant needs an offset or a named zone. Instant
 UTC unless `show_local` selects the local zone.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import re
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
+lazy import zoneinfo
 
 from tocsin._specs.errors import SpecError
+lazy from tocsin.schedule import duration
 
 
 def parse_duration(text: str) -> timedelta:
     """Parses text such as `90s` or `1h30m`."""
-    from tocsin.schedule import duration  # noqa: PLC0415 - keeps `tocsin --help` quick
-
     try:
         return duration(text)
     except (ValueError, OverflowError) as error:
@@ -131,15 +129,12 @@ def zone_name(text: str) -> str:
 
 @functools.cache
 def _zone_names() -> dict[str, str]:
-    import zoneinfo  # noqa: PLC0415 - keeps `tocsin --help` quick
 
     return {name.lower(): name for name in zoneinfo.available_timezones()}
 
 
 def known_zone(zone: str) -> tzinfo:
     """The time zone with this IANA name. Raises SpecError if there is none."""
-    import zoneinfo  # noqa: PLC0415 - only for times without an offset
-
     try:
         return zoneinfo.ZoneInfo(zone_name(zone))
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError) as error:

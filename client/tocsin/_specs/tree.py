@@ -1,7 +1,5 @@
 """Reads values from a YAML tree, collecting errors."""
 
-from __future__ import annotations
-
 from tocsin._input.tree import Fault, Tree, shown
 
 

@@ -1,7 +1,5 @@
 """The value types of job fields, each with its parser and its written form."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

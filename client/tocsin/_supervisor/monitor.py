@@ -3,8 +3,6 @@
 It has one thread, leads its own session, and talks to the worker over a socket on standard input.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """Starts monitor processes on demand, and keeps idle ones for the next attempt."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import contextvars

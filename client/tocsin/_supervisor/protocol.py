@@ -10,8 +10,6 @@ To the worker:
     ("ended", Report)
 """
 
-from __future__ import annotations
-
 import marshal
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The worker's side of a supervised command: reads output, and forwards stops and renewals."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """Lists and signals the descendants of a monitor, or of a handler's subprocesses."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

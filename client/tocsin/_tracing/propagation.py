@@ -1,13 +1,13 @@
 """Validates W3C trace context, and finds the one that a trigger should carry."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
 import sys
 from collections.abc import Iterator
 from contextvars import ContextVar
+
+lazy from opentelemetry.trace import get_current_span
 
 Trace = tuple[str, str]  # traceparent and tracestate
 
@@ -38,8 +38,6 @@ def validated(traceparent: str, tracestate: str) -> Trace | None:
 def current() -> Trace | None:
     """The context of the current OpenTelemetry span, or else the inherited one."""
     if API_MODULE in sys.modules:
-        from opentelemetry.trace import get_current_span  # noqa: PLC0415 - optional
-
         span = get_current_span().get_span_context()
         if span.is_valid:
             parent = f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"

@@ -2,14 +2,15 @@
 
 # ruff: noqa: PLC0415 - OpenTelemetry is optional, and slow to import
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
 import sys
 from collections.abc import Iterator
 from typing import Any
+
+lazy from opentelemetry import trace
+lazy from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from tocsin._tracing import propagation
 from tocsin._tracing.propagation import API_MODULE
@@ -22,7 +23,6 @@ log = logging.getLogger("tocsin.worker")
 def enabled() -> bool:
     if API_MODULE not in sys.modules:
         return False
-    from opentelemetry import trace
 
     idle = trace.ProxyTracerProvider, trace.NoOpTracerProvider
     return not isinstance(trace.get_tracer_provider(), idle)
@@ -30,7 +30,6 @@ def enabled() -> bool:
 
 @contextlib.contextmanager
 def attempt_span(context: Context) -> Iterator[None]:
-    from opentelemetry import trace
 
     parent = _remote(context.trigger_traceparent, context.tracestate)
     with trace.get_tracer("tocsin").start_as_current_span(
@@ -66,7 +65,6 @@ def continued(context: Context) -> Iterator[None]:
     if API_MODULE not in sys.modules:
         yield
         return
-    from opentelemetry import trace
 
     parent = _remote(context.span_traceparent or context.trigger_traceparent, context.tracestate)
     with trace.use_span(trace.get_current_span(parent)):
@@ -74,7 +72,6 @@ def continued(context: Context) -> Iterator[None]:
 
 
 def _remote(traceparent: str, tracestate: str) -> Any:
-    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
     headers = {"traceparent": traceparent, "tracestate": tracestate}
     return TraceContextTextMapPropagator().extract(headers)

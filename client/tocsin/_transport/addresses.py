@@ -1,7 +1,5 @@
 """Addresses of the form `host:port`, with IPv6 hosts in brackets. Nothing here resolves a name."""
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 import re

@@ -4,8 +4,6 @@ A node reads calls one at a time, so each call in flight delays every other call
 calls therefore adapts as in TCP Vegas: enough to cover the round trip, and a few more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

@@ -5,8 +5,6 @@ working with a newer file, and the client install needs no validation library. T
 the rest of the file (tocsin_node.config). No address is contacted here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +15,7 @@ from tocsin._input.tree import Fault, Tree, shown
 from tocsin._transport import dev_folder
 from tocsin._transport.addresses import is_address
 from tocsin.errors import ConfigError
+lazy from tocsin._input.documents import read, with_lines
 
 _YAML_SUFFIXES = (".yaml", ".yml")
 
@@ -89,7 +88,6 @@ def _from_list(source: str) -> ClusterFile:
 
 
 def _from_file(path: Path) -> ClusterFile:
-    from tocsin._input.documents import read, with_lines  # noqa: PLC0415 - addresses need no YAML
 
     try:
         text = read_text(path, "a cluster file")

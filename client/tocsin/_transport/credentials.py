@@ -6,8 +6,6 @@ Errors and reprs never quote the file, because any part of it may be a misplaced
 are ignored, so an older client can read a newer file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

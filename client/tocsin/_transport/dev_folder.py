@@ -1,7 +1,5 @@
 """Finds the private credential of `tocsin dev`, or of a cluster with `auth: local`."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Collection

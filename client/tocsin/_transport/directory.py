@@ -3,8 +3,6 @@
 It is only a hint, because every port serves every namespace. Responses correct it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

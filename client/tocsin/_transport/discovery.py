@@ -1,7 +1,5 @@
 """Schedules the background lookups by which a client follows membership changes."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import weakref

@@ -1,7 +1,5 @@
 """Keeps a forked child away from its parent's gRPC state, whose threads the child lacks."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import weakref

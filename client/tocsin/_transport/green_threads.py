@@ -1,7 +1,5 @@
 """Detects monkey-patched threads, under which gRPC's poller blocks the whole process."""
 
-from __future__ import annotations
-
 import _thread
 
 from tocsin.errors import ConfigError

@@ -4,8 +4,6 @@ A host that loses power or its network sends no TCP reset, so its calls simply g
 link reports such silence, and can fail all of its calls at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

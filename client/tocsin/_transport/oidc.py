@@ -4,8 +4,6 @@ Tocsin is a public client: it proves itself with PKCE and has no client secret. 
 verifies a token, which only the leader does. Errors never quote one.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import http.client
@@ -20,6 +18,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlencode, urlsplit
+
+lazy import msgspec
 
 from tocsin._transport.addresses import is_loopback, join_address
 from tocsin._transport.credentials import Credentials
@@ -57,8 +57,6 @@ class Tokens:
 
 def apps_of(credentials: Credentials) -> list[App]:
     """The issuers of a credential or connection file. Raises ConfigError."""
-    import msgspec  # noqa: PLC0415 - `tocsin login --help` does not need it
-
     try:
         apps = msgspec.convert(credentials.issuers, list[App])
     except msgspec.ValidationError as error:

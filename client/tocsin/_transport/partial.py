@@ -1,7 +1,5 @@
 """Lets reads leave out the shards that cannot answer, and collects those shards."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ This module uses no transport and no clock. Every write keeps one request ID acr
 try with an unknown outcome can be repeated and the cluster applies the write once.
 """
 
-from __future__ import annotations
-
 import random
 import secrets
 from collections.abc import Callable, Mapping, Sequence

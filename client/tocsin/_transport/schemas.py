@@ -7,8 +7,6 @@ connection open while the nodes behind it are replaced. A stream has one process
 so its confirmation lasts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

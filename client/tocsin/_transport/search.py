@@ -5,8 +5,6 @@ the term ends. Otherwise the other endpoints are asked, on new connections, unti
 of a later term.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The gRPC channel to one node, with its options and service stubs."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Sequence

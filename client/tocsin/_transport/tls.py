@@ -1,7 +1,5 @@
 """Verifies servers other than nodes: sign-in providers, and those that built-in workers call."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

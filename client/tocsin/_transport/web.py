@@ -1,7 +1,5 @@
 """Blocking JSON calls to a cluster's web processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import queue

@@ -1,7 +1,5 @@
 """Lets a client that is created in a handler connect as the handler's worker does."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextvars import ContextVar
 from pathlib import Path

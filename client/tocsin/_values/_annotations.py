@@ -1,7 +1,5 @@
 """Questions about type annotations."""
 
-from __future__ import annotations
-
 import functools
 import sys
 import typing

@@ -9,8 +9,6 @@ forms, in order of preference:
    not know it fails the attempt instead of misreading it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """Compares the value that a function would receive with the one that was sent."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import enum

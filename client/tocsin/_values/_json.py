@@ -1,7 +1,5 @@
 """The usual JSON form of a value, and its conversion to an annotated type."""
 
-from __future__ import annotations
-
 import datetime
 import functools
 import json
@@ -10,6 +8,8 @@ import typing
 from collections.abc import Callable
 from pathlib import PurePath
 from typing import Any
+
+lazy import msgspec
 
 from tocsin._values._annotations import (
     has_alias,
@@ -41,7 +41,6 @@ def decode(value: object, annotation: Any) -> Any:
     """Converts a parsed JSON value to the annotated type. Raises ValueError if it does not fit."""
     if type(value) is annotation:
         return value
-    import msgspec  # noqa: PLC0415
 
     if needs_pydantic(annotation):
         return pydantic_adapter(annotation).validate_json(json.dumps(value))
@@ -80,8 +79,6 @@ def _model_output(model: Any) -> Any:
 
 def plain(value: object, write_model: Callable[[Any], Any] = _model_output) -> Any:
     """The value as built-in types that `json` can write."""
-    import msgspec  # noqa: PLC0415
-
     # Sets get a stable order, so that an unchanged job has an unchanged payload.
     if isinstance(value, set | frozenset):
         return sorted((plain(item, write_model) for item in value), key=repr)

@@ -3,8 +3,6 @@
 A model's usual dump is for output: it has serialization aliases, computed fields and defaults.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from typing import Any

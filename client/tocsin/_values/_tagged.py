@@ -5,8 +5,6 @@ It is `[TAG, tree]`, and the annotation directs both writing and reading. In the
 always Base64. A member is looked up only in the annotation, so a payload cannot name other classes.
 """
 
-from __future__ import annotations
-
 import collections.abc
 import dataclasses
 import itertools

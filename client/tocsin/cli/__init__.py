@@ -4,18 +4,18 @@ This module lists the commands and reports their failures: one `error:` line and
 line on stderr, and an exit code, but no traceback.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence
 from typing import Any, Never
+lazy import traceback
 
 import click
 
 from tocsin.cli import _arguments, _startup
 from tocsin.cli._lazy import LazyGroup
 from tocsin.cli._options import Settings, global_options
+lazy from tocsin.cli._failures import explained
 
 EXIT_CODES = {
     0: "Success.",
@@ -183,8 +183,6 @@ def _report(error: Exception) -> int:
     if hint:
         click.echo(f"hint: {hint}", err=True)
     if os.environ.get("TOCSIN_DEBUG"):
-        import traceback  # noqa: PLC0415 - keeps start-up quick
-
         traceback.print_exception(error)
     return code
 
@@ -197,8 +195,6 @@ def _explained(error: Exception) -> tuple[str, str, int]:
         return error.format_message().rstrip("."), f"{where} --help shows the usage", 2
     if isinstance(error, click.ClickException):
         return error.format_message(), "", error.exit_code
-    # Imported here, because loading the client would slow `tocsin --help`.
-    from tocsin.cli._failures import explained  # noqa: PLC0415
 
     return explained(error)
 

@@ -4,8 +4,6 @@ click keeps only the last value of a repeated option, and one option can appear 
 of a command. So the line is parsed here first, keeping every value.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,21 +1,16 @@
 """Reports failed attempts while a command waits, and finds the last error of a run or job."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from itertools import islice, pairwise
-from typing import TYPE_CHECKING
 
 from tocsin._display import summary
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
 from tocsin.errors import ApiError
 from tocsin.types import Attempt, AttemptError, AttemptOutcome, Job, Run, RunState
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 POLLED_MAX = 1_000  # runs that one request of a poll reads
 _FAILED = (AttemptOutcome.FAILED, AttemptOutcome.LEASE_EXPIRED)

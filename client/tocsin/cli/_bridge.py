@@ -6,8 +6,6 @@ before any of them. Commands that always need the node are in `tocsin_node.cli`.
 
 # ruff: noqa: PLC0415
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path

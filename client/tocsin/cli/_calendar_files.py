@@ -1,7 +1,5 @@
 """Loads the files of `tocsin calendar apply` and `tocsin calendar preview`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -16,6 +14,7 @@ from tocsin._specs.calendar_file import CalendarDocument, read_calendars
 from tocsin._specs.times import zone_name
 from tocsin.cli._files import BadInput, file_errors, list_files, warn
 from tocsin.errors import ConfigError, InvalidArgument
+lazy from tocsin._specs.ics_file import read_ics
 
 
 def load(
@@ -51,8 +50,6 @@ def _text(file: str) -> str:
 def _read(file: str, name: str, zone: str) -> Iterator[CalendarDocument]:
     text, source = _text(file), source_name(file)
     if re.match(r"(?i)\s*BEGIN:VCALENDAR", text):
-        from tocsin._specs.ics_file import read_ics  # noqa: PLC0415 - icalendar is slow to import
-
         with file_errors():
             require_valid(text, file)
         name = name or re.sub(r"[^a-z0-9._-]+", "-", Path(source).stem.lower()).strip("._-")

@@ -3,8 +3,6 @@
 A child runs this module, which sends it SIGTERM when the parent's end of its stdin closes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,21 +4,17 @@ Any node may answer, from stale state. After a second, or on any error, completi
 and prints nothing, so that it does not disturb the user's typing.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from tocsin.cli._options import Settings
 from tocsin.types import QueueKind
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 TIMEOUT_S = 1.0
 OFFERED_MAX = 200

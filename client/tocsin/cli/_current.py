@@ -1,7 +1,5 @@
 """Brings the addresses and CAs of a credential file in line with what the cluster reports."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Reports every missing role and grant of a set of files at once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tocsin.cli import _output

@@ -1,9 +1,6 @@
 """The `--at` option of the commands that say when a triggered run is due."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 import click
 
@@ -11,9 +8,7 @@ from tocsin._specs.relative_times import RelativeTime, parse_time, resolve_time
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
 from tocsin.cli._values import Parsed
-
-if TYPE_CHECKING:
-    from tocsin.types import Run
+lazy from tocsin.types import Run
 
 PAST_MIN = timedelta(minutes=1)  # A script that passes the current time gets no warning.
 

@@ -1,7 +1,5 @@
 """Maps each exception of the client library to a message, a hint and an exit code."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import TypeVar

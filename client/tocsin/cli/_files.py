@@ -1,7 +1,5 @@
 """Input files of commands. A missing or unreadable file is a usage error."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence

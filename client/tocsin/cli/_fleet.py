@@ -1,7 +1,5 @@
 """Filters, groups and pages the lists of workers and hosts, which can have thousands of rows."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,18 +1,13 @@
 """Grants queues on the node of `tocsin dev`, where nobody should have to ask for one."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.errors import InvalidArgument
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 QUEUES = ("default", "notifications")  # Every namespace gets these.
 

@@ -1,11 +1,8 @@
 """`--skip-until` of `tocsin cluster resume`: the work that was handled before a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 import click
 
@@ -15,9 +12,7 @@ from tocsin._transport import partial
 from tocsin.cli._values import Parsed
 from tocsin.errors import ApiError
 from tocsin.types import HandledJob, QueueKind, Run
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 JOBS_SHOWN = 50
 MISSED_SHOWN = 5

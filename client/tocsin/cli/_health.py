@@ -1,20 +1,15 @@
 """Asks every node for its status, and works out the leader, the quorum and the alarms."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
 from tocsin.cli._options import Settings
 from tocsin.errors import ApiError, NotAllowed, Unavailable
 from tocsin.types import ClusterStatus, Member, NodeRole, Restored
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 # A node that takes longer to return its status counts as unreachable.
 NODE_TIMEOUT_S = 3.0

@@ -5,8 +5,6 @@ client sees. Values are copied into their message by field name. Only bytes diff
 printed as text, and anything else in base64 under `<name>Base64`, so both are lossless.
 """
 
-from __future__ import annotations
-
 import functools
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,15 +1,10 @@
 """A hint for a `--key` that was meant as the value in a job's concurrency key."""
 
-from __future__ import annotations
-
 import shlex
-from typing import TYPE_CHECKING
 
 from tocsin.cli import _output
 from tocsin.errors import ApiError
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 def suggest_param(client: Client, name: str, key: str, *, stale: bool = False) -> None:

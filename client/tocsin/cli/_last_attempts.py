@@ -1,15 +1,10 @@
 """Warns of runs that would fail for good if a drain or a forced move stopped their attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from tocsin.errors import ApiError
 from tocsin.types import Run
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 def warnings(

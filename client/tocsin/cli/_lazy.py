@@ -1,19 +1,15 @@
 """A command group that imports each subcommand only when it is used."""
 
-from __future__ import annotations
-
 import importlib
 import keyword
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from tocsin.cli import _startup
 from tocsin.cli._needs_node import INSTALL, has_node, need_node
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
 
 
 class LazyGroup(click.Group):
@@ -60,7 +56,6 @@ class LazyGroup(click.Group):
                 formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        from click.shell_completion import CompletionItem  # noqa: PLC0415 - as click does
 
         return [
             CompletionItem(name, help=summary)

@@ -5,21 +5,16 @@ namespace ends in a slash. A name that does not exist is an error, because an em
 look like good news.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import click
 
 from tocsin._named import names_in, no_job_in
 from tocsin.errors import ApiError, NotAllowed, NotFound
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
-    from tocsin.types import Run
+lazy from tocsin.client import Client
+lazy from tocsin.types import Run
 
 _JOB_PART = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 _JOB_NAME = re.compile(rf"({_JOB_PART.pattern}/)?{_JOB_PART.pattern}")

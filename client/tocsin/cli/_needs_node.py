@@ -1,7 +1,5 @@
 """Checks whether the `node` extra is installed, and explains how to install it."""
 
-from __future__ import annotations
-
 import importlib.util
 
 import click

@@ -1,7 +1,5 @@
 """Bounded number types with plain names in help and error messages."""
 
-from __future__ import annotations
-
 import click
 
 

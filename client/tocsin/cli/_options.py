@@ -1,13 +1,12 @@
 """The options that every command takes, before or after its name, and the client they configure."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
+lazy from datetime import datetime, timedelta
 
 import click
 
@@ -16,11 +15,8 @@ from tocsin._specs.times import show_local
 from tocsin.cli import _startup
 from tocsin.cli._values import BOUND, DURATION, END_OF_DAY, LAST_TIME
 from tocsin.errors import Unavailable
-
-if TYPE_CHECKING:
-    from datetime import datetime, timedelta
-
-    from tocsin.client import Client
+lazy from tocsin._transport.channel import resolve
+lazy from tocsin.client import Client
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -46,7 +42,8 @@ class Settings:
     credentials: str | None = None
     output: str = "table"
     timeout_s: float = TIMEOUT_S
-    open_client: Callable[[Settings], Client] | None = None
+    # Quoted, because a dataclass evaluates its annotations at once, which would load gRPC.
+    open_client: "Callable[[Settings], Client] | None" = None  # noqa: UP037
 
     def client(self) -> Client:
         """The client to use, as a context manager.
@@ -67,8 +64,6 @@ class Settings:
         """The same cluster at other addresses, with credentials only if these settings use them."""
         moved = replace(self, config=None, endpoints=endpoints)
         if self.open_client is None:
-            from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
-
             file = resolve(self.target, self.credentials).credentials
             moved.credentials = "" if file is None else str(file.path)
         return moved

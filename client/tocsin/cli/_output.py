@@ -4,8 +4,6 @@ Tables are wrapped to the window width only on a terminal. Control characters in
 workers are escaped, so that they cannot affect the terminal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import io
@@ -15,15 +13,15 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import click
+lazy import yaml
 
 from tocsin import _display
 from tocsin.cli._options import Settings
-
-if TYPE_CHECKING:
-    from tocsin._specs.simple_yaml import Writer
+lazy from tocsin._specs.simple_yaml import Writer
+lazy from tocsin.cli._table import print_fitted
 
 Item = TypeVar("Item")
 
@@ -117,8 +115,6 @@ def echo_json(data: Any, **options: Any) -> None:
 def echo_yaml(text: str, start: str = "") -> None:
     """Like `echo_json`, for YAML text, which follows `start`."""
     if _affects_terminal(text):
-        import yaml  # noqa: PLC0415 - only for -o yaml
-
         text = yaml.emit(yaml.parse(text), allow_unicode=False)
     click.echo(start + text, nl=False)
 
@@ -195,8 +191,6 @@ def table(
     ctx = click.get_current_context(silent=True)
     settings = (ctx and ctx.find_object(Settings)) or Settings()
     if sys.stdout.isatty() and settings.output != "wide":
-        from tocsin.cli._table import print_fitted  # noqa: PLC0415 - rich is slow to import
-
         if omitted := print_fitted(titles, cells, aligned_right, spare):
             note(f"-o wide also shows {', '.join(omitted)}")
         return
@@ -229,8 +223,5 @@ def _yaml(data: Any) -> str:
 
 @functools.cache
 def _yaml_writer() -> Writer:
-    import yaml  # noqa: PLC0415 - only for -o yaml
-
-    from tocsin._specs.simple_yaml import Writer  # noqa: PLC0415
 
     return Writer(yaml.SafeDumper, width=80)

@@ -1,7 +1,5 @@
 """The lines that give a team its pages in `alertmanager.yml` (docs/operations/paging.md)."""
 
-from __future__ import annotations
-
 
 def route_advice(team: str) -> str:
     """The receiver's prefix keeps it apart from the platform's own receivers.

@@ -1,20 +1,15 @@
 """Shows what a destructive command will do, and asks before it does."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 import click
 
 from tocsin._losses import Losses, losses_json
 from tocsin.cli import _output
 from tocsin.cli._options import Settings
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
-    from tocsin.types import ArchiveReach
+lazy from tocsin.client import Client
+lazy from tocsin.types import ArchiveReach
 
 QUESTION = "Apply this plan?"
 

@@ -1,7 +1,5 @@
 """Prints the problems of jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from tocsin import _advice

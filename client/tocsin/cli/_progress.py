@@ -1,7 +1,5 @@
 """Progress of a long command, on stderr."""
 
-from __future__ import annotations
-
 import time
 
 from tocsin.cli import _output

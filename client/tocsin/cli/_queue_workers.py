@@ -1,16 +1,11 @@
 """Lets a team's workers serve the queues that `tocsin access grant` adds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 import click
 
 from tocsin.access import AccessPolicy, Principal
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 def with_queues(client: Client, names: Sequence[str], queues: Sequence[str]) -> list[Principal]:

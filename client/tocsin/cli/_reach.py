@@ -1,7 +1,5 @@
 """Reports how far back a list from the archive reaches."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tocsin._specs.times import shown_instant

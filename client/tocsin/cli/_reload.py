@@ -4,8 +4,6 @@
 so a broken file ends only the child.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

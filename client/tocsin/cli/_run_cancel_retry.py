@@ -1,11 +1,9 @@
 """`tocsin run cancel` and `retry`, by name or by filter."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -29,9 +27,7 @@ from tocsin.cli._runs import (
 from tocsin.cli._values import KEY, key_option
 from tocsin.errors import ApiError, NotAllowed, NotFound
 from tocsin.types import Run
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 

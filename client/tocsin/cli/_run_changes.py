@@ -1,11 +1,9 @@
 """Confirms and reports the cancellation or retry of runs, by name or by filter."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -18,9 +16,7 @@ from tocsin.cli._options import Settings
 from tocsin.cli._output import Column
 from tocsin.errors import InvalidArgument
 from tocsin.types import ItemResult, WideChange
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 POSTPONED_MAX = 100  # jobs that a cancellation names
 ADVICE_SHOWN = 20  # as many runs of a job as `job reconcile` names

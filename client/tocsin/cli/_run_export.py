@@ -1,13 +1,10 @@
 """`tocsin run export`: finished runs as JSON lines, resumable from a cursor."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -20,9 +17,7 @@ from tocsin.cli._options import Settings, cluster_options, pass_settings
 from tocsin.cli._reach import note_reach
 from tocsin.errors import ApiError
 from tocsin.types import ArchiveReach, ExportPage
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 GAP_EXIT_CODE = 4
 CURSOR_BYTES_MAX = 4_096

@@ -1,7 +1,5 @@
 """`tocsin run reschedule`: changes when a triggered run is due."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import click

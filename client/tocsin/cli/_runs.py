@@ -1,12 +1,10 @@
 """Helpers for commands on runs: wait for a run, print it, and map its state to an exit code."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._display import escape, last_line
 from tocsin._parts import LISTING
@@ -15,10 +13,10 @@ from tocsin.cli import _output
 from tocsin.cli._attempts import FailedAttempts, begins, snoozes
 from tocsin.errors import Unavailable, WaitTimeout
 from tocsin.types import Attempt, AttemptDetails, AttemptOutcome, DismissalRecord, Run, RunState
-
-if TYPE_CHECKING:
-    from tocsin.cli._options import Settings
-    from tocsin.client import Client
+lazy from tocsin._specs.job_masking import masked_payload
+lazy from tocsin._specs.job_words import input_words
+lazy from tocsin.cli._options import Settings
+lazy from tocsin.client import Client
 
 # `run wait` ends with one of these; anything else means that the run has not ended.
 _EXIT_CODES = {RunState.SUCCEEDED: 0, RunState.FAILED: 10, RunState.CANCELLED: 11}
@@ -242,8 +240,6 @@ def output_of(run: Run) -> tuple[str | None, dict[str, Any]]:
 
 
 def _input_fields(run: Run) -> list[tuple[str, str | list[str]]]:
-    from tocsin._specs.job_masking import masked_payload  # noqa: PLC0415 - few commands need it
-    from tocsin._specs.job_words import input_words  # noqa: PLC0415 - it loads YAML
 
     params = [escape(f"{name}={value}") for name, value in run.params.items()]
     # A delivery's payload is its destination, which may hold a secret.

@@ -1,10 +1,7 @@
 """Prints the meaning and the warnings of schedules on stderr, for commands that store them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from functools import cache
-from typing import TYPE_CHECKING
 
 from tocsin._specs.job_documents import full_name
 from tocsin._specs.job_stranded import grouped
@@ -12,9 +9,7 @@ from tocsin.cli import _output
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron, Schedule
 from tocsin.types import Job, Preview
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 DESCRIBED_MAX = 50  # jobs; warnings cover all of them
 

@@ -1,7 +1,5 @@
 """A command whose help lists its options under headings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The ways in which `tocsin login` gets an ID token."""
 
-from __future__ import annotations
-
 import os
 import queue
 import socketserver

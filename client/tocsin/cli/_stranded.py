@@ -1,16 +1,11 @@
 """Prints the warnings about stored definitions, and names the runs that they strand."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from tocsin._specs.job_stranded import review_edits
 from tocsin.cli import _output
 from tocsin.types import Applied
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 def note_stranded(client: Client, answers: Iterable[Applied], *, dry_run: bool = False) -> None:

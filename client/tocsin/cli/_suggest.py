@@ -1,14 +1,11 @@
 """Suggests the name that a misspelt one stands for, and how to start a secured cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import click
 
@@ -17,9 +14,7 @@ from tocsin._transport.channel import resolve
 from tocsin.cli._complete import LOOKED_AT_MAX, TIMEOUT_S
 from tocsin.cli._options import Settings
 from tocsin.errors import ApiError, NotAllowed, NotFound, TocsinError, Unavailable
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 SUGGESTED_MAX = 3
 

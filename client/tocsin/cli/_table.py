@@ -1,7 +1,5 @@
 """Fits a table to a terminal: leaves out spare columns, then folds cells between words."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`tocsin namespace usage` and `tocsin queue demand`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from itertools import islice
 

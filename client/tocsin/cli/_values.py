@@ -1,7 +1,5 @@
 """Adapts the parsers and errors of `tocsin._specs` to click."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -19,10 +17,10 @@ from tocsin._specs.times import (
     parse_instant,
     shown_instant,
 )
+lazy from tocsin._convert.params import to_key
+lazy from tocsin.types import Job, NamespacePause, Queue
 
 if TYPE_CHECKING:
-    from tocsin.types import Job, NamespacePause, Queue
-
     ParamType = click.ParamType[Any]
 else:
     ParamType = click.ParamType  # generic only since click 8.4
@@ -113,7 +111,6 @@ def shown_pause(paused: Job | Queue | NamespacePause) -> str:
 
 
 def _key(text: str) -> str:
-    from tocsin._convert.params import to_key  # noqa: PLC0415 - protobuf is slow to import
 
     try:
         return to_key(text)

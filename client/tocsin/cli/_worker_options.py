@@ -1,12 +1,10 @@
 """Options and start-up steps that the built-in workers share."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -14,9 +12,11 @@ from tocsin.cli import _complete
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, labels_callback
 from tocsin.errors import ConfigError
-
-if TYPE_CHECKING:
-    from tocsin.worker import Worker
+lazy from tocsin._tracing import spans
+lazy from tocsin._transport.channel import resolve
+lazy from tocsin.worker import Worker, _settings
+lazy from tocsin.worker._capture import _logging
+lazy from tocsin.worker._settings import PARSERS
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _GIVEN = "tocsin.serving_options"  # the key of their values in `Context.meta`
@@ -105,8 +105,6 @@ def serving_options(command: _F) -> _F:
 
 def _keep(context: click.Context, option: click.Parameter, value: Any) -> None:
     if value is not None:
-        from tocsin.worker._settings import PARSERS  # noqa: PLC0415 - needs grpc
-
         try:
             PARSERS[str(option.name)](value)
         except ValueError as error:
@@ -164,10 +162,6 @@ def encodable(context: click.Context, option: click.Parameter, value: Any) -> An
 
 def start_logging() -> None:
     """Logs to stderr, and exports spans if the environment asks for it."""
-    from tocsin._tracing import spans  # noqa: PLC0415 - keeps other commands quick to start
-    from tocsin.worker import _settings  # noqa: PLC0415 - needs grpc
-    from tocsin.worker._capture import _logging  # noqa: PLC0415 - needs grpc
-
     given = click.get_current_context().meta.get(_GIVEN, {}).get("log_format")
     console = logging.StreamHandler()
     try:
@@ -180,6 +174,4 @@ def start_logging() -> None:
 
 def check_target(settings: Settings) -> None:
     """Raises ConfigError for bad endpoints, before `Worker.run` would exit without a hint."""
-    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
-
     resolve(settings.target, settings.credentials)

@@ -1,11 +1,8 @@
 """Warns when no worker offers a job's handler, which would otherwise show only as a late run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from tocsin.errors import ApiError
 from tocsin.workers.celery import HANDLER as CELERY_HANDLER
@@ -13,10 +10,8 @@ from tocsin.workers.http_payload import HANDLER as HTTP_HANDLER
 from tocsin.workers.notify_payload import HANDLER as NOTIFY_HANDLER
 from tocsin.workers.notify_payload import QUEUE as NOTIFY_QUEUE
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
-    from tocsin.types import Job, Run
+lazy from tocsin.client import Client
+lazy from tocsin.types import Job, Run
 
 CHECKED_MAX = 20  # pairs of a queue and a handler; each costs a call
 SAMPLED_MAX = 100  # jobs of one queue

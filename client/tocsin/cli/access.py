@@ -1,14 +1,12 @@
 """`tocsin access`: onboarding, grants, quotas and the access log."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import astuple
 from datetime import timedelta
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import yaml
@@ -27,9 +25,7 @@ from tocsin.cli._options import Function, Settings, global_options, pass_setting
 from tocsin.cli._paging_route import route_advice
 from tocsin.cli.token import expires_option, expiry, issue, show_changes
 from tocsin.client._access import generate_token, team_of
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 LOG_TAIL = 100
 _NUMBERING = "-_.0123456789"

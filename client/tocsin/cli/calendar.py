@@ -1,12 +1,9 @@
 """`tocsin calendar`: calendars of local times at which jobs must not run."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 import click
 
@@ -29,9 +26,7 @@ from tocsin.cli._options import Settings, global_options, partial_option, pass_s
 from tocsin.cli._output import Column
 from tocsin.cli._values import BOUND
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 RULES_SHOWN = 100  # printed by a dry run
 POLL_S = 0.2  # between checks while waiting for a change

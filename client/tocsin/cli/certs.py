@@ -1,7 +1,5 @@
 """`tocsin certs`. Only `trust`, which client hosts run, works without the `node` extra."""
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import replace
 from pathlib import Path

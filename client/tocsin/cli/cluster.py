@@ -1,7 +1,5 @@
 """`tocsin cluster`: node status, backups, leadership transfer and the trusted clock."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable

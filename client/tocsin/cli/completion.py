@@ -1,9 +1,9 @@
 """`tocsin completion`: prints a shell completion script."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import get_completion_class
+
+lazy from tocsin.cli import cli
 
 SHELLS = ("bash", "zsh", "fish")
 VARIABLE = "_TOCSIN_COMPLETE"
@@ -24,8 +24,6 @@ def completion(shell: str) -> None:
       tocsin completion zsh > ~/.zfunc/_tocsin
       tocsin completion fish > ~/.config/fish/completions/tocsin.fish
     """
-    from tocsin.cli import cli  # noqa: PLC0415 - avoids an import cycle
-
     kind = get_completion_class(shell)
     assert kind is not None, f"click completes for {shell}"
     complete = kind(cli, {}, "tocsin", VARIABLE)

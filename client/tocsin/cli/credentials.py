@@ -1,7 +1,5 @@
 """`tocsin credentials`: keeps credential files up to date."""
 
-from __future__ import annotations
-
 import tempfile
 from dataclasses import asdict, replace
 from pathlib import Path

@@ -4,8 +4,6 @@ What a line means is decided by `tocsin.crontab`; this module asks the cluster w
 change, prints the plan, and applies it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os
@@ -16,7 +14,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -57,9 +55,7 @@ from tocsin.errors import (
 from tocsin.schedule import Cron
 from tocsin.types import Applied, Job, PauseCause, RetryPolicy
 from tocsin.workers.shell_payload import HANDLER
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 WATCHED_MAX = 100  # the most jobs that one subscription can name
 # Labels a job with its source crontab, so that a later import can find removed lines.

@@ -1,7 +1,5 @@
 """`tocsin fence`: reads and advances the highest fencing token of a resource."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import click

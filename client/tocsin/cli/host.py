@@ -1,7 +1,5 @@
 """`tocsin host`: lists and removes the hosts on which `each_host` jobs run."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """`tocsin login`, `tocsin logout` and `tocsin session`: single sign-on."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from dataclasses import replace

@@ -1,12 +1,9 @@
 """`tocsin logs`: prints or follows the log of a run."""
 
-from __future__ import annotations
-
 import codecs
 import re
 import sys
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 import click
 
@@ -21,9 +18,7 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._values import key_option
 from tocsin.errors import InvalidArgument, NotAllowed, NotFound
-
-if TYPE_CHECKING:
-    from tocsin import Client, LogChunk
+lazy from tocsin import Client, LogChunk
 
 _JOB_PART = re.compile(r"(?![0-9]{8}T[0-9]{6}Z(~.+)?$).+")
 _NO_LOG_CAUSES = (

@@ -1,11 +1,8 @@
 """`tocsin cluster member`: lists, adds and removes nodes of a running cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -17,9 +14,9 @@ from tocsin.cli._needs_node import need_node
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import ApiError
 from tocsin.types import Member
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin._transport.channel import resolve
+lazy from tocsin._transport.web import WebClient
+lazy from tocsin.client import Client
 
 POLL_S = 0.5
 
@@ -109,9 +106,6 @@ def remove(settings: Settings, /, *, node_id: str, no_wait: bool, yes: bool) -> 
 
 def _serves_logs(settings: Settings, url: str) -> bool:
     """Whether a node's web process answers. It exits when its handover has ended."""
-    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
-    from tocsin._transport.web import WebClient  # noqa: PLC0415
-
     file = resolve(settings.target, settings.credentials).credentials
     with contextlib.closing(WebClient(settings.timeout_s)) as web:
         try:

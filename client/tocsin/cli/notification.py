@@ -1,7 +1,5 @@
 """`tocsin notification`: send job events to chat, e-mail, a webhook or a command."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -48,10 +46,9 @@ from tocsin.workers.notify_payload import (
     NotifyPayloadError,
     Webhook,
 )
+lazy from tocsin.client import Client
 
 if TYPE_CHECKING:
-    from tocsin.client import Client
-
     _Choice = click.Choice[str]
 else:
     _Choice = click.Choice  # not generic in older versions of click

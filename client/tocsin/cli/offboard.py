@@ -1,12 +1,9 @@
 """`tocsin access offboard`: removes a team's access and jobs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
 
@@ -21,9 +18,7 @@ from tocsin.cli.token import show_changes
 from tocsin.client._access import team_of
 from tocsin.errors import FailedPrecondition, NotFound
 from tocsin.types import Job, QueueKind
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 NAMESPACE_ROLES = ("viewer", "operator", "editor", "owner")
 

@@ -3,11 +3,9 @@
 Both groups have the same commands, which `_add_commands` builds for each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import click
 
@@ -29,9 +27,7 @@ from tocsin.cli._output import Column
 from tocsin.cli._values import ParamType, check_silent, shown_pause, silent_option, until_option
 from tocsin.schedule import duration
 from tocsin.types import Queue, QueueKind, RateLimit
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 class RateParam(ParamType):

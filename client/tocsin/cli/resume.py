@@ -1,14 +1,12 @@
 """`tocsin cluster resume`: reviews what a paused restore will run, and starts dispatching."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import cache
 from itertools import chain, groupby, islice
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
@@ -20,9 +18,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import NotAllowed, NotFound
 from tocsin.types import HandledJob, PauseCause, Queue, QueueKind, Run, RunCause
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 RUNS_READ_MAX = 10_000
 JOBS_SHOWN = 50

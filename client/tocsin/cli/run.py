@@ -1,13 +1,11 @@
 """`tocsin run`: see, watch, wait for, cancel and retry runs."""
 
-from __future__ import annotations
-
 import sys
 import time
 from dataclasses import replace
 from datetime import timedelta
 from itertools import islice
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import click
 
@@ -54,9 +52,7 @@ from tocsin.cli._runs import (
 from tocsin.cli._values import DURATION, KEY, key_option
 from tocsin.errors import ApiError, NotFound
 from tocsin.types import ArchiveReach, Run, RunCause, RunState
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 LIST_LIMIT = 100
 

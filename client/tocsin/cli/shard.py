@@ -1,11 +1,8 @@
 """`tocsin shard`: adds and removes shards, and moves namespaces between them."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -17,9 +14,7 @@ from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._output import Column
 from tocsin.errors import FailedPrecondition, NotAllowed, NotFound
 from tocsin.shards import Move, MoveState, Shard, ShardState, allow_partial
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 SHARDS_MAX = 32
 NAMES_SHOWN_MAX = 5

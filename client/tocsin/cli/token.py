@@ -1,13 +1,10 @@
 """`tocsin token` and `tocsin whoami`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -26,9 +23,7 @@ from tocsin.cli._output import Column
 from tocsin.cli._values import DURATION
 from tocsin.client._access import generate_token
 from tocsin.errors import ApiError, ConfigError, FailedPrecondition, NotFound
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 def _status(token: Token) -> str:

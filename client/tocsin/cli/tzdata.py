@@ -1,12 +1,9 @@
 """`tocsin cluster tzdata`: shows, plans and applies updates of the time zone database."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import click
 
@@ -17,9 +14,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._numbers import Whole
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.types import TzdataApplied, TzdataMove, TzdataPlan, TzdataStatus
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 POLL_S = 0.2  # between checks while waiting for a change
 MOVES_SHOWN = 1_000  # the default for --limit

@@ -1,7 +1,5 @@
 """`tocsin cluster upgrade`: ends the trial of a new release."""
 
-from __future__ import annotations
-
 import click
 
 from tocsin.cli import _output, _plan

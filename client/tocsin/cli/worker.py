@@ -1,11 +1,9 @@
 """`tocsin worker`: runs the built-in workers, and lists and drains a cluster's workers."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import click
 
@@ -40,9 +38,10 @@ from tocsin.cli.worker_kubernetes import kubernetes
 from tocsin.cli.worker_run import run as run_python
 from tocsin.errors import Unavailable
 from tocsin.types import WorkerInfo
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin._supervisor.pool import reap_orphans
+lazy from tocsin.client import Client
+lazy from tocsin.workers import _on_start
+lazy from tocsin.workers.shell import ShellPolicy, create_shell_worker
 
 LOOK_EVERY_S = 0.5  # between checks for drained workers
 GONE_AFTER = 2  # consecutive checks that must find none of them
@@ -120,10 +119,6 @@ def shell(settings: Settings, /, max_stuck: int | Literal["never"] | None, **opt
       tocsin worker shell --pass-env TZ --pass-env 'LC_*'
       tocsin worker shell --on-start 'mkdir -p /tmp/reports'
     """
-    from tocsin._supervisor.pool import reap_orphans  # noqa: PLC0415 - few commands need it
-    from tocsin.workers import _on_start  # noqa: PLC0415 - needs grpc
-    from tocsin.workers.shell import ShellPolicy, create_shell_worker  # noqa: PLC0415 - needs grpc
-
     start_logging()
     given = [*((None, text) for text in options.pop("on_start")), *options.pop("on_start_as")]
     try:

@@ -1,10 +1,8 @@
 """`tocsin worker all`: runs the commands of several built-in workers as one process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -14,9 +12,10 @@ from tocsin.cli import _output
 from tocsin.cli._worker_options import MEMBERS, encodable, run_worker, worker_options
 from tocsin.cli._workers import may_serve
 from tocsin.errors import ApiError, NotAllowed
-
-if TYPE_CHECKING:
-    from tocsin.worker import Worker
+lazy from tocsin._transport.channel import resolve
+lazy from tocsin.client import Client
+lazy from tocsin.worker import Worker
+lazy from tocsin.worker._group import WorkerGroup
 
 _SECRET_OPTIONS = "secrets_dir", "destinations_dir", "secrets", "client_cert"
 _ASK_S = 5.0  # how long the start waits to learn the credential's roles
@@ -48,8 +47,6 @@ def all_(context: click.Context, /, kinds: Sequence[str], for_dev: bool, **optio
       tocsin worker all
       tocsin worker all http notify --secrets-dir /etc/tocsin/secrets --health-port 8080
     """
-    from tocsin.worker._group import WorkerGroup  # noqa: PLC0415 - needs grpc
-
     commands = {kind: _COMMANDS[kind] for kind in _COMMANDS if kind in kinds or not kinds}
     names = {kind: {each.name for each in commands[kind].params} for kind in commands}
     flags = {str(each.name): each.opts[0] for each in context.command.params}
@@ -92,8 +89,6 @@ def _check_secrets(kinds: list[str], options: Mapping[str, Any], flags: Mapping[
 
 def _notify_queues(given: Sequence[str], shell: Worker | None) -> Sequence[str]:
     """A command could use the shared credential to take notifications, and so read their URLs."""
-    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
-
     if shell is None or resolve(shell.endpoints, shell.credentials).credentials is None:
         return given or ["notifications"]
     if further := sorted(set(given) - set(shell.queues)):
@@ -106,9 +101,6 @@ def _notify_queues(given: Sequence[str], shell: Worker | None) -> Sequence[str]:
 
 def _use_permitted_queues(sender: Worker, queues: Sequence[str]) -> None:
     """A team's credential lacks the shared queue, and its subscriptions use the team's own."""
-    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
-    from tocsin.client import Client  # noqa: PLC0415
-
     if set(sender.queues) == set(queues):
         return
     path = sender.credentials or os.environ.get(CREDENTIALS_VARIABLE)

@@ -1,7 +1,5 @@
 """`tocsin worker celery`: sends the tasks of jobs that were imported from Celery beat."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import click
@@ -15,6 +13,7 @@ from tocsin.cli._worker_options import (
     start_logging,
     worker_options,
 )
+lazy from tocsin.workers import celery as sender
 
 
 @click.command(short_help="Send tasks to a Celery application's broker.")
@@ -36,8 +35,6 @@ def celery(
       tocsin worker celery shop
       tocsin worker celery shop.celery:app --queue beat
     """
-    from tocsin.workers import celery as sender  # noqa: PLC0415 - few commands need it
-
     try:
         loaded = sender.load_app(app)
         runner = sender.create_celery_worker(

@@ -1,11 +1,11 @@
 """`tocsin worker http` and `tocsin worker notify`: the workers that make outgoing requests."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import ipaddress
+lazy import ssl
 
 import click
 
@@ -25,12 +25,11 @@ from tocsin.cli._worker_options import (
     start_logging,
     worker_options,
 )
-
-if TYPE_CHECKING:
-    import ssl
-
-    from tocsin.workers._addresses import AddressPolicy
-
+lazy from tocsin._supervisor.pool import reap_orphans
+lazy from tocsin._transport.tls import client_context
+lazy from tocsin.workers._addresses import AddressPolicy
+lazy from tocsin.workers.http import Proxy, create_http_worker
+lazy from tocsin.workers.notify import create_notify_worker
 
 _NETWORK_OPTIONS = (
     click.option(
@@ -116,8 +115,6 @@ def http_(settings: Settings, /, **options: Any) -> None:
       tocsin worker http --allow-network 10.1.0.0/16 --queue web
       tocsin worker http --proxy http://proxy.example.com:3128 --secrets-dir /etc/tocsin/secrets
     """
-    from tocsin.workers.http import create_http_worker  # noqa: PLC0415 - needs grpc
-
     arguments = _worker_arguments(settings, options)
     arguments |= {key: options[key] for key in ("host", "labels", "reuse_connections")}
     start_logging()
@@ -127,8 +124,6 @@ def http_(settings: Settings, /, **options: Any) -> None:
 
 def _worker_arguments(settings: Settings, options: Mapping[str, Any]) -> dict[str, Any]:
     """The keyword arguments that both workers take."""
-    from tocsin.workers.http import Proxy  # noqa: PLC0415 - needs grpc
-
     if options["no_proxy"] and not options["proxy"]:
         raise click.UsageError("--no-proxy needs --proxy")
     for host in (*options["hosts"], *options["no_proxy"]):
@@ -148,9 +143,6 @@ def _worker_arguments(settings: Settings, options: Mapping[str, Any]) -> dict[st
 
 
 def _policy(networks: Sequence[str], hosts: Sequence[str], *, private: bool) -> AddressPolicy:
-    import ipaddress  # noqa: PLC0415 - few commands need it
-
-    from tocsin.workers._addresses import AddressPolicy  # noqa: PLC0415 - as above
 
     try:
         allowed = tuple(ipaddress.ip_network(network) for network in networks)
@@ -160,9 +152,6 @@ def _policy(networks: Sequence[str], hosts: Sequence[str], *, private: bool) -> 
 
 
 def _tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
-    import ssl  # noqa: PLC0415 - few commands need it
-
-    from tocsin._transport.tls import client_context  # noqa: PLC0415 - as above
 
     try:
         context = client_context(ca)
@@ -223,9 +212,6 @@ def notify(settings: Settings, /, **options: Any) -> None:
       tocsin worker notify --secret ops=/etc/tocsin/ops.secret
       tocsin worker notify --allow-commands --allow-network 10.1.0.0/16
     """
-    from tocsin._supervisor.pool import reap_orphans  # noqa: PLC0415 - few commands need it
-    from tocsin.workers.notify import create_notify_worker  # noqa: PLC0415 - needs grpc
-
     arguments = _worker_arguments(settings, options)
     start_logging()
     secrets = _secrets(options["secrets"])

@@ -1,11 +1,9 @@
 """`tocsin worker kubernetes`."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import re
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -21,9 +19,9 @@ from tocsin.cli._worker_options import (
     start_logging,
     worker_options,
 )
-
-if TYPE_CHECKING:
-    from tocsin.workers.kubernetes_queues import Placement
+lazy from tocsin.workers import kubernetes as pods
+lazy from tocsin.workers import kubernetes_queues
+lazy from tocsin.workers.kubernetes_queues import Placement
 
 TIMEOUT_MAX_S = 86_400
 
@@ -108,7 +106,6 @@ def kubernetes(settings: Settings, /, **options: Any) -> None:
         raise click.ClickException(
             f"the Kubernetes client is not installed: {install_hint('kubernetes')}"
         )
-    from tocsin.workers import kubernetes as pods  # noqa: PLC0415 - needs the extra
 
     start_logging()
     check_target(settings)
@@ -131,7 +128,6 @@ def kubernetes(settings: Settings, /, **options: Any) -> None:
 
 def _placements(options: dict[str, Any]) -> dict[str, Placement]:
     """The queues to serve."""
-    from tocsin.workers import kubernetes_queues  # noqa: PLC0415 - keeps other commands quick
 
     def is_given(option: str) -> bool:
         return click.get_current_context().get_parameter_source(option) != ParameterSource.DEFAULT

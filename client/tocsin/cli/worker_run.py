@@ -1,11 +1,9 @@
 """`tocsin worker run`: imports an application's worker and runs it."""
 
-from __future__ import annotations
-
 import traceback
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -23,15 +21,15 @@ from tocsin.cli._worker_options import (
     serving_options,
 )
 from tocsin.errors import TocsinError
-
-if TYPE_CHECKING:
-    from tocsin.worker import Worker
+lazy from tocsin._tracing import spans
+lazy from tocsin._transport.channel import resolve
+lazy from tocsin.cli import _reload
+lazy from tocsin.worker import Worker
+lazy from tocsin.worker._link._recycling import Lifetime
 
 
 def _memory_limit(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
     if value is not None:
-        from tocsin.worker._link._recycling import Lifetime  # noqa: PLC0415 - needs grpc
-
         try:
             Lifetime(None, value)
         except ValueError:
@@ -95,15 +93,10 @@ def run(settings: Settings, /, reference: str, reload: bool, for_dev: bool, **op
       tocsin worker run jobs:worker --reload
       tocsin worker run shop.jobs:worker --queue mail --slots 4 --max-memory 512MiB
     """
-    from tocsin._tracing import spans  # noqa: PLC0415 - keeps other commands quick to start
-
     check_reference(reference)
-    if reload:
-        from tocsin.cli import _reload  # noqa: PLC0415 - only for development
-
-        if not _reload.enter_child():
-            _reload.supervise(Path.cwd())
-            return
+    if reload and not _reload.enter_child():
+        _reload.supervise(Path.cwd())
+        return
     worker = _load(reference)
     given = options | {"endpoints": settings.target, "credentials": settings.credentials}
     for name, value in given.items():
@@ -128,8 +121,6 @@ def _load(reference: str) -> Worker:
 
 def _check(worker: Worker, reference: str) -> None:
     """Reports as user errors what `Worker.run` would raise as programming errors."""
-    from tocsin._transport.channel import resolve  # noqa: PLC0415 - needs grpc
-
     try:
         worker._flask.load()
     except TocsinError:

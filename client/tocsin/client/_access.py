@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that call AccessService."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from datetime import UTC, datetime, timedelta

@@ -4,8 +4,6 @@ Calls go to the leader. A failed call is retried with the same request id until 
 or times out, which hides leader changes. The nodes validate requests; the client does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType

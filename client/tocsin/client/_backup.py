@@ -1,7 +1,5 @@
 """Downloads a backup from one node to a file, atomically and one chunk at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """The base class of the per-service parts of `AsyncClient`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -17,7 +15,7 @@ from tocsin.client._filter_warnings import warn_of_job_name, why_empty
 from tocsin.errors import ApiError, FailedPrecondition, NotAllowed, NotFound
 from tocsin.v1 import access_pb2, cluster_pb2, job_pb2
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # The import contracts count a lazy import as a real one.
     from grpc.aio import UnaryUnaryMultiCallable
 
 _Req = TypeVar("_Req")

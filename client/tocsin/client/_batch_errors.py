@@ -1,7 +1,5 @@
 """Turns the refused items of a batch call into one error."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from tocsin.errors import BatchError

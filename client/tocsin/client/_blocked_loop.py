@@ -4,8 +4,6 @@ Such a wait stops those handlers until it returns. If the awaited run needs one 
 never return.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import weakref

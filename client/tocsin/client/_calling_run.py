@@ -1,7 +1,5 @@
 """Finds the run whose work is making a call."""
 
-from __future__ import annotations
-
 import os
 
 from tocsin.context import current

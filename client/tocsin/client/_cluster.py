@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that call ClusterService."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that call FenceService."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from tocsin import _convert

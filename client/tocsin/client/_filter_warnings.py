@@ -1,17 +1,12 @@
 """Explains a filter that matched nothing because it names something that does not exist."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from tocsin._named import names_in, terms_of
 from tocsin.errors import ApiError, InvalidArgument, NotAllowed, NotFound
 from tocsin.v1 import job_pb2
-
-if TYPE_CHECKING:
-    from tocsin._transport.channel import Router
+lazy from tocsin._transport.channel import Router
 
 JOBS_MAX = 1_000  # A filter that can match the runs of more jobs gets no warning.
 _ABOUT_JOBS = ("job=", "namespace=", "queue=", "handler=", "label.")

@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that read a job's graph and grid."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime
 

@@ -4,8 +4,6 @@
 by function must therefore import the module that registers their handlers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that read past definitions and counts from the archive."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from datetime import datetime
 

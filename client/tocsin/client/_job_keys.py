@@ -4,8 +4,6 @@ Where a keyword is both, a value that `Job` accepts keeps its meaning there. Oth
 job file reader, which is loaded on first use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, TypedDict, get_type_hints
@@ -14,6 +12,7 @@ from tocsin.calendar import OnExcluded
 from tocsin.params import Param
 from tocsin.schedule import Schedule
 from tocsin.types import After, Job, MisfirePolicy, Need, Notify, OverlapPolicy, RetryPolicy
+lazy from tocsin._specs import job_data
 
 Duration = timedelta | str | None
 Instant = datetime | str | None
@@ -155,7 +154,6 @@ def to_attributes(keywords: Mapping[str, Any], handler: str | None) -> dict[str,
     written = {key: value for key, value in keywords.items() if _is_file_form(key, value)}
     if not written:
         return own
-    from tocsin._specs import job_data  # noqa: PLC0415
 
     written |= {"handler": handler, "content_type": own.pop("content_type", None)}
     if handler is not None and not written.keys() & {"payload", "payload_base64"}:
@@ -172,7 +170,6 @@ def to_edit(keywords: Mapping[str, Any]) -> Callable[[Job], Job]:
     """A function that applies a job file's keys to a stored job."""
     if not keywords:
         return lambda job: job
-    from tocsin._specs import job_data  # noqa: PLC0415
 
     return job_data.patch(keywords).apply
 

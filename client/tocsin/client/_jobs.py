@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that define, pause and trigger jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import dataclasses

@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that find runs by their trigger's key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tocsin import _convert

@@ -1,18 +1,13 @@
 """Requests that name a later time: a run's due time, and the end of a pause."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tocsin import _convert
 from tocsin.schedule import duration
 from tocsin.v1 import job_pb2, run_pb2
-
-if TYPE_CHECKING:
-    from tocsin._transport.channel import Router
+lazy from tocsin._transport.channel import Router
 
 _MILLISECOND = timedelta(milliseconds=1)
 

@@ -1,7 +1,5 @@
 """The lease that a handler presents, so that its worker's credential may trigger jobs."""
 
-from __future__ import annotations
-
 from tocsin._team import LEASE_KEY
 from tocsin.context import current
 

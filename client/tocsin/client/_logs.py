@@ -1,7 +1,5 @@
 """The `AsyncClient` method that reads run logs from the web processes."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib
@@ -17,6 +15,7 @@ from tocsin.client._base import ServiceCalls
 from tocsin.errors import NotFound, Unavailable
 from tocsin.v1 import log_pb2, run_pb2
 from tocsin.v1.log_pb2_grpc import LogServiceStub
+lazy from tocsin._transport.web import WebClient, given_urls
 
 QUIET_BACKOFF = 0.75  # polls of a quiet log slow down towards four times POLL_S
 
@@ -109,7 +108,6 @@ class LogCalls(ServiceCalls):
     async def _chunks(
         self, urls: list[str], run: str, token: int, follow: bool
     ) -> AsyncGenerator[LogChunk]:
-        from tocsin._transport.web import WebClient  # noqa: PLC0415 - few programs read logs
 
         offset, first_size, deadline, pause_s = 0, None, None, 0.0
         with contextlib.closing(WebClient(self.timeout)) as web:
@@ -152,7 +150,6 @@ async def log_urls(pool: Router, within: float, run: str = "", token: int = 0) -
     found = await pool.call(lambda s: LogServiceStub(s.channel).LocateLog, request, within=within)
     if not found.stores:
         return []
-    from tocsin._transport.web import given_urls  # noqa: PLC0415 - few programs read logs
 
     urls = list(found.stores.values())
     if pool.credentials:

@@ -1,7 +1,5 @@
 """Checks the job names that callers pass."""
 
-from __future__ import annotations
-
 
 def to_name(name: str) -> str:
     """The name, unless it is a function, for which protobuf's own error gives no cause."""

@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that preview, audit, explain and backfill a job's occurrences."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import datetime

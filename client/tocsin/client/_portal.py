@@ -1,7 +1,5 @@
 """Runs an event loop on a background thread, for the blocking client."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib

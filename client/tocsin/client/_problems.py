@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that list problems and warnings, and reconcile runs."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 

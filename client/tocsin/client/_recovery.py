@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that bring back a deleted job, and skip work after a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime

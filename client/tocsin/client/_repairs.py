@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that finish undone work, or write it off."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that call RunService."""
 
-from __future__ import annotations
-
 import abc
 import asyncio
 import contextlib

@@ -3,8 +3,6 @@
 The sender decides, not the cluster, which stores a payload exactly as it arrives.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from google.protobuf.message import DecodeError, Message

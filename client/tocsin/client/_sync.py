@@ -1,8 +1,7 @@
 """`Client`: a blocking version of every method of `AsyncClient`."""
 
-from __future__ import annotations
-
 import inspect
+from annotationlib import Format, get_annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from itertools import chain
@@ -71,12 +70,13 @@ def _blocking(
             raise
         return convert(result, self) if convert else result
 
-    signature = inspect.signature(method, eval_str=True)
+    signature = inspect.signature(method)
     returns = signature.return_annotation
     if iterates:
         returns = GenericAlias(Iterator, get_args(returns))
     elif convert:
-        returns = globals()[convert.__annotations__["return"]]
+        # The converters also name `Client`, which is still being defined.
+        returns = get_annotations(convert, format=Format.FORWARDREF)["return"]
     # Not functools.wraps: newer versions of `mock` follow `__wrapped__` and would make async mocks.
     call.__name__, call.__qualname__, call.__doc__ = name, f"Client.{name}", method.__doc__
     call.__dict__["__signature__"] = signature.replace(return_annotation=returns)

@@ -5,20 +5,15 @@ closes when idle. A trigger whose outcome on the stream is uncertain is retried 
 under the same request ID, which handles every kind of failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
-from typing import TYPE_CHECKING
 
 from tocsin._transport import retry
 from tocsin._transport.channel import StreamBroken, open_triggers
 from tocsin._transport.retry import Failure, Retry
 from tocsin.v1 import job_pb2, run_pb2
-
-if TYPE_CHECKING:
-    from tocsin._transport.channel import Pool, Router, TriggerStream
+lazy from tocsin._transport.channel import Pool, Router, TriggerStream
 
 MESSAGE_TRIGGERS = 250  # maximum triggers in one message
 # Above this, a message takes half of the queue, so that the next one can follow at once.

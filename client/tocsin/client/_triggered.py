@@ -4,8 +4,6 @@ A handle holds no connection. It waits through its client by run name, so it sur
 leader changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import functools

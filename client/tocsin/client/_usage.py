@@ -1,7 +1,5 @@
 """The `AsyncClient` methods that call UsageService."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from datetime import timedelta
 

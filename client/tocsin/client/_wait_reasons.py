@@ -1,7 +1,5 @@
 """Logs why an awaited run does not start, if someone has to act first."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import weakref

@@ -5,8 +5,6 @@ silent or on a node without a leader, the runs are polled. Only the wait's own t
 that a retry cannot help, ends it. A run that has left memory is read from the archive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Splits the command of a line as cron does, and finds likely mistakes in it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Looks up the time zone, users and commands of this machine."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import re

@@ -1,7 +1,5 @@
 """Builds the readable parts of job names."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Mapping

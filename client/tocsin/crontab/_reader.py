@@ -1,7 +1,5 @@
 """Reads a crontab line by line."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shlex

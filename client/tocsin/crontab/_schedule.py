@@ -1,7 +1,5 @@
 """Checks that cron and Tocsin fire the schedule of a line at the same times."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

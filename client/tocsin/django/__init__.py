@@ -3,17 +3,17 @@
 `tocsin.django.worker` is the project's `Worker`, built on first use from `settings.TOCSIN`.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from tocsin.django._commit import on_commit
+lazy from tocsin._convert.params import KEYS_MAX, to_key
+lazy from tocsin.django._worker import project_worker
+lazy from tocsin.worker import JobFunction, Worker
+lazy from tocsin.worker._declaring._declared import check_trigger
 
 if TYPE_CHECKING:
-    from tocsin.worker import JobFunction, Worker
-
     worker: Worker
 
 # Not `worker`, which tools would build by listing the names.
@@ -33,7 +33,6 @@ def trigger_on_commit(job: JobFunction[..., Any], /, *args: Any, **kwargs: Any) 
             can still roll the transaction back.
     """
     _check_declared(job)
-    from tocsin.worker._declaring._declared import check_trigger  # noqa: PLC0415 - see `__getattr__`
 
     check_trigger(job, args, kwargs)
     args, kwargs = copy.deepcopy((args, kwargs))  # the caller may change them before the commit
@@ -53,7 +52,6 @@ def cancel_on_commit(
             immediately, so that the error can still roll the transaction back.
     """
     _check_declared(job)
-    from tocsin._convert.params import KEYS_MAX, to_key  # noqa: PLC0415 - see `__getattr__`
 
     is_many = isinstance(keys, Iterable) and not isinstance(keys, str | bytes)
     checked = list(map(to_key, keys)) if is_many else [to_key(keys)]
@@ -73,6 +71,4 @@ def __getattr__(name: str) -> Worker:
     if name != "worker":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     # Django imports this package for every command, and most need neither settings nor grpc.
-    from tocsin.django._worker import project_worker  # noqa: PLC0415
-
     return project_worker()

@@ -3,8 +3,6 @@
 Django skips the remaining callbacks once one raises, so the last trigger raises the first error.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 from collections.abc import Callable

@@ -6,8 +6,6 @@ Django leaves the connections of a thread that has ended to the garbage collecto
 are closed at once, also for the threads that a handler starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,10 +1,8 @@
 """Builds the project's worker from `settings.TOCSIN`."""
 
-from __future__ import annotations
-
 import functools
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import django
 from django.apps import apps
@@ -16,10 +14,8 @@ from tocsin._loading import import_failure
 from tocsin.django import _connections, _unloaded
 from tocsin.errors import SyncError
 from tocsin.worker import Worker
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
-    from tocsin.sync_report import SyncReport
+lazy from tocsin.client import Client
+lazy from tocsin.sync_report import SyncReport
 
 
 class _ProjectWorker(Worker):

@@ -1,7 +1,5 @@
 """The items and results of operations on many jobs or runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

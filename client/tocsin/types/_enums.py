@@ -1,7 +1,5 @@
 """Policies, states and the other enums."""
 
-from __future__ import annotations
-
 import enum
 
 

@@ -1,7 +1,5 @@
 """The words that stand for several kinds of event, wherever a subscription's events are named."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tocsin.types._enums import EventKind

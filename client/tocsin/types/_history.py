@@ -1,7 +1,5 @@
 """What the archive reports about itself, and about past definitions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

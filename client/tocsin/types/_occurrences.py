@@ -1,7 +1,5 @@
 """A job's future and past occurrences: previews, the ledger, audits and explanations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Queues and their limits."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 

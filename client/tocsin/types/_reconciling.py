@@ -1,7 +1,5 @@
 """The result of reconciling waiting runs with a deploy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The results of the calls that follow a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The plan and the progress of a repair, and the result of a dismissal."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Runs and their attempts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

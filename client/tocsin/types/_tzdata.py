@@ -1,7 +1,5 @@
 """Changes of the time zone database release."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

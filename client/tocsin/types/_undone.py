@@ -1,7 +1,5 @@
 """The rows of the list of undone work."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 

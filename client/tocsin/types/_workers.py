@@ -1,7 +1,5 @@
 """Fences, hosts and workers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime

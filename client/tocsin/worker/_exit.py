@@ -4,8 +4,6 @@ Handlers run on daemon threads, which Python abandons. But it waits for a thread
 handler has started, and an async handler can block the event loop or ignore its cancellation.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import logging

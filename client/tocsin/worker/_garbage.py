@@ -6,8 +6,6 @@ a cycle can hold much memory or a socket for hours. The worker therefore raises 
 collects after attempts have ended, as often as a small share of its CPU time allows.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import threading

@@ -4,8 +4,6 @@ Each keeps its own session, queues and slots. Long commands therefore cannot del
 and a queue reaches only the handlers of its own worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ The server has its own thread, so it answers while a handler blocks the worker's
 response is a fixed text: none reveals a job, a queue or an address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -9,8 +9,6 @@ handler must not start. Once confirmed, it has a deadline that each acknowledged
 The table only keeps records. The session starts, stops and reports attempts.
 """
 
-from __future__ import annotations
-
 import enum
 import operator
 from collections.abc import Iterable, KeysView, Sequence

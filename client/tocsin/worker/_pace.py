@@ -1,7 +1,5 @@
 """The pace that the leader of a large fleet gives a session, and timers that sleep or stall."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The settings of a worker that can also come from the environment."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Mapping

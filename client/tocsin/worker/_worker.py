@@ -5,8 +5,6 @@ with the leader (`_session`) has its own thread and loop, so blocking user code 
 heartbeats. The cluster, not the worker, decides whether a report is valid and whether to retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

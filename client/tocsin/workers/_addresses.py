@@ -5,8 +5,6 @@ non-public addresses are refused unless the worker's owner allows them: loopback
 link-local addresses such as cloud metadata services, and IPv6 forms of these.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections.abc import Sequence

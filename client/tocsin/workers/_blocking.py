@@ -1,7 +1,5 @@
 """Bounds calls that cannot be interrupted, such as a DNS lookup."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import functools

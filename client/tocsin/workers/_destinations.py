@@ -3,8 +3,6 @@
 The worker's owner writes each destination's URL, so the address policy does not apply to it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """Conditions on one value of a JSON response, such as `job.state=done|skipped`."""
 
-from __future__ import annotations
-
 import json
 import unicodedata
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Keeps HTTP connections open for a moment, so that a burst of requests can share them."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """The request to a job's `parts_url`, and how its response becomes a list of parts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tocsin import _parts

@@ -1,7 +1,5 @@
 """OAuth2 client credentials (RFC 6749, section 4.4). Tokens exist only in the worker's memory."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -5,8 +5,6 @@ it sends the request again. The checkpoint is removed once polling can no longer
 manual retry starts over. It holds references in place of the job's secrets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

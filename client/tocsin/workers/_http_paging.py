@@ -4,8 +4,6 @@ APIs spell the same few facts in many ways, so names are compared without case, 
 usual prefix. An unknown header means nothing, because `X-RateLimit-Total` counts no items.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

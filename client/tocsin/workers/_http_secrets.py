@@ -1,7 +1,5 @@
 """The forms in which a server can repeat a secret, and URLs that are stored without them."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -4,8 +4,6 @@ These errors name a URL with its path, as the run's log does. `run_http` removes
 error that it raises.
 """
 
-from __future__ import annotations
-
 import contextlib
 import email.utils
 import functools

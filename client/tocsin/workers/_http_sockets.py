@@ -1,7 +1,5 @@
 """Opens TCP connections that another thread can interrupt, even before they are established."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

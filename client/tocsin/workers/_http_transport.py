@@ -3,8 +3,6 @@
 httpcore accepts a network backend, which lets the address policy apply to the actual connection.
 """
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import email.message

@@ -1,7 +1,5 @@
 """The text of a chat or e-mail message about an event."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from dataclasses import dataclass

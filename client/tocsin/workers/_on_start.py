@@ -4,8 +4,6 @@ They are local, because a worker's role cannot create runs. Their processes end 
 that restarting it does not start a second copy of a daemon.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

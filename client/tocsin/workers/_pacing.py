@@ -4,8 +4,6 @@ A receiver that reports a rate limit gets one delivery at a time. The gap betwee
 with each further refusal, and halves after a series of successes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """The base class of the errors for a payload with an invalid field."""
 
-from __future__ import annotations
-
 from tocsin.errors import TocsinError
 
 

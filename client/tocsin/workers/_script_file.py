@@ -1,7 +1,5 @@
 """Gives a script to its interpreter as a file, since only shells and a few others have `-c`."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

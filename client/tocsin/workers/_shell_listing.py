@@ -1,7 +1,5 @@
 """How a job's `parts_command` is started, and how its output becomes a list of parts."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterator

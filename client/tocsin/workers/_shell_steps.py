@@ -1,7 +1,5 @@
 """Starts a command in its shell, and finds out from bash which of its steps has failed."""
 
-from __future__ import annotations
-
 import os
 import re
 

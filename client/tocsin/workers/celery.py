@@ -3,21 +3,17 @@
 Celery is not a dependency. It comes with the application's environment.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import logging
 import os
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin.errors import TocsinError
-
-if TYPE_CHECKING:
-    from tocsin.context import Context
-    from tocsin.worker import Worker
+lazy from tocsin.context import Context
+lazy from tocsin.worker import Worker
 
 HANDLER = "celery"
 
@@ -79,7 +75,6 @@ def _signal_errors() -> Iterator[None]:
 
 def create_celery_worker(app: Any, target: str | None, **options: Any) -> Worker:
     """A worker whose handler sends a task. `options` are those of `Worker`."""
-    from tocsin.worker import Worker  # noqa: PLC0415 - needs grpc
 
     def send(
         context: Context,

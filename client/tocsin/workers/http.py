@@ -5,8 +5,6 @@ allows them. Each address is checked before connecting, and only a bounded part 
 kept. Proxy settings in the environment are ignored.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -10,8 +10,6 @@ in the URL after the host, in headers and in the body. A URL can also have `{{se
 `{{secret.NAME|raw}}` for a value that is already part of a URL.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import string
@@ -19,6 +17,8 @@ import urllib.parse
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
+
+lazy import idna
 
 from tocsin._secret_names import NAME_RULE, is_secret_name
 from tocsin.params import text_of
@@ -503,8 +503,6 @@ def _ascii_netloc(netloc: str) -> str:
     host, colon, port = netloc.partition(":")
     host = urllib.parse.unquote(host)
     if not host.isascii():
-        import idna  # noqa: PLC0415 - large tables that few URLs need
-
         host = idna.encode(host, uts46=True).decode()
     if not _HOST_LABELS.fullmatch(host):
         raise ValueError(host)

@@ -3,8 +3,6 @@
 This module checks only what the worker depends on. The API server validates the rest.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -3,8 +3,6 @@
 Only the worker's operator writes it. Nothing in a job can change where its pods run.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass

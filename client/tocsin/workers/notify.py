@@ -5,8 +5,6 @@ failed or whose worker died. Receivers detect repeats by the idempotency key. On
 knows the secrets; jobs refer to them by name.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

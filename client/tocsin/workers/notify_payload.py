@@ -8,8 +8,6 @@
 `secret` names a secret of the notify worker. Only that worker and the receiver know its value.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The shell worker: runs a job's command under the supervisor, and reports how it ended."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

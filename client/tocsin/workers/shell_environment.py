@@ -1,7 +1,5 @@
 """Which user a command runs as, and which variables it gets."""
 
-from __future__ import annotations
-
 import fnmatch
 import os
 import re

@@ -4,8 +4,6 @@ This is not a parser. It blanks out a command's literal text and searches the re
 neither the files that a command runs nor the text that it passes to `eval` or `ssh`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

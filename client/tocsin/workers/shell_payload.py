@@ -5,8 +5,6 @@ bytes are canonical (sorted keys, no blanks, UTF-8), so that importing the same 
 the same payload and changes nothing. Nothing here runs a command or looks at the machine.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

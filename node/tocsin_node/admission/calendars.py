@@ -1,7 +1,5 @@
 """Validates a proto calendar and converts it to a `CalendarSpec` that every node can evaluate."""
 
-from __future__ import annotations
-
 import re
 
 from tocsin.v1 import calendar_pb2

@@ -1,7 +1,5 @@
 """Validates the time at which a request wants a run to be due."""
 
-from __future__ import annotations
-
 from tocsin.v1 import job_pb2, run_pb2
 from tocsin_node.admission.errors import Violations
 from tocsin_node.admission.fields import duration_ms, time_ms

@@ -1,7 +1,5 @@
 """Pairs stored enums with proto enums by name: `Overlap.SKIP` is `OVERLAP_POLICY_SKIP`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """The error that rejects a request, and the collector of its field violations."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Infers that a job needs a run for every scheduled time, and gives it the policies for that."""
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Validates `parts`, `each_host` and their options, and the names and labels of hosts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Validates the fields that many requests share: names, ids, sizes, durations and times."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Infers the settings of a job that sets `overlap: in_order` itself, so that no run is passed."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.admission.every_time import with_reasons

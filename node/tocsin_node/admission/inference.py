@@ -9,8 +9,6 @@ A job that is read names its inferred settings. An edit sends them back, so they
 A job from before schema 13 has no such list. It keeps its settings until it is deployed whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Validates a job definition and converts it to a `JobSpec` with all defaults filled in."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Validates a job's concurrency key, and the overlap policy `in_order` that depends on it."""
 
-from __future__ import annotations
-
 import re
 
 from tocsin.v1 import job_pb2

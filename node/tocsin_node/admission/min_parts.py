@@ -1,7 +1,5 @@
 """Infers `min_parts`. A broken source often looks like an empty list, so that fails by default."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core.model import JobSpec

@@ -1,7 +1,5 @@
 """Validates the `needs` of a job."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2

@@ -1,7 +1,5 @@
 """Validates the parameters that a job declares, and the input that a trigger gives."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Validates the time at which the pause of a job, queue or namespace ends."""
 
-from __future__ import annotations
-
 from tocsin.v1 import job_pb2, queue_pb2
 from tocsin_node.admission import Violations, refuse_field, time_ms
 from tocsin_node.core.model import DAY_MS, utc_text

@@ -1,7 +1,5 @@
 """The defaults of schema 13 for parameters that name the run's day."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin import params as rules

@@ -3,8 +3,6 @@
 The client chooses the shell, because a stored `/bin/sh` does not show whether it was a choice.
 """
 
-from __future__ import annotations
-
 from tocsin import _scripts
 from tocsin_node.core.model import JobSpec
 

@@ -1,7 +1,5 @@
 """Infers a subscription's settings, so that it reports every problem and outlasts an outage."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A task is a declared function that takes arguments and runs only when it is trig
 cannot see the function, but a sync gives such a function's job the label of its signature.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin._owner_labels import APP_LABEL, SIGNATURE_LABEL

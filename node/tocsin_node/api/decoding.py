@@ -5,8 +5,6 @@ the lists of a team's large message are counted first, in an outline that keeps 
 bytes. These limits are far above those of any handler, which reports a smaller excess itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any

@@ -3,8 +3,6 @@
 gRPC would send an error in place of a larger answer, although the write has taken effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import MutableSequence
 from typing import Any
 

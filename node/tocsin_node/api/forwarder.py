@@ -1,7 +1,5 @@
 """Forwards unary calls to the leader over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ Plain gRPC clients can find the leader with round_robin over all nodes and a hea
 `tocsin.leader`. That is a routing hint, never proof of leadership.
 """
 
-from __future__ import annotations
-
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_health.v1.health import aio as health_aio

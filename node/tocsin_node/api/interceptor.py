@@ -4,8 +4,6 @@ Every response names the leader in its trailing metadata; streams also do so in 
 That is always the leader of this port's shard, whichever shard has answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import (
     AsyncGenerator,

@@ -1,7 +1,5 @@
 """Makes a caller's call to this process's own shard. Implements `Local` of shards/routing/."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping
 from typing import Any
 

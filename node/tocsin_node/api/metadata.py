@@ -1,7 +1,5 @@
 """The gRPC metadata keys, and their conversion to and from a `CallContext`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

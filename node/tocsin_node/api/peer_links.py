@@ -4,8 +4,6 @@ This host's own process of that shard is preferred. It knows its leader, and end
 forwarded as soon as the term ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """Calls to and from other shards over the API ports. Implements `shards.procedures.Peers`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Mapping
 from typing import Any, TypeVar

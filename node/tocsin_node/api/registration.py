@@ -1,7 +1,5 @@
 """Registers the services with a gRPC server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

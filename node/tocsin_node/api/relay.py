@@ -9,8 +9,6 @@ Relayed sessions need no handshake with the leader, so its limit on handshakes m
 would fill its queue of unread calls until every call expired there. So only a few open at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable

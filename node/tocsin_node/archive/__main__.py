@@ -1,7 +1,5 @@
 """One of the archive's processes. It runs its parent's calls until the parent closes the socket."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -1,7 +1,5 @@
 """One shard's use of its node's archive: writes the feed, answers queries and reports problems."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

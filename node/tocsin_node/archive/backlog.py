@@ -4,8 +4,6 @@ A backlog is a fast stream of runs that started late. Runs that wait for a worke
 end, so they are no backlog, however many there are.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.model import Run, ScopeKind, namespace_of
 from tocsin_node.core.store.state import State
 

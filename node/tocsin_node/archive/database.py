@@ -4,8 +4,6 @@ The processes of all of a node's shards share the file with the highest number. 
 by creating the next number, because renaming a database that others have open can corrupt it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """What one log entry gives the archive, and how much memory that is estimated to take."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 The buffer holds the state's own immutable records, so it takes memory only for evicted ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Sequence

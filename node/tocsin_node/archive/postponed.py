@@ -4,8 +4,6 @@ A run is postponed only while the state has that very record. Once an entry evic
 it returns to the feed. A reader that combines memory with the archive therefore misses nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict, deque

@@ -1,7 +1,5 @@
 """Runs functions on the archive's database, in child processes that start on first use."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import subprocess

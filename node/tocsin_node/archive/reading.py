@@ -1,7 +1,5 @@
 """Reads the file, for services and for peers."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The values and errors that pass between a node, its archive's processes and its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 

@@ -1,7 +1,5 @@
 """Removes what was deleted, offboarded or is beyond the limits, in short transactions."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from tocsin_node.archive import reading

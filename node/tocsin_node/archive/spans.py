@@ -1,7 +1,5 @@
 """Arithmetic on the spans of log entries that an archive holds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Fills the archive's gaps from peers and from memory, and applies deletions and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

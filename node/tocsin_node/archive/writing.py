@@ -1,7 +1,5 @@
 """Writes batches. Their order does not matter, and a repeated one changes nothing."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter, defaultdict
 from functools import cache

@@ -1,7 +1,5 @@
 """Loads the crontab or job files of `tocsin dev`, at the start and after each change."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Keeps the workers of `tocsin dev` running, on every granted queue."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import click

@@ -1,7 +1,5 @@
 """Gets a link that logs in once from the dashboard of a node on this machine."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

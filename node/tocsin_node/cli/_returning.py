@@ -3,8 +3,6 @@
 Each plan is the difference between the backup and the cluster, so a repeat does only what is left.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Runs a step of `tocsin certs rotate` once every member is ready for it."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`tocsin backup`: work on backup files, done by `tocsin_node.recovery.backups`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime

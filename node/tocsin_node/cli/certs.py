@@ -1,7 +1,5 @@
 """The `tocsin certs` commands that create certificates. The group is in `tocsin.cli.certs`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from shlex import quote
 

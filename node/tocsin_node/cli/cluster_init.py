@@ -1,7 +1,5 @@
 """`tocsin cluster init`: writes the files of a secured cluster."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from shlex import join, quote

@@ -1,7 +1,5 @@
 """`tocsin config`: validate and print the cluster configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

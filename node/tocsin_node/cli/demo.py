@@ -1,7 +1,5 @@
 """`tocsin demo`: the demonstration itself is in `tocsin_node.demo.story`."""
 
-from __future__ import annotations
-
 import click
 
 from tocsin.cli._options import Settings, pass_settings

@@ -1,7 +1,5 @@
 """`tocsin dev`: one persistent local node with the built-in workers and the dashboard."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """`tocsin node` runs one node of a cluster file."""
 
-from __future__ import annotations
-
 import click
 
 from tocsin.cli._options import Settings, config_option, pass_settings

@@ -1,7 +1,5 @@
 """`tocsin restore`: creates data folders from a backup, while all nodes are stopped."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import shlex

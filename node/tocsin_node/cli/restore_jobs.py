@@ -1,7 +1,5 @@
 """`tocsin backup restore-jobs`: brings one namespace's deleted jobs back into a running cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -3,8 +3,6 @@
 It starts the processes, relays their output, reports the leader, and stops them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

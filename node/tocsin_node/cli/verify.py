@@ -1,7 +1,5 @@
 """`tocsin verify`: the drill itself is in `tocsin_node.verify`."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`tocsin web` serves the dashboard and the HTTP API without running a node."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -4,8 +4,6 @@ It provides cluster time (UTC milliseconds that never go back; see cluster_time.
 on this host, including suspension. core/ must not use it, because there time comes from the log.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Protocol
 

@@ -22,8 +22,6 @@ Instants are integer milliseconds. `at_ms` is on this node's monotonic clock, wh
 suspension, and all others are UTC. An offset is wall time minus monotonic time.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass

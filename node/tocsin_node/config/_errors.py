@@ -1,7 +1,5 @@
 """Configuration errors, and the conversion of pydantic's errors to faults."""
 
-from __future__ import annotations
-
 import difflib
 from typing import Any, TypeVar
 

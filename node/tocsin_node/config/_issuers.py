@@ -1,7 +1,5 @@
 """The OpenID Connect issuers of a cluster file."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Self
 

@@ -1,7 +1,5 @@
 """The validated configuration of a cluster."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Validates the list of nodes: their number, ids and addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from tocsin._input.tree import Fault, Tree, join

@@ -1,7 +1,5 @@
 """The sections of cluster.yaml, with every default and limit."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal
 

@@ -1,7 +1,5 @@
 """Readers for single values. Each raises ValueError with what it found and what it expected."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """The replicated records of access control. Tokens are stored only as hashes."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from tocsin_node.core.compat import Since

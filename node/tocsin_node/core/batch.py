@@ -8,8 +8,6 @@ Within a pack, consecutive commands that differ only in their job or run become 
 stores their common part once. Groups are numbered by their own tags, separately from commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """The replicated records about the cluster itself. As in model/, field order is stored format."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from tocsin_node.core.compat import Since

@@ -7,8 +7,6 @@ Append the field with a default, and name the command schema that introduces it:
 msgspec writes every field of a positional record, so encoders pass values through `trimmed`.
 """
 
-from __future__ import annotations
-
 import functools
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar, get_args

@@ -1,7 +1,5 @@
 """The records for the tables that the home shard copies to all shards, such as access rules."""
 
-from __future__ import annotations
-
 from tocsin_node.core.model import Record
 
 

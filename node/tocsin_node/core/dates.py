@@ -12,8 +12,6 @@ run, so they outlast that run's eviction.
 An edit never changes the day of a time that a daily job has already had; see `Moves`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

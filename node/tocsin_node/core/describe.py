@@ -1,7 +1,5 @@
 """Describes commands to an operator, without their payloads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tocsin_node.core.batch import Fires, Grants, Group, MixedFires, Successes

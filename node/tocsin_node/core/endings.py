@@ -4,8 +4,6 @@ A run's `reason` is for people, and a user can choose its text. Rules read its `
 Before schema 13 only the text was stored, so this module alone recognizes those messages.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Ending, Run
 

@@ -5,8 +5,6 @@ An incident is one cause that blocks jobs, such as a queue without workers. It i
 rules/events/incidents.py.
 """
 
-from __future__ import annotations
-
 import enum
 
 from tocsin_node.core.model import Incident, Record

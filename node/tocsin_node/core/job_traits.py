@@ -4,8 +4,6 @@ Every field of `JobSpec` needs a row. Rules read this table, so changing the tra
 field changes how old log entries replay.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from operator import attrgetter

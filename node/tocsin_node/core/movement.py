@@ -1,7 +1,5 @@
 """The records of moves of namespaces between shards, and of the lock on cross-shard operations."""
 
-from __future__ import annotations
-
 import enum
 
 from tocsin_node.core.model import Record

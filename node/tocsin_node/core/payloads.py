@@ -1,7 +1,5 @@
 """Reads a payload as a JSON object, with the same result on every replica."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ Subscriptions to all namespaces live in the home shard, so other shards queue th
 outbox and send them there. See rules/sharding/relay.py.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.model import Event, Record
 
 # An event's place in a shard's outbox: the index of the log entry that queued the event, and the

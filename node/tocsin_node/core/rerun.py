@@ -5,8 +5,6 @@ already has a success, so the record stores how those runs ended. A time's resul
 store/results.py.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The result of applying a command: a value, or the reason why it was rejected."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -1,7 +1,5 @@
 """The records that say which shards exist, and which of them owns a namespace."""
 
-from __future__ import annotations
-
 import enum
 
 from tocsin_node.core.model import Record

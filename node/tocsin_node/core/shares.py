@@ -5,8 +5,6 @@ resources, `rules/resources/capacity.py` reads usage and rejects requests, and
 `rules/resources/eviction.py` evicts.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Mapping

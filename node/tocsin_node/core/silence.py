@@ -3,8 +3,6 @@
 A silent pause also keeps subscriptions from being notified of the paused jobs' problems.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from tocsin_node.core.compat import Since

@@ -4,8 +4,6 @@ The state machine cannot evaluate schedules. An entry for several times therefor
 and counts the times in it that need no more work. It is finished when that count is complete.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 from collections.abc import Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ It compares the submitted schedules, the cluster's ledger and runs, and the star
 recorded.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

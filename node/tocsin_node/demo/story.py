@@ -4,8 +4,6 @@ The counts come from audit.py. They go to standard output as one line of JSON, a
 goes to standard error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

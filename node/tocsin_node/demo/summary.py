@@ -1,7 +1,5 @@
 """Puts the demo's counts into sentences, which it prints before its line of JSON."""
 
-from __future__ import annotations
-
 from tocsin_node.demo.audit import Verdict
 
 

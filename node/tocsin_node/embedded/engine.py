@@ -5,8 +5,6 @@ instant, and the test chooses the winner. The rest of the node gets no stronger 
 than from Raft.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any

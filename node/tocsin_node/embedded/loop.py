@@ -3,8 +3,6 @@
 Whenever the loop is idle, a callback decides whether to skip time or to wait in real time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The request cancels the handler's task on another thread. Until then, the handle
 asleep, and time would run on for as long as that thread happens to be delayed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ cannot tell the difference. When a node dies, its calls break and new ones fail 
 call is served on the nodes' event loop; callers may be on other loops and threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping, Sequence
 from typing import Any, TypeVar, cast

@@ -4,8 +4,6 @@ Only a change in the number of alarms of a kind is reported. Their texts are not
 text can contain a changing measurement.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.command import ReportAlarms
 from tocsin_node.core.model import ALARM_WATCHERS
 from tocsin_node.leader.loop import LeaderLoop

@@ -4,8 +4,6 @@ Progress is in the replicated state, so a new leader continues it. A backfill at
 limit waits for one of its runs to finish, and blocks nothing else.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Such a job has no due time, so the ticker does not find it by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tocsin_node.core.model import Job

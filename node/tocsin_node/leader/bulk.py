@@ -9,8 +9,6 @@ Each piece is proposed after the previous one has been applied, so a large opera
 other work. If a job comes due before the operation reaches it, the ticker replans that job.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

@@ -6,8 +6,6 @@ operator chooses one node's clock. cluster_time.py keeps the time, and fitness.p
 alarm.
 """
 
-from __future__ import annotations
-
 import logging
 
 from tocsin_node.clock.cluster_time import Source

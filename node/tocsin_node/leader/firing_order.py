@@ -9,8 +9,6 @@ The order holds job names and is only a hint: a name may repeat or be outdated, 
 each against the state. The order is not replicated.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from heapq import heappop, heappush

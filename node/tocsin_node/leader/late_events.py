@@ -3,8 +3,6 @@
 core/rules/events/late_events.py decides which of those events can be sent.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.command import SendWithheld
 from tocsin_node.core.rules.events import late_events
 from tocsin_node.leader.loop import LeaderLoop

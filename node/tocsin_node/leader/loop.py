@@ -1,7 +1,5 @@
 """The base class of the loops that run while a node leads, with their timers and tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

@@ -3,8 +3,6 @@
 See `order.has_lost_its_turn`. It takes an edit from parts to `in_order` to have both in one job.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.command import SetAside
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.policies import order

@@ -4,8 +4,6 @@ In safe mode, the leader's own work waits too. That mode is stored as the pause 
 so it needs no particular schema, and reaches every shard with the other queue settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -3,8 +3,6 @@
 Their end times are in the replicated state, so a new leader continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,8 +4,6 @@ While a move stops ("halts") a namespace, the leader loops drop its jobs and run
 indexes. The loops need those jobs and runs again once the namespace may continue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from tocsin_node.core.model import ScopeKind

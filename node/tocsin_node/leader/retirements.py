@@ -1,7 +1,5 @@
 """The leader loop that deletes each retired job once it owes no more work."""
 
-from __future__ import annotations
-
 import logging
 
 from tocsin_node.core.command import DeleteJob, RequestKey

@@ -6,8 +6,6 @@ run or job that has looked overlooked, and has not changed, in several passes in
 is to change the leader, because a new leader rebuilds every index.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterable
 from itertools import islice

@@ -4,8 +4,6 @@ core/rules/by_request/following.py has the rules. The state shows which runs are
 leader continues the work.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import chain

@@ -9,8 +9,6 @@ A member can also hold an older schema, which keeps the way back to the previous
 cluster then passes that schema only through the FinalizeUpgrade call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

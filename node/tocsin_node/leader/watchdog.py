@@ -5,8 +5,6 @@ full subscription drops events. core/rules/events/alerts.py decides from the rep
 whether a job is late. Raising an alert twice has no effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """How many workers stand by on this node, compared with the voter that has most."""
 
-from __future__ import annotations
-
 from tocsin_node.raft.engine import Engine
 
 REDIALS_PER_S = 60  # by the whole fleet, on a node that has lost its standbys

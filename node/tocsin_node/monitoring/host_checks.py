@@ -1,7 +1,5 @@
 """Tests of a node's host that work whether or not the node is running."""
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 from datetime import timedelta

@@ -4,8 +4,6 @@ Every node measures the grants that it applies, so a leader change loses nothing
 restarts or receives a snapshot knows only the grants in its log after that snapshot.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections import defaultdict

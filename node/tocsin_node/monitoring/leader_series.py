@@ -1,7 +1,5 @@
 """Series that the leader computes in the background, so that a scrape only reads them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

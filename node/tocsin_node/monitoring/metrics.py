@@ -5,8 +5,6 @@ outcomes, because the number of jobs and runs is unbounded. Only service/problem
 Without an `http` address, nothing is measured.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

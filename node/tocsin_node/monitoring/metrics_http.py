@@ -1,7 +1,5 @@
 """Serves `/metrics` and the health probes on its own threads, over plain HTTP or TLS."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Liveness and readiness of a node, sampled on its event loop and read from any thread."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tocsin_node.monitoring.coverage import awaits_standbys

@@ -1,7 +1,5 @@
 """Adds the `shard` label to every series, once the cluster has shards."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any

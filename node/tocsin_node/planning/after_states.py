@@ -1,7 +1,5 @@
 """The state of each time that a job's runs inherit through `after`, for each upstream job."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 

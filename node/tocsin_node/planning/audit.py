@@ -6,8 +6,6 @@ duplicate outcome shows as a fault. It repairs nothing. It works on a copy, beca
 changes while it runs.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Mapping

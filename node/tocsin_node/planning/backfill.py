@@ -4,8 +4,6 @@ The leader calls this with the current state. core/rules/pipelines/backfill.py c
 against the ledger.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

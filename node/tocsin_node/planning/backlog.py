@@ -3,8 +3,6 @@
 core/rules/policies/backlog.py explains what a backlog is.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core.command import Plan

@@ -1,7 +1,5 @@
 """Finds the upstream causes that block a job, through both `needs` and `after`."""
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A run is blocked if it waits, however indirectly, for something that a person mu
 of a blocked run or job gets its cause from here. It reads only the state, so a leader loop can too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import chain

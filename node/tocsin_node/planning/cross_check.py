@@ -4,8 +4,6 @@ Only naive local times are compared, because croniter's DST rules differ from To
 reads the canonical form of an expression, which avoids most differences between the dialects.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import datetime, timedelta
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the dates of core/dates.py with the rules of their time zones."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import date, timedelta
 

@@ -1,7 +1,5 @@
 """What a job's latest deletion means for a job of its name that is created again."""
 
-from __future__ import annotations
-
 from math import lcm
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Finds what depends, through `needs`, on times of a job that are run again."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ grows with the number of stretches, not of missed occurrences. It is bounded for
 the next command decides the remainder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby, islice
 

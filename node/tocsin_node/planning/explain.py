@@ -4,8 +4,6 @@ The steps come from the job's versions, its ledger, the run with its attempts an
 the Raft terms and the time zone database. Missing history is reported, never guessed.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Jobs that fire at the same times form a group, whose schedule is evaluated once 
 by each job's jitter.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator

@@ -4,8 +4,6 @@ They are in no ledger, so only `backfill --again` runs them. A time leaves the g
 or a result. Only a job's latest deletion is known, because its results are deleted with it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

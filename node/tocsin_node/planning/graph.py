@@ -3,8 +3,6 @@
 Generators yield between small steps, and the state may change during each pause.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The times come from the list of undone work, so those that were dismissed or don
 run. Generators yield between small steps, and the state may change during each pause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 

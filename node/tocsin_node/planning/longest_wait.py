@@ -5,8 +5,6 @@ minutes, hours, days or months, so it is sampled in each of those steps. The res
 really occurs, but an irregular schedule may have a longer one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from heapq import nlargest
 

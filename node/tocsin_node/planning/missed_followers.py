@@ -4,8 +4,6 @@ Nothing records them at the time, because most such deploys are intended. The up
 runs show them afterwards. If older ones have been evicted, a further entry counts as unknown work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import chain
 from operator import attrgetter

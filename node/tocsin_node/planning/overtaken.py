@@ -1,7 +1,5 @@
 """Tells whether a repair or retry would execute an `in_order` run after later runs of its key."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 
 from tocsin_node.core.model import Job, Overlap, Run, namespace_of

@@ -1,7 +1,5 @@
 """Finds the times at which a need pairs a job with an upstream time that is probably unintended."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import date

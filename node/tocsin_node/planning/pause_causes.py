@@ -1,7 +1,5 @@
 """Who or what paused a job or queue. A pause from before schema 8 has that only in its note."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from datetime import datetime

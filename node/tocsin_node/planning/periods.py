@@ -1,7 +1,5 @@
 """Divides time into the days or hours of a time zone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 

@@ -8,8 +8,6 @@ the job's definition, in order (`State.calendars_of`). `restored_ms` is the time
 restore (core/rules/recovery/restores.py), at which a late run's period ends.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping
 

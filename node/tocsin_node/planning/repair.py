@@ -7,8 +7,6 @@ are the same survey, made before and after it begins.
 Generators yield between small steps, and the state may change during each pause.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Sequence

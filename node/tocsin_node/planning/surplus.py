@@ -7,8 +7,6 @@ It also finds the "displaced" times: those that the current schedule has, and a 
 bad calendars excluded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import date

@@ -1,7 +1,5 @@
 """Times with a state each, held as stretches of a timetable and single exceptions to them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from heapq import merge

@@ -4,8 +4,6 @@ An entry stores only its period and count, because the state machine cannot eval
 Generators yield between small steps, and the state may change during each pause.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A run's timeout is stopped while one of its inputs is not due yet, or is being r
 logs each stop in the run. A run that needs a stopped run stops too, so a stop passes down a chain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

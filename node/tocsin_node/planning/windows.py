@@ -1,7 +1,5 @@
 """Which upstream times a run needs, from the schedules alone. All windows are (after, until]."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from datetime import datetime, time, timedelta
 

@@ -4,8 +4,6 @@ A restart applies the log since the last snapshot again, which takes much longer
 resulting state. After a burst, a quiet cluster could need a day to reach its next snapshot.
 """
 
-from __future__ import annotations
-
 WINDOW_S = 5.0
 CALM_FACTOR = 10  # a burst has ended when a window has this many times less log than the busiest
 BYTES_MIN = 8 * 1024 * 1024  # less log is applied within a few seconds

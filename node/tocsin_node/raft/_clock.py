@@ -4,8 +4,6 @@ The round trip is measured on this node's monotonic clock. The measurements, and
 the leader's heartbeats, are passed to the `NodeClock`, which interprets them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -8,8 +8,6 @@ not written to the log. A request that is lost or comes late only leaves that me
 digest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

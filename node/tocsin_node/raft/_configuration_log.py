@@ -1,7 +1,5 @@
 """Keeps `Members` in step with the log's latest configuration (member list), committed or not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from tocsin_node.raft.configuration import MEMBERSHIP, Configuration

@@ -10,8 +10,6 @@ overrides:
 - elections (to add pre-vote), log compaction (off) and the transport (replaced).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

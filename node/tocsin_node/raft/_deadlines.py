@@ -4,8 +4,6 @@ A timer per call costs more than the rest of a cheap call, and under load hundre
 per iteration. The timer is cancelled when its last call ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

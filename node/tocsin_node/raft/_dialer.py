@@ -1,7 +1,5 @@
 """Opens TCP connections to a peer, whose DNS records may be missing, changing or stale."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """Turns changes of the Raft state into leadership events for subscribers."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

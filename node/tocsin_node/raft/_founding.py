@@ -6,8 +6,6 @@ founder whose disk was wiped is refused by any peer that still has its data. If 
 refused, its node stops and cannot start on it again. See docs/internals/raft.md.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable

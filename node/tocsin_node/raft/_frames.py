@@ -7,8 +7,6 @@ not match its type raises BadFrame. This module reads no sockets and unpickles n
 To add a message type, add a TypedDict with its fields, and a line in `_TYPES` with a new code.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 

@@ -4,8 +4,6 @@ Proposals wait during a transfer, so an automatic one starts only if it can fini
 successor must be fit to lead, have a vote, and hold the whole log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

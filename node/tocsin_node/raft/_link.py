@@ -1,7 +1,5 @@
 """One connection between two nodes. `Transport` decides which peers to accept."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import select

@@ -4,8 +4,6 @@ A change alters the voters by at most one node, so majorities before and after i
 and the failures that they prevent are in docs/internals/membership.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

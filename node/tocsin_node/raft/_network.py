@@ -1,7 +1,5 @@
 """Sets up a node's transport: checks its addresses and certificates, and builds its identity."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Registers Raft sockets with the node's asyncio loop. It owns no sockets and never blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 from collections.abc import Callable

@@ -7,8 +7,6 @@ A node that is unfit to lead (full disk, wrong clock) lets the other nodes try f
 them wins, it starts an election itself, because an unfit leader is better than none.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -4,8 +4,6 @@ Every value is a lower bound, so a stale or missing file can only let a loss of 
 It can never cause a healthy node to be refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import zlib

@@ -8,8 +8,6 @@ saves CPU time, because each entry wakes every process of the cluster, and each 
 caches.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

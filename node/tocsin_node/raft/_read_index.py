@@ -6,8 +6,6 @@ round begins share it, and later callers wait for the next, so one round is in f
 unanswered round is repeated, because its pings may have been lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -20,8 +20,6 @@ existing connections that it can vote again. It does not reconnect to announce t
 peers would take a closed connection for a failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

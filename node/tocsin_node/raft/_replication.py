@@ -3,8 +3,6 @@
 The result is used only for status and alarms. It never affects commits or elections.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tocsin_node.raft._frames import Message

@@ -7,8 +7,6 @@ the sender's record of the receiver's progress. Both ends then make the same com
 that lost data stops, and the other one closes the link. See docs/internals/raft.md.
 """
 
-from __future__ import annotations
-
 from tocsin_node.raft._frames import LogState, Message, Progress
 from tocsin_node.raft._progress import ProgressFile, describe_loss
 from tocsin_node.raft.errors import WrongDataDir, recovery_advice

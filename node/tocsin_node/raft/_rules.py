@@ -14,8 +14,6 @@ PySyncObj alone can lose acknowledged entries in three ways. These rules prevent
 The rules also count each peer's vote only once.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

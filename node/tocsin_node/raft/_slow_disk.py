@@ -5,8 +5,6 @@ sync. The leader times its own sync and each follower's ack of the same entry, a
 disks without extra messages. A follower's time includes the network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 

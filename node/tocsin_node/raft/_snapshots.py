@@ -12,8 +12,6 @@ and asks for all of it again, the leader verifies its own copy. A damaged, missi
 file is replaced with a snapshot of the current state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import hashlib

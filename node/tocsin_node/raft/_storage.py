@@ -1,7 +1,5 @@
 """Opens a node's storage: claims the data folder, restores a snapshot and reads the journal."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A group's membership as it is stored in log entries and snapshot headers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -9,8 +9,6 @@ may or may not commit, the engine raises OutcomeUnknown. The engine treats comma
 The engine stops after an exception in the apply step or a failed sync.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

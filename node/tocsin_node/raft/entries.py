@@ -1,7 +1,5 @@
 """Encodes, decodes and applies the log entries that hold commands."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 

@@ -23,8 +23,6 @@ RaftError
   ApplyFailed          the state machine raised: the node stops and names the entry
 """
 
-from __future__ import annotations
-
 import enum
 from pathlib import Path
 

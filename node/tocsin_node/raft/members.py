@@ -4,8 +4,6 @@ The engine creates one `Members` object. Everything that lists or counts nodes r
 when it needs the answer and keeps no copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The options that `Engine` takes, and the events and status values that it reports."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from typing import Literal

@@ -3,8 +3,6 @@
 A folder can be empty by accident, for example because its disk is not mounted.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from pathlib import Path

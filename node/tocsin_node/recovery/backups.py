@@ -1,7 +1,5 @@
 """Checks backup files, and makes one from a stopped node's data folder. Inputs are only read."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import tempfile

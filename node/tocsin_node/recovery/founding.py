@@ -5,8 +5,6 @@ new cluster. So a founder records the founding outside its folder. Where it cann
 is lost too, the deadline in the file ends its right to found.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 from datetime import UTC, datetime

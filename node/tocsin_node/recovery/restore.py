@@ -5,8 +5,6 @@ restores on the other machines. A folder that is not empty is refused. raft/stor
 creates each folder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice

@@ -1,7 +1,5 @@
 """Ways to share the calls of a web process, and to avoid waiting for a silent host."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections import OrderedDict

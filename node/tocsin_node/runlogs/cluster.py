@@ -5,8 +5,6 @@ comes with that check, so it follows membership changes. Chunks that come from a
 checked them, are passed on with the member's own token.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

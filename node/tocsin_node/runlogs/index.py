@@ -1,7 +1,5 @@
 """The sizes and owners of one member's logs, and which log to delete next."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

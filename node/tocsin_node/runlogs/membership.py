@@ -1,7 +1,5 @@
 """What a node tells its web process, which has no token with which to ask."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec import Struct

@@ -7,8 +7,6 @@ No user is behind these calls. Each web process therefore makes up a token when 
 receiver checks it against the hash that the sender publishes at its member address, over TLS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

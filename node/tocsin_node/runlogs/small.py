@@ -1,7 +1,5 @@
 """Small logs, as rows of one SQLite file. See docs/internals/storage.md."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

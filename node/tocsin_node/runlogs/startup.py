@@ -1,7 +1,5 @@
 """Lets a node start on a full disk. The web process, which evicts run logs, starts too late."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import sys

@@ -15,8 +15,6 @@ A new log gets a folder only once it has a gap or is no longer `small`.
 Only readers treat an unreadable log as absent. Whatever writes or deletes must know what is there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import logging

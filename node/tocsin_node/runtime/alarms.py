@@ -4,8 +4,6 @@
 Alarms are computed on demand, so each one clears as soon as its cause is gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 AlarmSource = Callable[[], Iterable[str]]

@@ -4,8 +4,6 @@ That is the next batch of fires under steady load, or the grant that refills the
 small entry costs every node as much as several runs do.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

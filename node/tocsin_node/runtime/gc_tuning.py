@@ -6,8 +6,6 @@ collections run as usual, and a full one runs hourly on followers. A leader post
 day, and then scans only the objects created since the last one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

@@ -7,8 +7,6 @@ spreads new connections evenly over a port's listeners (SO_REUSEPORT), and ignor
 one at almost no cost. Their callers try again. Established connections are not affected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

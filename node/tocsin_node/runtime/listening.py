@@ -1,7 +1,5 @@
 """Opens the listening sockets of a node."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

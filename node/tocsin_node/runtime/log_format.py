@@ -1,7 +1,5 @@
 """The text and JSON formats of a node's own log."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

@@ -3,8 +3,6 @@
 A timer on the loop measures the lag. A thread samples the loop's stack while the timer is overdue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging

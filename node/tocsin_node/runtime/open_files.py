@@ -1,7 +1,5 @@
 """The limit on open files. Each worker takes one, and Raft and the disk must never run out."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ iteration of the loop. The socket holds a few hundred such writes. Once it is fu
 blocks, and the frames of all streams together are delivered at one per iteration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

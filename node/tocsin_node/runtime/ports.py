@@ -5,8 +5,6 @@ the node binds it, or while the node restarts. These ports come from below the e
 The process also keeps the UDP port of the same number, so that concurrent callers skip it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -5,8 +5,6 @@ is deposed. Any loop whose length depends on users' data must yield through a `T
 replicated state may change during each pause.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from itertools import islice

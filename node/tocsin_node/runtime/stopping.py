@@ -4,8 +4,6 @@ Nodes and workers in their own process groups get no signal, so the command must
 A repeated signal is ignored, because it would interrupt that cleanup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

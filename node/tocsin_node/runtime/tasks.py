@@ -10,8 +10,6 @@ owner keeps a reference. All tasks therefore start here, each with a policy for 
 Keep the returned task, because the event loop holds only a weak reference, and cancel it to end it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine

@@ -1,7 +1,5 @@
 """Keeps other threads from delaying the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """Limits concurrent work, and shares the slots fairly among callers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter, OrderedDict

@@ -5,8 +5,6 @@ clients verify the DNS name node.tocsin.invalid, so addresses can change without
 The node's hosts are included for other clients, such as Prometheus.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import ipaddress

@@ -1,7 +1,5 @@
 """The Kubernetes objects that the Helm chart needs, from a folder of `provision.init`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

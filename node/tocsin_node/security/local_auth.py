@@ -4,8 +4,6 @@ It holds the certificates and the credential of the only root admin. Each node c
 starts. Deleting the credential file makes the next start issue a new one.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tocsin._durable import make_folder, write_files, write_private

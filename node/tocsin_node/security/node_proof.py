@@ -4,8 +4,6 @@ A proof is the sender's certificate and its signature of the receiver's name. It
 other node, so a receiver cannot pass itself off as the sender, and it needs no synchronized clock.
 """
 
-from __future__ import annotations
-
 import functools
 
 from cryptography import x509

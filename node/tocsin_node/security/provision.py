@@ -6,8 +6,6 @@ admin.cred          a root admin's credential file
 <id>/certs/         ca.crt, <id>.crt and <id>.key
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -5,8 +5,6 @@ invalid update raises an alarm and the previous value stays in use. Reading and 
 thread, because a slow disk must not stall the Raft loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ any order. The folder holds all progress: the new key is in ca.next.key from `tr
 makes it ca.key. An interrupted step can be repeated. The old key is never used, so it may be lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -4,8 +4,6 @@
 So files count as invalid only if they stay invalid for a moment.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Shows who has dismissed a run or a job's work, when and why."""
 
-from __future__ import annotations
-
 from tocsin.v1 import run_pb2
 from tocsin_node.core.model import Disposal, Run, RunState
 from tocsin_node.core.rules.fan_out import children

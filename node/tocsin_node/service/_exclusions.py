@@ -1,7 +1,5 @@
 """Builds the notes that tell users which scheduled times a calendar skips or moves."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -9,8 +9,6 @@ as of the first request, or as of the last reported gap. A page reports a gap if
 risen since then and has reached the cursor's position. So each gap is reported once.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 

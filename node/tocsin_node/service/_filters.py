@@ -7,8 +7,6 @@ Only times support comparisons other than `=`. A value with spaces needs double 
 term is rejected with a list of the allowed ones.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Finds the job that a request names."""
 
-from __future__ import annotations
-
 from tocsin_node.admission import RequestError
 from tocsin_node.core.model import Job
 from tocsin_node.core.store.state import State

@@ -6,8 +6,6 @@ and the API share one event loop, so every long scan must pause regularly, using
 `Slices`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii

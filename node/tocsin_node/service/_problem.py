@@ -1,7 +1,5 @@
 """The three kinds of problem that a job can have."""
 
-from __future__ import annotations
-
 import enum
 from typing import NamedTuple
 

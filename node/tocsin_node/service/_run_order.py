@@ -4,8 +4,6 @@ A shard normally stores its runs in time order. The runs of a namespace that mov
 order, so lists need this index instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator

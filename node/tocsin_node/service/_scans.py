@@ -1,7 +1,5 @@
 """Caches summaries that scan many jobs, so that more open dashboards do not mean more scans."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ that recomputes the next time of each affected job (core/rules/definitions/zones
 uses the same planning code, so the two agree.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """CalendarService: stores, lists and previews exclusion calendars."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from msgspec.structs import replace

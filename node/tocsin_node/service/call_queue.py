@@ -6,8 +6,6 @@ stream counts as a call. Other streams do not wait here, so workers' heartbeats 
 do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

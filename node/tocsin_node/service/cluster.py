@@ -3,8 +3,6 @@
 Any node serves status and backups itself, even without a quorum. The leader handles transfers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import importlib.metadata

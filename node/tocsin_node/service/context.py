@@ -1,7 +1,5 @@
 """What a service knows about the call it is handling, independent of the transport."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A fence records the highest fencing token that has been used for a named resourc
 validates the requests, and core/rules/kernel/fence.py decides whether a fence may advance.
 """
 
-from __future__ import annotations
-
 import re
 
 from tocsin.v1 import fence_pb2

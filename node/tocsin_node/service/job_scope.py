@@ -1,7 +1,5 @@
 """Limits a scan to the caller's jobs, so that its cost does not grow with other teams' jobs."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from itertools import chain

@@ -1,13 +1,11 @@
 """Passes the log chunks that a node has accepted to its web process, many workers' in one call."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -17,9 +15,7 @@ from tocsin_node.core.shares import Holdings
 from tocsin_node.runtime.slicing import ElapsedClock
 from tocsin_node.runtime.tasks import spawn
 from tocsin_node.security.reloading import NodeCertificates
-
-if TYPE_CHECKING:
-    from tocsin._transport.web import WebClient
+lazy from tocsin._transport.web import WebClient
 
 GATHER_S = 0.1  # between calls, unless a full one is waiting
 REPORTED_GATHER_MS = 400  # the same, while only the logs of reports are waiting
@@ -127,7 +123,6 @@ class LogRelay:
         return await asyncio.to_thread(self._post, self._url(), rows)
 
     def _post(self, url: str, rows: list[Row]) -> Any:
-        from tocsin._transport.web import WebClient  # noqa: PLC0415 - would slow a node's start
 
         web = self._web = self._web or WebClient(TIMEOUT_S)
         pem = self.certificates.current.pem if self.certificates else None

@@ -1,7 +1,5 @@
 """The ClusterService methods that list, add and remove members."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """One row per RPC: its effect, which shard and node handle it, and who may call it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto

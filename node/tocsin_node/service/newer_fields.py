@@ -4,8 +4,6 @@ The Python client checks the cluster's command schema before it sends a request 
 Other clients might not, so the node checks too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from google.protobuf.message import Message

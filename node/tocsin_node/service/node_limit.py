@@ -1,7 +1,5 @@
 """Per-node limits, such as on open watches, that namespaces share under core/shares.py."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

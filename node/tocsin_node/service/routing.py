@@ -14,8 +14,6 @@ asks this node to relay the stream (api/relay.py). `LeaderStatus` may be out of 
 because Raft rejects a deposed leader's work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Protocol
 

@@ -6,8 +6,6 @@ metadata). Some reasons add `BadRequest` with every invalid field, `RetryInfo`, 
 an error id, which is logged with the traceback.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Interrupts work that depends on a leader once this node no longer follows that leader."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

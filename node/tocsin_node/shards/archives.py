@@ -1,7 +1,5 @@
 """Connects a node's archive with those of the other members, through internal calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """Builds the parts with which one shard's process works with the others."""
 
-from __future__ import annotations
-
 from tocsin_node.admission import RequestError
 from tocsin_node.core.command import ShardCommand, StagePiece, decode
 from tocsin_node.core.result import Reason, Rejected

@@ -1,7 +1,5 @@
 """Internal calls between shards: how they are declared, served and made."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar

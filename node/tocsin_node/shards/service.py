@@ -1,7 +1,5 @@
 """The ShardService, whose methods are implemented by the parts of this package."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

@@ -4,8 +4,6 @@ A pool connects to any address that it learns. Here those connections go to a cl
 as if a firewall rejected them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any

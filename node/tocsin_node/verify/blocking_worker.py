@@ -3,8 +3,6 @@
 python -m tocsin_node.verify.blocking_worker CLUSTER TARGET WORKER_ID
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The scenario in which workers are too busy to start most of the runs that they are assigned."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ It does no I/O. It recomputes the nominal times from the submitted jobs, and che
 records against what handlers, the target and clients saw. Reports show each rule's docstring.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 The scenarios decide which faults to inject, and when.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence

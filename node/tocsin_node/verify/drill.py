@@ -3,8 +3,6 @@
 The faults are in scenarios.py and host_faults.py, and the checks in checker.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

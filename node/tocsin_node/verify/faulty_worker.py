@@ -5,8 +5,6 @@ report with the leader's answer, for the checker and the scenario to verify. It 
 drill's process, and writes to the target like the other workers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import uuid

@@ -1,7 +1,5 @@
 """A drill's availability gaps and lateness, computed from what clients and handlers saw."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ compares them with the rest. Instants are milliseconds of CLOCK_BOOTTIME, which 
 includes suspension. `History.utc_offset_ms` converts them to UTC.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

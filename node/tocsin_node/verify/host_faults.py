@@ -1,7 +1,5 @@
 """Faults of a node's host: its disk, files, descriptors and CPU. scenarios.py lists them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -5,8 +5,6 @@ one ended before it began. An operation with an unknown outcome may take effect 
 its start, or never. A search that exceeds STEPS_MAX raises an error, so it never passes by default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

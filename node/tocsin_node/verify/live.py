@@ -5,8 +5,6 @@ its jobs when it ends, even if it is interrupted. Finished runs stay until the c
 removes them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

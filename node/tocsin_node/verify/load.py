@@ -4,8 +4,6 @@ An outcome that the caller cannot know is recorded as unknown. A call that is re
 request id is recorded once, from its first try to its last response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

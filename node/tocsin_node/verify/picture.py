@@ -3,8 +3,6 @@
 All rows share one time axis, so a fault's effects appear below it.
 """
 
-from __future__ import annotations
-
 import html
 import math
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The scenario in which each account's postings must reach a ledger once and in order."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

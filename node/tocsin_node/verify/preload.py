@@ -3,8 +3,6 @@
 Without a C compiler `build` raises, so a drill that needs these faults cannot pass without them.
 """
 
-from __future__ import annotations
-
 import mmap
 import shutil
 import struct

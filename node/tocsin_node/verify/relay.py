@@ -10,8 +10,6 @@ separate process, so that a busy drill does not delay the cluster's links.
 The relay echoes each line once it has taken effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -3,8 +3,6 @@
 Equal states at one log index give identical backups, so a backup's checksum is the state's digest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Formats the results of drills as tables, as JSON, and as an HTML page with timelines."""
 
-from __future__ import annotations
-
 import html
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby

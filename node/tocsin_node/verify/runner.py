@@ -5,8 +5,6 @@ code is 0 only if every drill completed without a violation. Scenarios that this
 are skipped and listed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing

@@ -1,7 +1,5 @@
 """The fault scenarios, and the checks that they add to the common rules."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable, Iterator, Mapping

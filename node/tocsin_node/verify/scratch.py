@@ -3,8 +3,6 @@
 It signals only the processes that it started, by process id.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

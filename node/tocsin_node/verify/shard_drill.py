@@ -1,7 +1,5 @@
 """A drill on a secured cluster with shards: its processes, and the evidence from all shards."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

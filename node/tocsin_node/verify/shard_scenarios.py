@@ -1,7 +1,5 @@
 """The scenarios with shards: growing from one to three under faults, and freezing a whole shard."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -5,8 +5,6 @@ and is rejected if the resource has seen a newer one. An effect is stored togeth
 idempotency key, so a second attempt finds it done.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterator

@@ -13,8 +13,6 @@ The payload of a run says what to do:
 A second handler appends a posting to an account; see postings.py.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

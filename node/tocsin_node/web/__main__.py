@@ -1,7 +1,5 @@
 """The web process of a node; see `tocsin_node.web.process`. It ends when its stdin closes."""
 
-from __future__ import annotations
-
 import gc
 
 if __name__ == "__main__":

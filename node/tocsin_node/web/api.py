@@ -1,7 +1,5 @@
 """The HTTP API: each gRPC method as `POST /v1/<Service>/<Method>`, in proto JSON."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """Builds the web application. Handlers find `settings`, `backend` and `links` in `app.state`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 

@@ -4,8 +4,6 @@ All users share the connections, and a limit on calls in flight, because every c
 node's Raft loop. With shards, `shards.py` chooses the ports and the limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -4,8 +4,6 @@ They do not use the loop's default threads, which belong to the log store. Teams
 each has one computation at a time for its pages and one for its API calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Literal, TypeVar

@@ -1,7 +1,5 @@
 """Turns failures into HTTP statuses and JSON bodies."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from starlette.exceptions import HTTPException

@@ -1,7 +1,5 @@
 """Streamed responses and server-sent events."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import AsyncGenerator, Mapping

@@ -1,7 +1,5 @@
 """The checks on every request that keep another website from acting through a user's browser."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The HTTP endpoints of run logs: one for browsers and curl, and JSON calls for Tocsin itself."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import contextlib

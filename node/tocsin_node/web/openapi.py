@@ -1,7 +1,5 @@
 """Derives the HTTP API's methods and its OpenAPI document from the proto descriptors."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import importlib

@@ -4,8 +4,6 @@ On loopback, browsers use plain HTTP and so see no certificate warning. Tocsin's
 TLS, because through a tunnel the same address may belong to another program.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

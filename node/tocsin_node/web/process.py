@@ -9,8 +9,6 @@ The node writes the membership to the child's stdin, one line of JSON for each c
 is removed, the child hands over its run logs and exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

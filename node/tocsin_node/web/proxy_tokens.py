@@ -1,7 +1,5 @@
 """Ignores the bearer token that a single-sign-on proxy adds to the requests of a logged-in user."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from starlette.requests import Request

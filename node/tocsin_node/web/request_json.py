@@ -1,7 +1,5 @@
 """Parses the body of an HTTP API call: proto JSON, in which a job may have a job file's keys."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs the web application on a socket, with certificates that are reloaded while it runs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

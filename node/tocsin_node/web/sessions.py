@@ -1,7 +1,5 @@
 """Login sessions. The cookie holds a child of the user's token, which every web process accepts."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import secrets

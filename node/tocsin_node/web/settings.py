@@ -1,7 +1,5 @@
 """What a web process serves, and which cluster it calls."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

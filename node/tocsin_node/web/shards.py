@@ -4,8 +4,6 @@ Every port serves every namespace, so calls enter through home while it answers,
 through another shard. Each shard has its own call slots, so a frozen one cannot take them all.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import random

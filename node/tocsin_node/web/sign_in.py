@@ -3,8 +3,6 @@
 The secrets of a sign-in are in a cookie, so any web process can finish what another one began.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

@@ -1,7 +1,5 @@
 """Backups: taken while the group works, and groups made from them."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import time

@@ -1,7 +1,5 @@
 """The journal on disk: what was synced comes back, a torn tail is repaired, damage is named."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """In which order a node's system calls happen, as the kernel saw them."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

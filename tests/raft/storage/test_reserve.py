@@ -1,7 +1,5 @@
 """A disk that fills: user writes are refused, what must go on goes on, and a leader hands over."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """When acknowledgements leave: never before the disk has what they speak of."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

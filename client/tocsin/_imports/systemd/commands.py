@@ -1,7 +1,5 @@
 """Rewrites the command lines of systemd.service(5) for /bin/sh. They are not shell syntax."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Stops a timer, starts it again, and reads its state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Translates the service that a timer starts into a shell job."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Translates timers: finds them, turns their triggers into schedules, and adds their services."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

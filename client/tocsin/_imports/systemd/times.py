@@ -1,7 +1,5 @@
 """Parses the calendar events and time spans of systemd.time(7)."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator, Mapping, Set

@@ -1,7 +1,5 @@
 """Finds unit files and their drop-ins, and reads their settings, as systemd.unit(5) describes."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Finds a cluster's addresses and credentials in arguments, the environment and files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -10,6 +8,7 @@ from tocsin._transport import dev_folder
 from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
 from tocsin._transport.credentials import CredentialFile, saved_login
 from tocsin.errors import ConfigError
+lazy from tocsin._transport import cluster_file
 
 ENDPOINTS_VARIABLE = "TOCSIN_ENDPOINTS"
 ENDPOINTS_FILE = "cluster.yaml"  # the default, in the working directory
@@ -42,8 +41,6 @@ def resolve(
         file = CredentialFile(path)
         own = file.current()
         return Nodes(own.endpoints, cluster_id=own.cluster_id, credentials=file)
-
-    from tocsin._transport import cluster_file  # noqa: PLC0415 - reads YAML, which few programs need
 
     if endpoints is None:
         endpoints = _default_file()

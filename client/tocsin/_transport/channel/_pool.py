@@ -10,8 +10,6 @@ therefore followed only once its channel is connected. Until then the node that 
 forwards calls and relays streams.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -22,10 +20,12 @@ import time
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import grpc
 from google.rpc import status_pb2
+lazy from google.protobuf.message import Message
+lazy from grpc.aio import UnaryStreamMultiCallable, UnaryUnaryMultiCallable
 
 from tocsin._newer_fields import newest_field
 from tocsin._team import TEAM_AWARE
@@ -49,10 +49,6 @@ from tocsin._transport.search import (
 from tocsin._transport.stubs import PROXY_PING_MS, RARE_PING_MS, Stubs, open_channel
 from tocsin.errors import ApiError
 from tocsin.v1 import cluster_pb2
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
-    from grpc.aio import UnaryStreamMultiCallable, UnaryUnaryMultiCallable
 
 log = logging.getLogger("tocsin")
 

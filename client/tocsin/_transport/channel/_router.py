@@ -4,8 +4,6 @@ A client passes a call for one namespace to a pool for the owning shard. That po
 own ports while they can be reached, and otherwise the configured endpoints.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

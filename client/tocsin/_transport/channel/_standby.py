@@ -4,8 +4,6 @@ One task reads the stream from start to end, and passes each session its frames.
 never cancels a read, which would end the stream. Each side ends each session with one Leave.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

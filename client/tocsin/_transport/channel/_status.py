@@ -1,7 +1,5 @@
 """Failures of calls and streams: gRPC status details, and messages over the size limit."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, cast
 

@@ -1,13 +1,12 @@
 """Bidirectional streams to one node: worker sessions and triggers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 import grpc
+lazy from google.protobuf.message import Message
 
 from tocsin._newer_fields import newest_field
 from tocsin._transport import retry
@@ -19,9 +18,6 @@ from tocsin._transport.retry import Failure
 from tocsin._transport.search import Metadata
 from tocsin._transport.stubs import Stubs
 from tocsin.v1 import job_pb2, log_pb2, log_pb2_grpc, worker_pb2
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
 
 _RELAY = "tocsin-relay"
 

@@ -1,7 +1,5 @@
 """`tocsin doctor`: `_survey` and `_work` collect facts, which `_checks` and `_jobs` report."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections import Counter

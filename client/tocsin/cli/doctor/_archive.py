@@ -1,7 +1,5 @@
 """The `archive` check. An archive that cannot be written is among a node's alarms."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The rules of `tocsin doctor`. They do no I/O."""
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence

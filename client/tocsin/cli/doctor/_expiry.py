@@ -1,7 +1,5 @@
 """The rules of `tocsin doctor` about expiring tokens and old backups. They only warn."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from shlex import quote

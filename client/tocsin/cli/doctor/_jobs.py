@@ -1,7 +1,5 @@
 """Turns the cluster's problems and warnings into findings. The node has judged them."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Sequence
 
 from tocsin.cli.doctor._checks import Finding, Level

@@ -1,7 +1,5 @@
 """Collects the facts for `tocsin doctor`. A failed probe is a finding, not an error."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

@@ -1,13 +1,11 @@
 """Checks the queues, workers and jobs that the caller may see. Each check fails alone."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from tocsin.cli._attempts import snoozes
 from tocsin.cli._options import Settings
@@ -16,9 +14,7 @@ from tocsin.cli.doctor import _checks, _jobs
 from tocsin.cli.doctor._checks import Finding, Level, fix_for
 from tocsin.diagnostics import ProblemGroup
 from tocsin.errors import ApiError, NoLeader, NotAllowed, Unimplemented
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 LONG_SNOOZE = timedelta(days=1)
 SNOOZED_SHOWN = 5

@@ -1,7 +1,5 @@
 """`tocsin import`: imports the jobs of other schedulers."""
 
-from __future__ import annotations
-
 import click
 
 from tocsin.cli._lazy import LazyGroup

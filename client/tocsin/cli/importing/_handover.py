@@ -1,7 +1,5 @@
 """Plans when each old job must be stopped, and prints the steps of the handover."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The report of an import: each job's settings, the summary by cause, and the JSON form."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What all imports have in common: the options, the job files, the report and the handover."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

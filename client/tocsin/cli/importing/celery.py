@@ -1,7 +1,5 @@
 """`tocsin import celery`."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """`tocsin import celery-rows`: the handover's step for django-celery-beat."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

@@ -1,14 +1,12 @@
 """`tocsin import check`: compares the old scheduler with the cluster, and changes neither."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import click
 
@@ -24,9 +22,7 @@ from tocsin.cli._files import HANDOVER_FOLDER, BadInput, file_errors
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import NotAllowed
 from tocsin.types import Job, QueueKind, WorkerInfo
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 Outcome = Literal["ok", "both", "neither", "old", "tocsin", "unknown"]
 

@@ -1,7 +1,5 @@
 """`tocsin import kubernetes`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import Counter, defaultdict

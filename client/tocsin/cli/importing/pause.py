@@ -1,10 +1,7 @@
 """`tocsin import pause`: the first step of the way back."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,9 +11,7 @@ from tocsin._imports.report import LABEL
 from tocsin.cli import _output
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import NotFound
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 @click.command(short_help="Pause imported jobs, as the first step of back.sh.")

@@ -1,7 +1,5 @@
 """`tocsin import systemd`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """`tocsin job`: the group of commands that define, inspect and control jobs."""
 
-from __future__ import annotations
-
 import click
 
 from tocsin.cli._lazy import LazyGroup

@@ -1,10 +1,7 @@
 """Warns when job files replace jobs that came from elsewhere."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from tocsin._imports import kubernetes_origin
 from tocsin._imports.report import LABEL as IMPORT_LABEL
@@ -13,9 +10,7 @@ from tocsin._specs.job_documents import Document
 from tocsin._specs.job_owners import edit_warnings
 from tocsin.errors import NotFound, TocsinError
 from tocsin.types import Applied, Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 def replaced_by_imports(client: Client, answers: Iterable[Applied]) -> list[str]:

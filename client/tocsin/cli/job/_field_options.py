@@ -1,7 +1,5 @@
 """Turns rows of the job field table into click options."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

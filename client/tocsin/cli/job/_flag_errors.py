@@ -1,7 +1,5 @@
 """Names the command's flags in the cluster's errors, in place of the API's fields."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

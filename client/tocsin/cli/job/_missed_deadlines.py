@@ -1,16 +1,11 @@
 """Shows triggered runs that missed their start deadline, which the ledger does not record."""
 
-from __future__ import annotations
-
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from tocsin import _advice
 from tocsin.errors import ApiError
 from tocsin.types import Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 RUNS_READ = 1_000  # of the newest cancelled runs
 _REASON = "start deadline passed"

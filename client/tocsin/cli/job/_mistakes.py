@@ -1,7 +1,5 @@
 """Turns the mistakes in job files into refusals, or prints them as warnings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace

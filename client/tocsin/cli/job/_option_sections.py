@@ -1,7 +1,5 @@
 """The headings in the help of `tocsin job create`, `update` and `preview`."""
 
-from __future__ import annotations
-
 _EVERYDAY = "Everyday options"
 
 # Every option of these commands must be in a section.

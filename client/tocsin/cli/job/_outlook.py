@@ -1,7 +1,5 @@
 """Prints what will happen to the jobs of a deploy, and fails a deploy that has warnings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Asks a person before a job whose one-off time is long past is created, and so runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime
 

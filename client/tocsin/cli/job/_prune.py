@@ -3,11 +3,9 @@
 A job with unfinished or undone work is retired instead. An apply that defines it again resumes it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -24,9 +22,7 @@ from tocsin.cli._options import labels_callback
 from tocsin.cli._progress import Progress
 from tocsin.errors import Conflict, FailedPrecondition, NotAllowed, NotFound
 from tocsin.types import Applied, Job, JobResult, PauseCause
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 

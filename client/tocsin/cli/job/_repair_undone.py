@@ -1,7 +1,5 @@
 """`tocsin job repair` without --from: finishes the list of undone work, and follows it."""
 
-from __future__ import annotations
-
 import functools
 import time
 from collections.abc import Callable, Iterator
@@ -9,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import click
 
@@ -24,9 +22,7 @@ from tocsin.cli._options import Settings
 from tocsin.cli.job.backfill import note_blocked
 from tocsin.errors import ApiError
 from tocsin.types import RepairPlan, RepairStep
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 WATCH_EVERY_S = 1.0
 STALLS_EVERY = 5  # polls without progress between two looks at what blocks the jobs

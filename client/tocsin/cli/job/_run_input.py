@@ -1,7 +1,5 @@
 """Reads the options that change the input of one triggered run."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any

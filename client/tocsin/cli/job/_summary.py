@@ -1,7 +1,5 @@
 """Short descriptions of when a job runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tocsin._specs.times import shown_duration, shown_instant

@@ -3,12 +3,9 @@
 The cluster does the analysis. This module prints it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 import click
 
@@ -32,9 +29,7 @@ from tocsin.types import (
     OccurrenceOutcome,
     Run,
 )
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 FAULT_EXIT_CODE = 4
 UNSUCCESSFUL_SHOWN = 20

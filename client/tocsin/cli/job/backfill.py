@@ -1,10 +1,7 @@
 """`tocsin job backfill`: starts, shows and cancels backfills."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 import click
 
@@ -18,9 +15,7 @@ from tocsin.cli._values import ENDS_WITH_DATE, LACKS_ZONE
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron, Every
 from tocsin.types import Backfill
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 WATCH_EVERY_S = 1.0
 DAY_S = 86_400

@@ -1,7 +1,5 @@
 """`tocsin job trigger`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 

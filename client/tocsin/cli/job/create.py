@@ -1,7 +1,5 @@
 """`tocsin job create`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`tocsin job delete`, by name or by filter."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -1,14 +1,11 @@
 """`tocsin job dismiss`."""
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import functools
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import click
 
@@ -19,9 +16,7 @@ from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
 from tocsin.errors import ApiError, FailedPrecondition, NotFound
 from tocsin.types import Dismissal, Dismissed, Job, RunState, UndoneWork
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 JOBS_SHOWN = 5
 ROWS_SHOWN = 20

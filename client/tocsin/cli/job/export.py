@@ -1,11 +1,9 @@
 """`tocsin job export`: prints stored jobs as job files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -24,9 +22,7 @@ from tocsin.cli._options import (
 from tocsin.cli.job.history import as_of_option, jobs_as_of
 from tocsin.errors import NotAllowed
 from tocsin.types import Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 @click.command()

@@ -1,14 +1,12 @@
 """`tocsin job apply` and `diff`. Their rules are in `tocsin._specs`."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -64,9 +62,7 @@ from tocsin.cli.job import _conflicts, _mistakes, _outlook, _past, _prune
 from tocsin.errors import ApiError, NotAllowed, TocsinError
 from tocsin.schedule import At
 from tocsin.types import Applied, Job, JobResult
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 

@@ -1,7 +1,5 @@
 """`tocsin job graph`: a job's upstream and downstream jobs, and their state."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import click

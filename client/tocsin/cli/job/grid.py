@@ -1,7 +1,5 @@
 """`tocsin job grid`: the state of a pipeline's or a namespace's jobs by day or hour."""
 
-from __future__ import annotations
-
 from datetime import datetime, time, tzinfo
 from itertools import groupby
 

@@ -1,11 +1,9 @@
 """`tocsin job history`, and the past definitions for `tocsin job export --as-of`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -21,9 +19,7 @@ from tocsin.cli._reach import note_reach
 from tocsin.cli._values import Parsed
 from tocsin.errors import NotFound
 from tocsin.types import ArchiveReach, Job, JobChange
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 NAMES_SHOWN = 10
 

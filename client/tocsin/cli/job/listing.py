@@ -1,9 +1,6 @@
 """`tocsin job list`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -24,9 +21,7 @@ from tocsin.cli._output import Column
 from tocsin.cli.job import undone
 from tocsin.cli.job._summary import shown_labels, shown_next, shown_starts
 from tocsin.types import Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 WATCH_EVERY_S = 2.0
 

@@ -1,7 +1,5 @@
 """`tocsin job pause` and `resume`, which also print what is held or starts now."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 

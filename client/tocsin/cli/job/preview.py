@@ -1,7 +1,5 @@
 """`tocsin job preview`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any

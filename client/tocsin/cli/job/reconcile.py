@@ -1,9 +1,6 @@
 """`tocsin job reconcile`: makes waiting runs agree with the last deploy."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING
 
 import click
 
@@ -14,9 +11,7 @@ from tocsin.cli._names import check_namespace, suggesting_namespace
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.errors import ApiError
 from tocsin.types import ReconciledJob, Reconciliation
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 @click.command()

@@ -1,12 +1,9 @@
 """`tocsin job repair`, and its `--from` form, which runs what a period of a pipeline lacks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import click
 
@@ -20,9 +17,7 @@ from tocsin.cli.job import _repair_undone
 from tocsin.cli.job._repair_undone import EXIT_INCOMPLETE, STALLS_EVERY, WATCH_EVERY_S
 from tocsin.cli.job.backfill import note_blocked, note_midnight, note_zone
 from tocsin.types import JobRepair, Repair
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 JOBS_MAX = 100  # in one repair
 

@@ -1,10 +1,7 @@
 """`tocsin job get` and `occurrences`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 import click
 
@@ -42,10 +39,8 @@ from tocsin.types import (
 )
 from tocsin.workers.shell_payload import HANDLER as SHELL_HANDLER
 from tocsin.workers.shell_payload import SNOOZE_EXIT_CODE, ShellPayload, ShellPayloadError
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
-    from tocsin.schedule import Schedule
+lazy from tocsin.client import Client
+lazy from tocsin.schedule import Schedule
 
 
 @click.command()

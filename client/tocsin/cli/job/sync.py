@@ -1,12 +1,9 @@
 """`tocsin job sync`: stores the jobs that an application declares in code."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import click
 
@@ -19,10 +16,8 @@ from tocsin.cli._json import instant_json
 from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli.job import _outlook, _past, _prune
 from tocsin.errors import SyncError
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
-    from tocsin.worker import Worker
+lazy from tocsin.client import Client
+lazy from tocsin.worker import Worker
 
 
 @click.command()

@@ -1,9 +1,6 @@
 """Shows the list of undone work, for `tocsin job list` and `tocsin job get`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from tocsin import _advice
 from tocsin._specs.times import shown_elapsed, shown_instant
@@ -14,9 +11,7 @@ from tocsin.cli._output import Column
 from tocsin.cli.job.dismiss import shown_parts, shown_work
 from tocsin.diagnostics import Advice
 from tocsin.types import Job, UndoneWork
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 ROWS_SHOWN = 5  # by `job get`
 NOTES_SHOWN = 5

@@ -1,13 +1,11 @@
 """`tocsin job update` and `edit`. Both send the job's etag, so they overwrite no other change."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -35,9 +33,7 @@ from tocsin.cli.job.export import exported, require_payload
 from tocsin.cli.job.files import placed, read_jobs
 from tocsin.errors import InvalidArgument
 from tocsin.types import Job
-
-if TYPE_CHECKING:
-    from tocsin.client import Client
+lazy from tocsin.client import Client
 
 
 @click.command(cls=SectionedCommand, sections=option_sections("--unset", "--dry-run"))

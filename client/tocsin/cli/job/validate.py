@@ -1,7 +1,5 @@
 """`tocsin job validate`: checks job files without a cluster, by the node's own rules."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

@@ -1,7 +1,5 @@
 """Offers a `tocsin` command as a management command, with the same options and exit codes."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from collections.abc import Iterator
 from typing import Any

@@ -7,8 +7,6 @@ The worker may share its process with an application. A subprocess therefore cou
 only if that attempt created its `Popen`, as `subprocess.run` and asyncio do.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -1,7 +1,5 @@
 """Turns a run's payload into a handler's arguments, and its return value into a result."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import functools
 import json

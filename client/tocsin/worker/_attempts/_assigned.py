@@ -1,7 +1,5 @@
 """Decodes the leader's assignments. Fields that a group of runs shares are decoded once."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from datetime import UTC

@@ -4,8 +4,6 @@ An attempt never looks at other attempts or their leases. The cluster decides wh
 still valid.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

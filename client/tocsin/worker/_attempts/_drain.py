@@ -1,7 +1,5 @@
 """The state of one session's drain: its reason, its deadlines and its end. Reads no clock."""
 
-from __future__ import annotations
-
 from tocsin.v1 import worker_pb2
 
 ABORT_WITHIN = 8.0  # seconds that an abort waits for handlers and acknowledgements

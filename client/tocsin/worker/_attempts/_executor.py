@@ -5,8 +5,6 @@ loop costs system calls and GIL switches, so each wake-up delivers everything th
 A handler that never suspends does not get a task of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -1,7 +1,5 @@
 """Functions that run before and after each attempt, on the attempt's thread, task or process."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

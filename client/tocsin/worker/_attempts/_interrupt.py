@@ -4,8 +4,6 @@ The exception is raised between two bytecode instructions, so a blocking system 
 returns first. It is raised at most once, and never after `close`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import threading
 

@@ -4,8 +4,6 @@ The function is wrapped in a raw handler with the options of the job's own handl
 processes and retry rules therefore apply to it without knowing about listings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import inspect

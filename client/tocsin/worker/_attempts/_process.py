@@ -8,8 +8,6 @@ handler's module as multiprocessing's "spawn" does. The supervisor also kills th
 outlasts its lease, or the grace period after a stop request.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import contextlib
 import functools

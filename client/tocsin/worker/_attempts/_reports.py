@@ -1,7 +1,5 @@
 """Batches the reports of ended attempts into frames for one stream. Reads no clock."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

@@ -3,8 +3,6 @@
 That happens when a non-async decorator wraps an `async def` function.
 """
 
-from __future__ import annotations
-
 import asyncio
 from types import CoroutineType
 from typing import Any

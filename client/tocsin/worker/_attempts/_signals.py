@@ -4,8 +4,6 @@ A forked child shares asyncio's wakeup socket. Unless the child resets its signa
 SIGTERM that a process pool sends to the child would drain the worker and leave the child running.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

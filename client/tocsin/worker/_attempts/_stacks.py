@@ -1,7 +1,5 @@
 """Formats where a running handler is. It shows source lines, and never variables."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import threading

@@ -6,8 +6,6 @@ stack, which the attempt's record gets if the lease expires. An attempt that out
 **stuck**: it is counted in heartbeats, and a drain does not wait for it.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from dataclasses import dataclass

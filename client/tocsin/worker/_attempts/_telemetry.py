@@ -1,7 +1,5 @@
 """Flushes telemetry in an attempt's process, which exits without running `atexit` hooks."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

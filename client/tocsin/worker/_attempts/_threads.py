@@ -6,8 +6,6 @@ as a call blocks. Threads are daemons, so a handler that ignores a stop request 
 process alive.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import threading

@@ -1,7 +1,5 @@
 """The context variables that attempts start with."""
 
-from __future__ import annotations
-
 import contextvars
 import decimal
 import logging

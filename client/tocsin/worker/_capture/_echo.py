@@ -1,7 +1,5 @@
 """Copies an attempt's run log, which is already masked, to the worker's own log."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

@@ -3,8 +3,6 @@
 They are a guess from names, so they are not masked in the worker's own output or log records.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import urllib.parse

@@ -6,8 +6,6 @@ thread belongs to. It does not change the thread's context variables, and does n
 attempt. A stopped attempt's report also waits for the calls that it has submitted.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import functools
 import threading

@@ -4,8 +4,6 @@ The session never waits for a record. Other threads wait for theirs unless the l
 keeps them in order with the application's records.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import functools

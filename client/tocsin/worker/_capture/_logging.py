@@ -11,8 +11,6 @@ every record that would exist without the worker, changes a record only to mask 
 removed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

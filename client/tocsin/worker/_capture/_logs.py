@@ -5,8 +5,6 @@ An attempt's log is created when it first writes output, and is complete once it
 upload. The end of a small log normally travels with the report instead (_report_logs.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib
@@ -19,7 +17,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._runlog import (
     APPEND_MANY_PATH,
@@ -45,9 +43,7 @@ from tocsin.worker._capture._output import RESULT_BYTES_MAX
 from tocsin.worker._capture._spool import Budget, Spool
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._pace import Pace, woken
-
-if TYPE_CHECKING:
-    from tocsin._transport.web import WebClient
+lazy from tocsin._transport.web import WebClient
 
 FIRST_UPLOAD_S = 1.0
 # Seconds between two uploads of a running attempt's log, unless a full chunk is waiting.
@@ -462,7 +458,6 @@ class Uploader:
         return self._pool
 
     def _web_client(self) -> WebClient:
-        from tocsin._transport.web import WebClient  # noqa: PLC0415 - many workers never upload
 
         self._web = self._web or WebClient(TIMEOUT_S)
         return self._web

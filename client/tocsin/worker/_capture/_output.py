@@ -3,8 +3,6 @@
 Callers mask secrets in each chunk before they pass it to `Output.add`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

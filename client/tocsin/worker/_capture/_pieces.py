@@ -5,8 +5,6 @@ looks for any `LENGTH_MIN` consecutive bytes of a secret. A secret can contain o
 as the `postgres` of a URL, so a short piece that reads like words is left alone.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import re

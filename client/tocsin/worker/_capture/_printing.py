@@ -6,8 +6,6 @@ saved a reference to one earlier. The wrapper captures nothing outside an attemp
 handler prints a record that is already in the run log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

@@ -5,8 +5,6 @@ stored. A stream can therefore end at any point without handing anything back. T
 session's loop, so it avoids the uploader's lock, whose holder may be waiting for a disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tocsin import _convert

@@ -1,7 +1,5 @@
 """Secrets that jobs refer to by name. Their values stay on the worker and are masked in output."""
 
-from __future__ import annotations
-
 import json
 import re
 import stat
@@ -9,15 +7,13 @@ import threading
 import urllib.parse
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from tocsin._secret_names import NAME_RULE, is_secret_name
 from tocsin._urls import password_spans, unfinished_password_start
 from tocsin.errors import AttemptFailed
 from tocsin.worker._capture._pieces import Pieces, Span
-
-if TYPE_CHECKING:
-    from tocsin.context import Context
+lazy from tocsin.context import Context
 
 SECRET_BYTES_MAX = 64 * 1024
 MASK = b"***"

@@ -4,8 +4,6 @@ A write never waits for the upload. Output that fits in neither is dropped but s
 later output keeps its correct offset and readers of the log see a gap.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -4,8 +4,6 @@ Python decodes a file name that is not UTF-8 to lone surrogates, which then also
 messages. The functions here never raise.
 """
 
-from __future__ import annotations
-
 import traceback
 from types import FrameType
 

@@ -4,8 +4,6 @@ Job definitions are read by `tocsin._specs`, which is imported on first use: a w
 handlers does not load it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re
@@ -27,9 +25,10 @@ from tocsin.sync_report import SyncReport
 from tocsin.worker._attempts._attempt import Retry
 from tocsin.worker._declaring import _declared, _decorators, _flask
 from tocsin.worker._declaring._declared import JobFunction
-
-if TYPE_CHECKING:
-    from tocsin._specs.job_code import Declaration
+lazy from tocsin._specs import job_sync
+lazy from tocsin._specs.job_code import Declaration
+lazy from tocsin._specs.job_defaults import check
+lazy from tocsin._specs.job_mistakes import with_bypassed_decorator
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -73,8 +72,6 @@ class Application:
             )
         settings = {"namespace": namespace, "tz": tz, "queue": queue}
         if any(each is not None for each in (*settings.values(), job_defaults)):
-            from tocsin._specs.job_defaults import check  # noqa: PLC0415
-
             check(settings, {} if job_defaults is None else job_defaults, _HANDLER_OPTIONS)
         self.app = app
         self._namespace, self._tz = namespace, tz
@@ -180,8 +177,6 @@ class Application:
             >>> worker.sync(client).created
             ('default/poll',)
         """
-        from tocsin._specs import job_sync  # noqa: PLC0415
-
         if self.app is None:
             raise SyncError(['name the application that owns these jobs: Worker(app="shop")'])
         unloaded = self._load_for_sync()
@@ -253,7 +248,6 @@ class Application:
         return [*_decorators.ignored(self._job_definitions.values()), *self._code_warnings()]
 
     def _with_decorators_checked(self, declaration: Declaration) -> Declaration:
-        from tocsin._specs.job_mistakes import with_bypassed_decorator  # noqa: PLC0415
 
         definition = self._job_definitions.get(declaration.document.name)
         if definition is None or definition.wrapper() is None:

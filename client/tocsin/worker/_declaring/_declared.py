@@ -1,7 +1,5 @@
 """Turns a function declared with `Worker.job` into a handler, and adds methods to trigger it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -12,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from inspect import Parameter
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
 from tocsin._convert.params import CallPayload, keep_problem, to_key
@@ -27,9 +25,7 @@ from tocsin.params import Param, allowed, default_on, text_of
 from tocsin.types import Job, OverlapPolicy, Run, Trigger
 from tocsin.v1 import job_pb2
 from tocsin.worker._attempts._arguments import ARGUMENTS_INVALID, DECODE, DIGEST
-
-if TYPE_CHECKING:
-    from tocsin.context import Context
+lazy from tocsin.context import Context
 
 _P = ParamSpec("_P")
 _R_co = TypeVar("_R_co", covariant=True)

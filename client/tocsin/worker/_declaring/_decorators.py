@@ -6,8 +6,6 @@ bound to. The decorator is reported instead of applied, because it may be meant 
 calls, like a web framework's or another task queue's.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import weakref

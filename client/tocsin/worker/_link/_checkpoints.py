@@ -1,7 +1,5 @@
 """Checkpoints that the leader has not acknowledged yet. Used on the session's loop only."""
 
-from __future__ import annotations
-
 import concurrent.futures
 from dataclasses import dataclass
 

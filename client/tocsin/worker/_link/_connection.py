@@ -3,8 +3,6 @@
 `DialPolicy` decides which node to dial and when. This module does the I/O.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

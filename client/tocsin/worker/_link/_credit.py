@@ -3,8 +3,6 @@
 This module reads no clock.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 

@@ -8,8 +8,6 @@ docs/internals/pacing.md gives the reason for each rule. All durations are in se
                                └────────welcomed─────────┘
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import random

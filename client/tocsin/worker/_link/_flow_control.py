@@ -7,8 +7,6 @@ attempt starts late, and grows when attempts start promptly while it holds back 
 module reads no clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 WINDOW_FIRST = 1_000  # the initial window; a worker with fewer slots starts at its slot count

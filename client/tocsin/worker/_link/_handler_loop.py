@@ -6,8 +6,6 @@ then offers one slot, and doubles that after each batch that starts promptly. Cr
 handlers, so a worker that also has plain handlers keeps offering its slots, which those can use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Decides when a stream's next heartbeat is due and which leases it lists. Reads no clock."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

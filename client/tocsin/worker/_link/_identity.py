@@ -1,7 +1,5 @@
 """What a worker process reports about itself when it connects to a leader."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ This state outlasts the streams to the leader, which `Session` adds. Methods run
 event loop unless noted.
 """
 
-from __future__ import annotations
-
 import abc
 import concurrent.futures
 import logging

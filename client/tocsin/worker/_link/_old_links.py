@@ -7,8 +7,6 @@ doubt from the end of a session, or from a dial that timed out, until a node ans
 `lease_left` is the number of seconds until the worker's first lease ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tocsin._transport.link import SUSPECT_AFTER, Link

@@ -1,7 +1,5 @@
 """Decides how many runs a worker holds beyond its slots, and for how long. Reads no clock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Sequence
 

@@ -1,7 +1,5 @@
 """Limits on a worker's lifetime: its attempts, its memory and its stuck slots."""
 
-from __future__ import annotations
-
 import sys
 from typing import Literal
 

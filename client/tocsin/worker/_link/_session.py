@@ -7,8 +7,6 @@ the leader acknowledges it. Each stream has its own reading task, so frames from
 ignored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ The session with the home shard always exists, and is the only one in a cluster 
 session keeps its own leases, tokens and reports. They share the slots, drain and list of shards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

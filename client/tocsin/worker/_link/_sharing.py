@@ -6,8 +6,6 @@ slot that becomes free, which keeps frames as large as they are with one shard. 
 clock.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The worker answers a call on that stream.
 Standbys only make a return faster. Whatever goes wrong here, the session still dials in its turn.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

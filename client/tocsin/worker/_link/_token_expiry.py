@@ -1,7 +1,5 @@
 """Warns in a worker's log before its token expires."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

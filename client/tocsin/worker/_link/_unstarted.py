@@ -1,7 +1,5 @@
 """The runs that a session was assigned, until their handlers are called."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterator, KeysView, Sequence

@@ -1,7 +1,5 @@
 """The Kubernetes worker, which runs each attempt as a Job. Needs the `kubernetes` extra."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks that Kubernetes accepts the worker, at its start and while it runs."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

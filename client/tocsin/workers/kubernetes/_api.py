@@ -4,8 +4,6 @@ Objects stay plain JSON, because the client library's models would drop the fiel
 Kubernetes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Generator

@@ -4,8 +4,6 @@ Every step reads the run's objects first and acts on what it finds. A request wh
 is therefore simply repeated, or turns out to have taken effect.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -5,8 +5,6 @@ resource version to resume from. Only the history of a pod comes from events, be
 show whether it ended before or after its deletion.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -3,8 +3,6 @@
 The official client reads the configuration and provides the connection pool.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

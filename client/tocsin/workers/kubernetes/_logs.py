@@ -1,7 +1,5 @@
 """Copies the logs of a pod's containers to the attempt's output."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time

@@ -1,7 +1,5 @@
 """Builds the Job of an attempt."""
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import re

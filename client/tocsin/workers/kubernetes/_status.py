@@ -1,7 +1,5 @@
 """Interprets the status of a Job and its pod."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -7,7 +7,6 @@ A replica that meets an unknown tag must stop.
 """
 
 # ruff: noqa: F401  # every command and record is imported from here
-from __future__ import annotations
 
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """Commands about principals, tokens and sessions."""
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar
 
 from tocsin_node.core.access import Binding, NamespacePolicy, Principal, SignInSession, Token

@@ -1,7 +1,5 @@
 """Commands of bulk operations: calendar changes, tzdata updates, backfills and repairs."""
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar
 
 from tocsin_node.core.command.base import Command, Decision, Plan, RequestKey

@@ -1,7 +1,5 @@
 """Commands about terms, schemas, limits and the roster of hosts."""
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar
 
 from tocsin_node.core.command.base import Command, RequestKey

@@ -1,7 +1,5 @@
 """Commands that change jobs or decide their occurrences."""
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar
 
 from tocsin_node.core.command.base import Command, Decision, Plan, RequestKey

@@ -1,7 +1,5 @@
 """Commands that change runs and leases."""
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar
 
 from tocsin_node.core.command.base import Command, RequestKey

@@ -1,7 +1,5 @@
 """Commands that add shards, place namespaces and move them."""
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar
 
 from tocsin_node.core.access import AccessEvent

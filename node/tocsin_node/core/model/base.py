@@ -1,7 +1,5 @@
 """The base of all records, and helpers for names and instants."""
 
-from __future__ import annotations
-
 import functools
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """The core's records of a job: its definition, and which of its nominal times are decided."""
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated
 

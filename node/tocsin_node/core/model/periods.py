@@ -4,8 +4,6 @@ An ordinary period stands for every scheduled time in its span. A merged one can
 lists its times in `Period.members`. Without that list, only its ends and its own time are known.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import chain, islice
 

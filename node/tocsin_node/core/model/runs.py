@@ -1,7 +1,5 @@
 """The core's records of a run: its origin, progress, lease and attempts, and fences."""
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated, Any
 

@@ -7,8 +7,6 @@ COPYING -> VERIFIED -> INSTALLING -> ACTIVE
    '----------'------> DISCARDED
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas, transfer

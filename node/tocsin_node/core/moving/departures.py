@@ -7,8 +7,6 @@ Each step names the move's epoch and `Departure.tries`, so a late step from a de
 nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 The directory lists the shard of each namespace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The versions of the snapshot format, and the records that hold its largest sections."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Annotated, TypeVar
 

@@ -1,7 +1,5 @@
 """Rebuilds the state and its indexes from the chunks of a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import repeat
 from typing import Any

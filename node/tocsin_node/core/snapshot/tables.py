@@ -1,7 +1,5 @@
 """The sections of a snapshot that are plain lists of rows: how each is read and loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import chain
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Copies the state in steps, and encodes the copy in chunks."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice

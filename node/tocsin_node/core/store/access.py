@@ -1,7 +1,5 @@
 """Stores principals, tokens, namespace policies and the access log."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Stores access log events in order, and evicts the oldest overall or of one namespace."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterator

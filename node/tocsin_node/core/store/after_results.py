@@ -4,8 +4,6 @@ Such runs have no ledger from which a success could be inferred, so every result
 run ends. Evenly spaced times with the same result share a `Series`, and a healthy job has very few.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import islice, takewhile

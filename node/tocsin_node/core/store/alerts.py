@@ -1,7 +1,5 @@
 """Indexes the jobs that have an alert, and the times at which alerts come due."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from dataclasses import dataclass

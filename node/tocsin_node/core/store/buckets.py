@@ -3,8 +3,6 @@
 Insertion order is not enough, because a namespace that moves in brings runs with older indexes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """A dict by job name that can list one namespace's keys without a scan."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, TypeVar
 

@@ -1,7 +1,5 @@
 """The roster of hosts, and the indexes over parents and their children."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core.access import team_of

@@ -4,8 +4,6 @@ Counters are derived from the runs and are not replicated. A job's leases are co
 `RunIndex` instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ stale, because its second may be years away.
 The index is not replicated; leader/firing_order.py decides the order of firing.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain

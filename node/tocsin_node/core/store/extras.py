@@ -9,8 +9,6 @@ are therefore taken out of `Usage`, and counted here against a limit of their ow
 its key is the exception: nothing evicts it, so it stays in `Usage` and is not counted here.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Iterator
 from itertools import chain, takewhile

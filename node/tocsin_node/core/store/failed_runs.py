@@ -3,8 +3,6 @@
 It is derived from the runs. A job can have very many, so they are counted without a scan.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tocsin_node.core.model import Disposal, Extra, Run, RunState

@@ -3,8 +3,6 @@
 transfer/declared.py marks which fields are indexes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tocsin_node.core.allowances import Baseline, Owed

@@ -1,7 +1,5 @@
 """Records which runs recent log entries changed, so that a watch can resume by revision."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Collection
 

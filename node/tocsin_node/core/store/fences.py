@@ -1,7 +1,5 @@
 """Stores the fence of each resource until it expires."""
 
-from __future__ import annotations
-
 import heapq
 
 from tocsin_node.core.model import Fence, namespace_of

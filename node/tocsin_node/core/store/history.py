@@ -4,8 +4,6 @@ Versions are reference-counted. A job version lives while a run or a ledger refe
 calendar version while it is current or a job version refers to it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 The caches are bounded, and their content never affects replicated data.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A row here gives such a table its snapshot section, moves it with its namespace 
 and deletes a job's value with the job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_origin
 

@@ -1,7 +1,5 @@
 """Stores and removes jobs, and keeps the indexes over jobs consistent."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable
 from typing import TypeVar

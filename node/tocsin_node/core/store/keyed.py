@@ -1,7 +1,5 @@
 """Indexes triggered runs by job and key. The index is derived from the runs."""
 
-from __future__ import annotations
-
 from tocsin_node.core.model import KeyState, Run
 from tocsin_node.core.store.large_dict import keep_hashes
 from tocsin_node.core.store.run_index import Names, added, without

@@ -4,8 +4,6 @@ A "stray" is a leased run whose job was deleted or has changed its key. Until th
 limit in the run's own definition still applies to the old key.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tocsin_node.core.model import Job, Run, Scope

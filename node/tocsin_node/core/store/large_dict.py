@@ -6,8 +6,6 @@ dict that has ever held another kind of key stores its hashes. It resizes in a q
 and needs 8 more bytes per key.
 """
 
-from __future__ import annotations
-
 from typing import Any, TypeVar
 
 STAGGER_EVERY = 64  # keys that are added between calls of `stagger`

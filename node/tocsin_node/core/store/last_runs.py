@@ -4,8 +4,6 @@ Nothing is stored while the last run itself is. When that run is evicted, `State
 small record of it. A job has at most two: one of a full run, and one of a failed partial run.
 """
 
-from __future__ import annotations
-
 import functools
 from itertools import islice
 from typing import NamedTuple

@@ -5,8 +5,6 @@ range is stored in the ledger's own fields. At most `RANGES_MAX` are kept, and t
 complete for the times after its floor.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 

@@ -5,8 +5,6 @@ its key yet also has a place in the new key's line. The lines are derived from t
 See rules/policies/order.py for their use.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from itertools import chain

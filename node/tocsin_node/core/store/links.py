@@ -1,7 +1,5 @@
 """Indexes which namespaces use each queue, and which namespaces name each other's jobs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from operator import attrgetter

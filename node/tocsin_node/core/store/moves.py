@@ -1,7 +1,5 @@
 """Stores a shard's records of namespace moves, as the home, source or target shard."""
 
-from __future__ import annotations
-
 from tocsin_node.core.movement import Arrival, ArrivalStep, Departure, Exclusive, Move, Step
 
 HISTORY_MAX = 100

@@ -3,8 +3,6 @@
 The marks are part of the job's `Results`, so they outlive the repair and move with the job.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The pauses and finish deadlines of jobs, with an index of the times at which they end."""
 
-from __future__ import annotations
-
 from tocsin_node.core.model import FinishDeadline, Pause, Scope, ScopeKind, ScopeLimits
 from tocsin_node.core.store.pruned_heap import PrunedHeap
 

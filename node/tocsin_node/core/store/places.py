@@ -3,8 +3,6 @@
 A stored run that is retried needs none of this, because it keeps its due time and position.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

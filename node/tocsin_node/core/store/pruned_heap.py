@@ -1,7 +1,5 @@
 """A heap that drops its outdated items a few at a time, so that no push takes long."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from typing import Any, Generic, TypeVar

@@ -1,7 +1,5 @@
 """Finds the namespace that uses the most of a resource, for eviction, without a full scan."""
 
-from __future__ import annotations
-
 import abc
 import heapq
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Stores the state with which shards forward events to subscriptions to all namespaces."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from tocsin_node.core.model import Job

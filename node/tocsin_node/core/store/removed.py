@@ -1,7 +1,5 @@
 """Records of deleted jobs: whose history the archive may serve, and when their times stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Annotated

@@ -8,8 +8,6 @@ An owner's "floor" is the time of its newest forgotten request. A request that w
 that time cannot be recognized as a repeat.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice

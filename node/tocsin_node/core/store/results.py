@@ -14,8 +14,6 @@ can differ from the result of the covering run's own occurrence, because `backfi
 the result of a single occurrence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """What the state remembers of runs that it has evicted. results.py has the rules."""
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from typing import Annotated

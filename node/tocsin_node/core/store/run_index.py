@@ -4,8 +4,6 @@ The indexes are derived from the runs and are not replicated. Dicts with None va
 ordered sets, because a set's order differs between processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from itertools import groupby, islice

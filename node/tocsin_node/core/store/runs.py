@@ -1,7 +1,5 @@
 """Stores and removes runs, and keeps the indexes over runs consistent."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import chain

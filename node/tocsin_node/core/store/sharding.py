@@ -1,7 +1,5 @@
 """Stores the list of shards, the shard of each namespace, and the namespaces this shard owns."""
 
-from __future__ import annotations
-
 from tocsin_node.core.copies import Copied
 from tocsin_node.core.sharding import HOME, Anchor, Ownership, Phase, Placement, Shard, ShardState
 

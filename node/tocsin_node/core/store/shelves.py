@@ -14,8 +14,6 @@ exceeded, eviction walks the cluster's runs in order of their end, as far as it 
 spared and released runs.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Stores the bindings and sessions of single sign-on."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection, Iterator, Mapping
 

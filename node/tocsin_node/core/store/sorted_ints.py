@@ -1,7 +1,5 @@
 """Sorted lists of integers that stay fast with a million of them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from itertools import chain

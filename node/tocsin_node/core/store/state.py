@@ -6,8 +6,6 @@ code it calls change replicated data. Indexes are never replicated; a restore re
 Dicts that stand for ordered sets map to None, since a set's order differs from process to process.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain

@@ -1,7 +1,5 @@
 """Indexes the subscriptions to `succeeded` and their backlogs. Nothing here is replicated."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tocsin_node.core.model import FINAL_STATES, EventKind, Job, Run, namespace_of

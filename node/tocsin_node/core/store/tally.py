@@ -1,7 +1,5 @@
 """Sums an amount by job and namespace, for limits that evict from the largest."""
 
-from __future__ import annotations
-
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.store.ranking import Holder, Ranking
 

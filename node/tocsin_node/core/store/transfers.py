@@ -3,8 +3,6 @@
 It also records when moves kept each namespace from starting runs.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

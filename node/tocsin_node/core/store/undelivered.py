@@ -1,7 +1,5 @@
 """Indexes what the undelivered events of each subscription are about. It is not replicated."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Stores each job's undone work, with the indexes that bound its size and age."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tocsin_node.core.store.by_namespace import ByNamespace

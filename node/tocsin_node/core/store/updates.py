@@ -3,8 +3,6 @@
 rules/by_request/following.py explains both.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.model import Run, Update
 from tocsin_node.core.store.by_namespace import ByNamespace
 from tocsin_node.core.store.run_index import OrderedSet

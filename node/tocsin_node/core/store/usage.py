@@ -1,7 +1,5 @@
 """Counts each namespace's usage of the shared limits. The counts are derived from the records."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from msgspec.structs import replace

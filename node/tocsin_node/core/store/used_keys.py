@@ -8,8 +8,6 @@ without a stored run is unknown.
 A restored timer without a key is remembered by its run's name.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ They are spread over several dicts, because resizing a single one would block th
 long. The version number selects the dict, so the order is the same on every replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, MutableMapping
 from itertools import chain
 

@@ -5,8 +5,6 @@ be read in exporting.py, listed in `INSTALLERS` in installing.py, and deleted in
 A row in store/job_tables.py does all that for a table with one value for each job.
 """
 
-from __future__ import annotations
-
 import enum
 
 from tocsin_node.core.store.job_tables import JOB_TABLES

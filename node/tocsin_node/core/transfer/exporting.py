@@ -9,8 +9,6 @@ runs, ledger, versions and results. The records of how far eviction has come are
 and requests, so that they account for everything that the export lacks.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator

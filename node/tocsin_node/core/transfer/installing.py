@@ -5,8 +5,6 @@ snapshot. Eviction waits until the last step, because it would remove runs and v
 remaining data refers to.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from itertools import count

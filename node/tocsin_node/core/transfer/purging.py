@@ -1,7 +1,5 @@
 """Deletes a namespace's data after it has moved away. It records no events or evictions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 

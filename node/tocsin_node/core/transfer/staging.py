@@ -1,7 +1,5 @@
 """Stores the pieces of a move's data on the target shard, and checks that it can accept them."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

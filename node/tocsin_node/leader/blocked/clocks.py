@@ -8,8 +8,6 @@ Do not look for a cause here, such as a limit, a slot or a worker: explanations.
 result depends only on the replicated state and the time, so every leader gets the same.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 from collections.abc import Iterator

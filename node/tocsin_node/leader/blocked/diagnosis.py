@@ -8,8 +8,6 @@ its `Stall` in `Diagnosis.verdict`. If it can affect a job without waiting runs,
 jobs from `suspects.suspects`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Finds the work of a job that is due, and that no pause or offboarding excuses."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

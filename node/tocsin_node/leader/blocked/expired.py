@@ -5,8 +5,6 @@ is therefore timed for the clock, whose key then keeps the job in its first inci
 clock for a stop and one for its slow runs. They share an incident if they have the same cause.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace

@@ -4,8 +4,6 @@ An explanation names only runs of the job's own team. Its `Stall.cause` may refe
 job, but is never shown.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import defaultdict
 from collections.abc import Sequence

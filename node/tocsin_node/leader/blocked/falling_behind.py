@@ -3,8 +3,6 @@
 No clock shows this, because the job keeps succeeding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
 

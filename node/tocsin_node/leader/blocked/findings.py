@@ -25,8 +25,6 @@ A job whose clock has expired adds these; see expired.py:
     keys NAME HOUR      further keys of that `in_order` job are stuck; see stuck_keys.py
 """
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Defines the causes that can block a job (each is a `Stall`), and how each is reported."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from tocsin.diagnostics import Advice

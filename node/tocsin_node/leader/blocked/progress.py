@@ -5,8 +5,6 @@ replicated state and the time, so a new leader finds the same run. In a job with
 children are judged, because a parent also lasts while its children wait for a limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, islice
 

@@ -3,8 +3,6 @@
 Those are the runs of a retired job, and the runs that cannot take their job's definition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tocsin_node.core.model import Job, Run, utc_text

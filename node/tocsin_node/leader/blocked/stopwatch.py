@@ -1,7 +1,5 @@
 """Measures how long work has waited, without the time that a pause, outage or move excuses."""
 
-from __future__ import annotations
-
 from tocsin_node.core.model import Job, Run
 from tocsin_node.core.rules.sharding import halts
 from tocsin_node.core.store.baselines import released_time_ms, resumed_time_ms, stopped_periods

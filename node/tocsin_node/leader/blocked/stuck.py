@@ -1,7 +1,5 @@
 """Lists the runs and parts that the clocks report, for the list of undone work and its repair."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A job has one incident for its slow runs, which names the first. The keys that g
 hour form one further problem, so a job causes at most one such event for each hour.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, islice
 

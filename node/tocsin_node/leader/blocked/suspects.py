@@ -1,7 +1,5 @@
 """Finds the jobs that may be blocked, if possible without scanning all jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from tocsin_node.core import allowances

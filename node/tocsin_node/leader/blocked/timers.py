@@ -1,7 +1,5 @@
 """The timers that delay the reports of incidents. They are not replicated."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 

@@ -1,7 +1,5 @@
 """Builds the `Incident` that tells a subscription why its jobs are blocked."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin.diagnostics import Advice

@@ -7,8 +7,6 @@ does not cause a message to every worker each time.
 Sessions are grouped by `Offer`: the queues, handlers and features that their workers support.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING

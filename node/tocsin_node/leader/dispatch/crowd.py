@@ -7,8 +7,6 @@ lasts from a prompt or grant until a worker acknowledges its assignment, and a `
 open turns. An offer has one turn, however many workers share it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import islice
 from typing import TYPE_CHECKING

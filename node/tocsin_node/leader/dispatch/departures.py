@@ -3,8 +3,6 @@
 Each queue has its own list, so one team's restarts cannot displace another team's records.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ It follows the applied entries, proposes the grants that picking.py chooses, and
 assignments only after their entry has been applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

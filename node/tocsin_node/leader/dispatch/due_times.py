@@ -8,8 +8,6 @@ Both are spread, in the order in which the jobs will fire.
 The plan only saves time. It grants nothing, and a worker that it misses is prompted as usual.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import islice

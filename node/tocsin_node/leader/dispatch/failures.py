@@ -13,8 +13,6 @@ Workers are only ever compared, so nothing waits if there is one, or if all fail
 last for one term, and are empty while no attempt fails.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable
 from dataclasses import dataclass, field

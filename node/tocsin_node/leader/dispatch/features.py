@@ -8,8 +8,6 @@ core/job_traits.py. Otherwise a run may be granted in the log entry that creates
 shortcut does not check the worker's features.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Indexes the state's leases by the worker process that holds them, on the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import filterfalse, islice
 

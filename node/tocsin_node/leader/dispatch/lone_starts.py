@@ -8,8 +8,6 @@ is assigned nothing else for `CALM_MS` before and after it, unless the worker ho
 The run stays first in the ready order while its worker waits, so other runs cannot starve it.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.model import AttemptOutcome, Run
 from tocsin_node.leader.dispatch.sessions import Session, Sessions
 from tocsin_node.runtime.slicing import ElapsedClock

@@ -8,8 +8,6 @@ Turns matter only to workers that have no standby on the new leader (standbys.py
 them. A trigger can come at any time, so one that serves a short start deadline gets an early turn.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from collections.abc import Callable, Iterator

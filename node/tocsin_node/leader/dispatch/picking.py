@@ -1,7 +1,5 @@
 """Picks the ready runs to grant, and their workers. Its state lasts for one term."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from heapq import heapify, heappop, heapreplace

@@ -8,17 +8,12 @@ The workers of a `Pool` are prompted in rounds. A round ends when all have answe
 workers however many there are, while a backlog or many dead workers take only a few rounds.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from tocsin_node.leader.dispatch.ready import Offer, Pool
+from tocsin_node.leader.dispatch.sessions import Session
 from tocsin_node.runtime.slicing import ElapsedClock
-
-if TYPE_CHECKING:
-    from tocsin_node.leader.dispatch.sessions import Session
 
 ROUND_MS = 100
 FIRST_SIZE = 2

@@ -18,8 +18,6 @@ true one, and is corrected when its item reaches the top. It must never be highe
 notifies its offers when its key falls.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import sys

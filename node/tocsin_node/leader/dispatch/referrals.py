@@ -5,8 +5,6 @@ is left with nothing to take steps aside until the next pass, and the next least
 asked.
 """
 
-from __future__ import annotations
-
 from tocsin_node.leader.dispatch.prompts import Prompts
 from tocsin_node.leader.dispatch.ready import ReadyOrder, Ticket
 from tocsin_node.leader.dispatch.sessions import Session, Sessions

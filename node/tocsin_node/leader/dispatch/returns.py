@@ -4,8 +4,6 @@ Sessions are not replicated, so a new leader does not know whom to expect. The f
 return tell it how long the previous leader gave the others.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import replace
 from typing import TYPE_CHECKING

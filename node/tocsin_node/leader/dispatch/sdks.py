@@ -4,8 +4,6 @@ The Python library has every feature of its release. No release of the JavaScrip
 pacing or shards, and nothing is known about other libraries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 _PYTHON = "tocsin-python/"

@@ -5,8 +5,6 @@ seen. That number is a total, not an increment. The leader subtracts later assig
 that are still being committed, so it does no harm if a credit frame repeats or arrives late.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -5,8 +5,6 @@ represented by a session that always rests. The dispatcher prompts it like any o
 the worker. Its real session then replaces that one, whether or not it uses the standby's stream.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator, Sequence

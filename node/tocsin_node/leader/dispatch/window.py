@@ -9,8 +9,6 @@ TCP, a turn stops counting once it has taken several times as long as others do,
 later one has been answered. This module reads no clock.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from typing import Generic, TypeVar
 

@@ -6,8 +6,6 @@ is the largest of the backup's index, a minimum given by the operator, and the U
 times 2^20. Every node must start at the same index, so it is computed once and passed to each.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 import shutil

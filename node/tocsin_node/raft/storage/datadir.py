@@ -5,8 +5,6 @@ all three. They can therefore detect a copied folder, and a node that returns wi
 folder and may have forgotten entries and votes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

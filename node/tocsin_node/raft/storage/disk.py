@@ -2,8 +2,6 @@
 torn writes and full disks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

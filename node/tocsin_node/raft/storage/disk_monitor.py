@@ -1,7 +1,5 @@
 """Watches free disk space, retries journal writes on a full disk, and preallocates segments."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

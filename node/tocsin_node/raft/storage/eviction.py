@@ -4,8 +4,6 @@ A node keeps two snapshots and every log entry since the older one, which can ad
 megabytes. Once an entry is applied, only a follower that lags needs its payload.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 

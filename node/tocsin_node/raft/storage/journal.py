@@ -11,8 +11,6 @@ The log begins after its base: the index and term of the last compacted entry, o
 log. The base is the first item in the list of entries, and has no payload.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import secrets

@@ -11,8 +11,6 @@ record), the last index and term, the bytes used in the previous segment, and th
 vote, which must survive the deletion of older segments.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from pathlib import Path

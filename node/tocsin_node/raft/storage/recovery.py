@@ -11,8 +11,6 @@ The rules are:
   watermark file records as synced (watermark.py).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 

@@ -6,8 +6,6 @@ User writes resume when the minimum plus twice the reserve is free: allocating t
 one reserve, and the second is a margin so that writes do not stop again at once.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -7,8 +7,6 @@ A node keeps two snapshots and every log entry since the older one, so it loses 
 one is damaged.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import struct

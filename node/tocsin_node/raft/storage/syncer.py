@@ -7,8 +7,6 @@ for the GIL whenever the event loop is busy. It runs as a script in a new interp
 of the node.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

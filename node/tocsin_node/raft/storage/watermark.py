@@ -7,8 +7,6 @@ why each journal sync updates the watermark file but need not sync that file too
 docs/internals/storage.md.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from pathlib import Path

@@ -3,8 +3,6 @@
 Errors never quote a token field, in case a caller put the secret where its hash belongs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -8,8 +8,6 @@ A parent is never changed, because without a slash it is a namespace. In a filte
 that name one job, calendar or run are, so a bulk change reaches nothing that it has not named.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, MutableSequence
 from dataclasses import dataclass
 from typing import Any

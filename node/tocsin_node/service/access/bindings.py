@@ -1,7 +1,5 @@
 """Validates bindings, the rules that map single sign-on claims to roles, and applies them."""
 
-from __future__ import annotations
-
 from tocsin.v1 import access_pb2
 from tocsin_node.admission import NAME_PART, QUEUE_ALLOWED, Violations
 from tocsin_node.core.access import GROUP, PLACEHOLDER, Binding, BoundRoles

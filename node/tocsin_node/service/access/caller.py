@@ -1,7 +1,5 @@
 """An authenticated caller, and what its roles allow."""
 
-from __future__ import annotations
-
 import difflib
 import functools
 from collections.abc import Container, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Restricts the counts in a node's status to the namespaces that the caller may read."""
 
-from __future__ import annotations
-
 from tocsin.v1 import cluster_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.core.store.state import State

@@ -4,8 +4,6 @@ Handlers leave out such runs themselves. Their names also appear in summaries an
 jobs that were kept. Those are found here by field name, so a new RPC needs no code of its own.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, MutableSequence
 from typing import Any

@@ -6,8 +6,6 @@ are stored in shard 0 (the home shard), so the leader of another shard first upd
 there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

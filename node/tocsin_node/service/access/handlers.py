@@ -5,8 +5,6 @@ queue the caller may serve, if the queue is granted to that namespace alone. The
 the input of those jobs and decides their outcome, so no other team's work comes within its reach.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A namespace that passes to another team loses its rows. If the same team gets it
 still owed, but they are hidden like its earlier runs until an admin reinstates it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

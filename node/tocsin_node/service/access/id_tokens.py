@@ -4,8 +4,6 @@ This is the only module that needs the `sso` extra. Call its functions in a thre
 not block the event loop.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

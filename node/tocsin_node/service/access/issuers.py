@@ -1,7 +1,5 @@
 """Turns an ID token into a verified identity, without blocking the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import importlib.util
@@ -11,7 +9,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tocsin._transport import oidc
 from tocsin.errors import Unavailable
@@ -21,9 +19,7 @@ from tocsin_node.core.access import GROUP, SIGNED_IN_PREFIX
 from tocsin_node.core.store.sign_ins import Claims
 from tocsin_node.runtime.threads import in_own_thread
 from tocsin_node.security.certs import only_certificates
-
-if TYPE_CHECKING:
-    from tocsin_node.service.access.id_tokens import IdToken
+lazy from tocsin_node.service.access.id_tokens import IdToken, import_keys
 
 REFETCH_S = 5.0  # the least time between two fetches from one issuer
 FRESH_S = 300.0  # keys are fetched again after this long, so that a withdrawn key stops working
@@ -103,7 +99,6 @@ class Keys:
     def _download(self) -> list[Any]:
         if importlib.util.find_spec("joserfc") is None:
             raise Unavailable(_NO_EXTRA)
-        from tocsin_node.service.access.id_tokens import import_keys  # noqa: PLC0415 - optional
 
         provider = self._provider = oidc.Provider(self._issuer.app, self._ca_file)
         if not (keys := import_keys(provider.keys())):

@@ -3,8 +3,6 @@
 A lease's fencing token is not secret, so knowing it does not prove that a caller holds the lease.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypeVar
 

@@ -3,8 +3,6 @@
 The checks that must hold when the command is applied are in core/rules/auth/teams.py.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import cached_property

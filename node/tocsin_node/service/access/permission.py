@@ -1,7 +1,5 @@
 """The permissions that an RPC can require. service/methods.py assigns one to each RPC."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Removes payloads and output from responses, in namespaces where the caller is only a viewer."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """The methods of AccessService for single sign-on."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """Ends open streams whose access has changed, at a cost that idle streams do not add to."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Checks tokens against this node's cluster file and its copy of the replicated state."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 

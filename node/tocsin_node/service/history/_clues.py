@@ -5,7 +5,6 @@ a term's bytes cannot match. Other bytes can look the same, so each row is check
 """
 
 # ruff: noqa: S608 - the SQL text is built from constants
-from __future__ import annotations
 
 import re
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 The SQL only narrows the search. Each row is then checked like a run in memory.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

@@ -1,7 +1,6 @@
 """The methods of JobService that read past definitions."""
 
 # ruff: noqa: S608 - the SQL text is built from constants
-from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing

@@ -4,7 +4,6 @@ That order is the same on every node and shard, so a position in it is a complet
 """
 
 # ruff: noqa: S608 - the SQL text is built from constants
-from __future__ import annotations
 
 from dataclasses import dataclass, field
 from itertools import starmap

@@ -5,7 +5,6 @@ no two shards return the same run. A run in memory takes precedence over its row
 """
 
 # ruff: noqa: S608 - the SQL text is built from constants
-from __future__ import annotations
 
 import dataclasses
 import json

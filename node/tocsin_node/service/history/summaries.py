@@ -1,7 +1,5 @@
 """Adds archived runs to the dashboard's grids and durations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 

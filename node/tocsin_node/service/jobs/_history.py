@@ -3,8 +3,6 @@
 planning/audit.py computes the audits, and planning/explain.py the explanations.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor

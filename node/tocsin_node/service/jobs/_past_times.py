@@ -4,8 +4,6 @@ They are refused, except while the job's namespace or queue is paused. A rollbac
 pause, and the definition that it restores was valid when it was first stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ Other schedules do not have them. The edit then skips them, which lists them as 
 job is latest-only.
 """
 
-from __future__ import annotations
-
 from tocsin import _advice
 from tocsin_node.core.model import Job, JobSpec
 from tocsin_node.core.rules.definitions import retiring

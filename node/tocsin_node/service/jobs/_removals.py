@@ -1,7 +1,5 @@
 """Reads the request with which a deploy removes a job."""
 
-from __future__ import annotations
-
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Violations
 from tocsin_node.core.model import Job, PauseCause

@@ -3,8 +3,6 @@
 A run can start between two commands, so it must not be retried before an earlier run of its key.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 

@@ -4,8 +4,6 @@ The plan and the progress of a repair are the same survey, made before and after
 Generators yield between small steps, and the state may change during each pause.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field, replace

@@ -6,8 +6,6 @@ The leader decides this before it proposes the trigger, because dates and stuck 
 time zones and its clock.
 """
 
-from __future__ import annotations
-
 import json
 from itertools import islice
 from typing import NamedTuple

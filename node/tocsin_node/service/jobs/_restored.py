@@ -1,7 +1,5 @@
 """`CreateJobRequest.restored`: a job that continues a deleted one."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin.v1 import job_pb2

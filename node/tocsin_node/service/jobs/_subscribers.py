@@ -1,7 +1,5 @@
 """Lists who would be notified of a job's events, by the rules that send those events."""
 
-from __future__ import annotations
-
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import ALARM_EVENTS, EventKind
 from tocsin_node.core.rules.events import notifications, selection

@@ -1,7 +1,5 @@
 """Warns of an edit that changes which day a parameter means."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from tocsin_node.core import dates

@@ -1,7 +1,5 @@
 """Warns of a definition or edit that would not limit or order each key as its author expects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 

@@ -3,8 +3,6 @@
 A request asks for that with `refuse_mistakes`. Other calls, such as a restore's, get warnings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tocsin import _scripts

@@ -10,8 +10,6 @@ The old time then stands in the timetable in place of the new one. If a later da
 it, or a calendar now excludes it, the day runs at once instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import date, datetime, time, timedelta
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Validates jobs and previews schedules without a cluster, for the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from pathlib import Path

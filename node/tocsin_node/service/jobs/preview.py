@@ -1,7 +1,5 @@
 """Previews the next fire times of a stored job, or of schedules given in the request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """ReconcileRuns: the step after a rollback. core/rules/by_request/reconciling.py has the rules."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from functools import cache, partial

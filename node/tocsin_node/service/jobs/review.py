@@ -1,7 +1,5 @@
 """Finds likely mistakes in a valid definition, for `Job.warnings`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Finds likely mistakes in a shell job's command, for `Job.warnings`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

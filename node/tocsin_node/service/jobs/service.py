@@ -1,7 +1,5 @@
 """JobService: maps each RPC to the class that implements it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Summarises how long the retained runs of one job took."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import islice, pairwise

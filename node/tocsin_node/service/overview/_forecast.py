@@ -1,7 +1,5 @@
 """Counts the occurrences due in each minute of the next 24 hours, by queue."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from heapq import nlargest
 

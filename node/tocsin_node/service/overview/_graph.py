@@ -1,7 +1,5 @@
 """Fills in a dependency graph with each job's state for the period that the caller chose."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice

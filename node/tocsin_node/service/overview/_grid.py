@@ -1,7 +1,5 @@
 """Builds the grid that shows the state of each part or host (rows) in a job's newest runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 

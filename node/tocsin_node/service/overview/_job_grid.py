@@ -3,8 +3,6 @@
 Each cell summarises the results of the job's scheduled times in that day or hour.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
 

@@ -1,7 +1,5 @@
 """Defines a late run for the dashboard's summaries."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from tocsin.v1 import overview_pb2

@@ -1,7 +1,5 @@
 """Caches the searchable text of jobs by ranges of names, so that a search can skip whole ranges."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 

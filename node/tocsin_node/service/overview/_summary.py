@@ -1,7 +1,5 @@
 """Builds the overview from a scan of jobs and their retained runs."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import Counter
 from collections.abc import Iterable, Iterator

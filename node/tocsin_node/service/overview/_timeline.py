@@ -1,7 +1,5 @@
 """Expands the ranges of a job's ledger into single occurrences, and adds backfilled times."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 

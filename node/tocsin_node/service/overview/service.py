@@ -1,7 +1,5 @@
 """The RPCs of OverviewService."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
 

@@ -3,8 +3,6 @@
 Its runs never enter the list of undone work, so a subscription that fails is blocked instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace

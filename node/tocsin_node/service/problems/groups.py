@@ -4,8 +4,6 @@ Blocked jobs with one cause share a group. A job's undone work is a group, which
 that this work blocks.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Converts problems to their API messages."""
 
-from __future__ import annotations
-
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import Job
 from tocsin_node.core.store.state import State

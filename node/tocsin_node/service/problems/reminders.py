@@ -4,8 +4,6 @@ core/rules/events/reminders.py turns the reports into one reminder a day. Only r
 the state are proposed, so a lasting problem costs a subscription one log entry a day.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 A scan reads the indexes of unfinished and failed work, so healthy jobs cost nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
 

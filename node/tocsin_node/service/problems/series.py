@@ -1,7 +1,5 @@
 """Builds the series of the jobs that need attention."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from prometheus_client.core import GaugeMetricFamily, Metric

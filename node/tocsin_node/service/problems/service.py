@@ -1,7 +1,5 @@
 """ListProblems, and the scans that other RPCs use to report problems."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Divides a limited number of series equally among the namespaces and kinds that need them."""
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """ListUndone: the list of undone work as one caller may see it, with the runs that are stuck."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Iterable

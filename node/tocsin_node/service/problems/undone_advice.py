@@ -1,7 +1,5 @@
 """Completes a job's problem of undone work for one caller, from the rows of its list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

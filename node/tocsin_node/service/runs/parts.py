@@ -1,7 +1,5 @@
 """Names the children that keep a parent from succeeding, apart from those that have failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 

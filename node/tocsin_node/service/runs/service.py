@@ -1,7 +1,5 @@
 """RunService: maps each RPC to the class that implements it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher

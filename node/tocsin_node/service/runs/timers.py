@@ -1,7 +1,5 @@
 """Lists timers by due time, by merging the indexes of their jobs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from heapq import heappop, heappush

@@ -5,8 +5,6 @@ runs that changed after the last revision that it sent. A slow reader therefore 
 sees each run's newest state instead of every step, and can resume on another node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable

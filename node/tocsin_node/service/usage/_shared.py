@@ -1,7 +1,5 @@
 """Shares a scan between all callers, and repeats it rarely enough to use about 1 % of a core."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import Generic, Protocol, TypeVar

@@ -1,7 +1,5 @@
 """Builds the Prometheus metrics for demand by queue and for usage by namespace."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from prometheus_client.core import GaugeMetricFamily, Metric

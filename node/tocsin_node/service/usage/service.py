@@ -1,7 +1,5 @@
 """The RPCs of UsageService."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 from heapq import merge

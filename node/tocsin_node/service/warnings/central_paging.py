@@ -1,7 +1,5 @@
 """Whether central paging watches the jobs, so that they need no subscription."""
 
-from __future__ import annotations
-
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 

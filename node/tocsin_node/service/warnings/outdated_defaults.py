@@ -1,7 +1,5 @@
 """Finds the stored jobs whose next deploy may give them safer defaults."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 
 from tocsin.diagnostics import Advice

@@ -1,7 +1,5 @@
 """What a check of the setup finds."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tocsin.diagnostics import Advice

@@ -1,7 +1,5 @@
 """ListWarnings, which groups the jobs that each check finds."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from functools import partial
 from heapq import nsmallest

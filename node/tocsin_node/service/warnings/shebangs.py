@@ -1,7 +1,5 @@
 """Finds the stored shell jobs that do not run as they would in a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from hashlib import blake2b
 

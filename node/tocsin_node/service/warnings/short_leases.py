@@ -1,7 +1,5 @@
 """Finds the jobs whose long attempts would be stopped by a short outage of the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 
 from tocsin import _advice

@@ -1,7 +1,5 @@
 """Finds the scheduled jobs whose workers are all on one host, and would stop with it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 
 from tocsin._transport import dev_folder

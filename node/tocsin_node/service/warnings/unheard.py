@@ -1,7 +1,5 @@
 """Finds the problems of which no subscription would notify anyone."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from tocsin._owner_labels import APP_LABEL

@@ -9,8 +9,6 @@ Nothing else in the session waits for checkpoints, because a nearly full disk or
 queue can keep them out of the log for hours.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -5,8 +5,6 @@ that to each new leader. The call therefore returns only after the worker confir
 gets no response retries on the next leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from tocsin.v1 import worker_pb2

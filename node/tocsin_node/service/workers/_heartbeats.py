@@ -4,8 +4,6 @@ A heartbeat is answered only after a majority has confirmed that this node still
 round of confirmation serves all the heartbeats that wait for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Validates a worker's Hello frame and builds its session."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from tocsin import _team

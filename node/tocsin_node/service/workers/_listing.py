@@ -1,7 +1,5 @@
 """Lists the workers of this leader, a page at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from heapq import heappop, heappush
 

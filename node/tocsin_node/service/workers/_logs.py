@@ -4,8 +4,6 @@ The logs go to the node's relay and never into the Raft log. Reports do not wait
 are still stored if the session ends first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Applying a `Successes` command has a fixed cost on every node, however few runs 
 merging, a worker with few slots would cause that cost every few runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

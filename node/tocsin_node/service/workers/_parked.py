@@ -7,8 +7,6 @@ ends the whole stream.
 gRPC allows a stream one read and one write at a time, and cannot resume a cancelled read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterable, AsyncIterator

@@ -1,7 +1,5 @@
 """Serves the standby streams of one node, and tells workers where to open them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

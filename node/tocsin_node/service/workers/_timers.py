@@ -1,7 +1,5 @@
 """The timers that all worker sessions share: keepalives, silence checks and delayed sends."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

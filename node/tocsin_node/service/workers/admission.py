@@ -9,8 +9,6 @@ that can take ready runs which the others cannot is admitted even if none is idl
 is falling behind. Idle workers then give up their places too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

@@ -1,14 +1,9 @@
 """Filters and counts the workers of a list."""
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import TYPE_CHECKING
 
 from tocsin.v1 import worker_pb2
-
-if TYPE_CHECKING:
-    from tocsin_node.leader.dispatch.sessions import Session, WorkerInfo
+lazy from tocsin_node.leader.dispatch.sessions import Session, WorkerInfo
 
 _PRESENT = ("busy", "draining", "stuck", "lost")
 GONE = "gone"  # Such workers are listed only on request, and do not count in "all".

@@ -1,7 +1,5 @@
 """WorkerService: opens worker sessions (see stream.py), and lists and drains workers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterable
 
 from tocsin.v1 import worker_pb2

@@ -3,8 +3,6 @@
 Only the leader knows how many workers there are. Its followers report how many standbys they hold.
 """
 
-from __future__ import annotations
-
 from tocsin_node.leader.dispatch.dispatcher import Dispatcher
 from tocsin_node.replica import Replica
 

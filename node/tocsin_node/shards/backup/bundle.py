@@ -4,8 +4,6 @@ The file is the magic, the length and CRC-32 of the table, the table, and the pa
 Each part is an ordinary snapshot file with its own checksums, and is read in place.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Checks, extracts and merges the backup files of a sharded cluster. Inputs are only read."""
 
-from __future__ import annotations
-
 import hashlib
 import tempfile
 from collections.abc import Mapping, Sequence

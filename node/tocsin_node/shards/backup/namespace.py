@@ -1,7 +1,5 @@
 """Reads one namespace from a backup of any cluster, as the client's types."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace

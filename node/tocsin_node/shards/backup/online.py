@@ -4,8 +4,6 @@ Home's exclusion record holds back moves and placements until every shard has wr
 each namespace is in exactly one of them. The parts are then sent one after another.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

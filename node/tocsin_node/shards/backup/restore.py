@@ -1,7 +1,5 @@
 """Makes the data folders of all shards from one backup, with one first index and incarnation."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 from collections.abc import Collection, Sequence

@@ -4,8 +4,6 @@ Parts that were extracted from stopped nodes end at different points. A namespac
 several of them, or in none. The complete copy with the highest epoch wins.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field

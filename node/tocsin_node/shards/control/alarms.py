@@ -1,7 +1,5 @@
 """Passes the alarms of other shards to an alarm subscription, which lives in one shard."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tocsin_node.admission import RequestError

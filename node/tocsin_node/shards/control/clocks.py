@@ -1,7 +1,5 @@
 """Applies a tzdata update, or the choice of a trusted clock, to every shard."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

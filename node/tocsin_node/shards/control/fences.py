@@ -3,8 +3,6 @@
 The fence stays with the namespace that last advanced it, which may be in any shard.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Every pass begins from what the members report, so a new leader can continue at any point.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator

@@ -4,8 +4,6 @@ Home's leader keeps sending its committed members to any shard that differs, so 
 change completes by itself. A removed node runs its other shards until each has removed it too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@ Home stores every queue's settings, and `copies` sends them to the other shards.
 core/rules/sharding/anchors.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterable

@@ -1,7 +1,5 @@
 """Spreads the shards' leaders over the members. Home's leader decides, and never moves itself."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The loop at home's leader that surveys the shards, and corrects their members and leaders."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What a shard's leader reports about its shard, for listing, founding and leader placement."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterable

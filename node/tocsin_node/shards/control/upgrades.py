@@ -4,8 +4,6 @@ Home switches first, and a shard that holds an older schema follows it. That als
 that was down during the call, or is added later.
 """
 
-from __future__ import annotations
-
 from google.protobuf.message import Message
 
 from tocsin_node.admission import RequestError

@@ -1,7 +1,5 @@
 """Lets home choose the rules of a time zone that another shard is the first to use."""
 
-from __future__ import annotations
-
 import logging
 
 from tocsin_node.admission import RequestError

@@ -3,8 +3,6 @@
 Comparing editions needs no record of changes, so any leader can bring any shard up to date.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the copied tables of any shard, page by page."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

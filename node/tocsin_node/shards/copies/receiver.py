@@ -3,8 +3,6 @@
 It reads the copy itself, because home may take seconds to notice that a shard is back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

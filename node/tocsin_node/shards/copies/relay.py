@@ -1,7 +1,5 @@
 """The loop of a shard's leader that sends its outbox to home (see core/rules/sharding/relay.py)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The loop of home's leader that keeps every other shard's copy up to date."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

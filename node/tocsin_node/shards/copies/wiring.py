@@ -1,7 +1,5 @@
 """Connects the copying of shared state to one node, and answers the other parts' questions."""
 
-from __future__ import annotations
-
 import contextlib
 
 from tocsin_node.admission import RequestError

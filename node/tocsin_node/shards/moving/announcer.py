@@ -1,7 +1,5 @@
 """The loop on home's leader that hands a recorded move to its source."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """Plans the moves that even out the shards. It uses no state and makes no calls."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Collection, Mapping, Sequence
 

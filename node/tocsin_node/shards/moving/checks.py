@@ -5,8 +5,6 @@ not answer is skipped, because a move tolerates a member that is down and aborts
 target is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Connects the loops and calls of moves to a shard's process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """The calls that start, list, abort and plan moves. Home's leader serves them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """What the loops of a move need from their node. The simulation supplies its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """What a shard reports to home about its namespaces and its part in a move."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tocsin_node.core.model import DAY_MS, Job, namespace_of

@@ -1,7 +1,5 @@
 """Keeps one shard's process running, for the supervisor."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

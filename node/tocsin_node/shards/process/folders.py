@@ -4,8 +4,6 @@ A shard's folder holds its plan. Its process starts only if the folder also has 
 `create` alone gives it. So an empty folder, which may be an unmounted disk, never becomes a voter.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from pathlib import Path

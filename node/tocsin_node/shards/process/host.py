@@ -4,8 +4,6 @@ It makes the shards' folders, which the supervisor then finds. A folder is made 
 leader founds the shard, or when the operator has asked this node to join or rejoin.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

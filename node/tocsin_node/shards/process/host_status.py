@@ -3,8 +3,6 @@
 Every client, including a released one, therefore sees the totals and alarms of all shards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Each side sends its whole state as a line of JSON whenever that changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

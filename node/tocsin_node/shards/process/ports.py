@@ -1,7 +1,5 @@
 """Checks that every shard can have its ports on every member."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable, Mapping
 

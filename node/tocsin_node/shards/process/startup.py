@@ -1,7 +1,5 @@
 """Decides whether a sharded node, and each of its processes, may start. Nothing is written."""
 
-from __future__ import annotations
-
 from tocsin_node.config import Config
 from tocsin_node.raft.errors import StartRefused, rejoin_command
 from tocsin_node.raft.startup import StartFlag

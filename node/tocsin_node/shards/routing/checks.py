@@ -4,8 +4,6 @@
 after: its answer counts only if the namespace was owned, in one epoch, all that time.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
 from typing import Any

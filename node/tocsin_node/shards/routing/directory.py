@@ -1,7 +1,5 @@
 """What this process believes about the owners of namespaces. All of it is a hint."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import OrderedDict
 from collections.abc import Sequence

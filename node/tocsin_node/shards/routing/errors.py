@@ -1,7 +1,5 @@
 """The errors of routing that a caller can retry, and how older callers receive them."""
 
-from __future__ import annotations
-
 from tocsin_node.admission import RequestError
 from tocsin_node.service.context import CallContext
 

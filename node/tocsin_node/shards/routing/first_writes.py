@@ -4,8 +4,6 @@ A write that is malformed, or that the caller may not make, places nothing. It g
 answers for every namespace that is not placed.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

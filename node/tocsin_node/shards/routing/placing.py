@@ -4,8 +4,6 @@ The two steps are entries in different logs. If the second is lost, the shard an
 without naming another, and the caller's node then asks home, which repeats the adoption.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict

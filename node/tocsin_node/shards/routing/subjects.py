@@ -1,7 +1,5 @@
 """Finds the namespaces that a request is about, and who may learn where they are."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tocsin_node.admission import NAME_PART

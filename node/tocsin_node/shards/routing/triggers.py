@@ -1,7 +1,5 @@
 """Serves the messages of a trigger stream as TriggerJobs calls, one for each shard."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Finds the record of a batch that was first sent before the cluster had shards."""
 
-from __future__ import annotations
-
 from tocsin_node.admission import RequestError
 from tocsin_node.admission.fields import REQUEST_ID
 from tocsin_node.core.result import Reason

@@ -4,8 +4,6 @@ An event's number is TIME_BASE plus three fields, highest first: its cluster tim
 its shard, and its place among that shard's events of that millisecond.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import chain

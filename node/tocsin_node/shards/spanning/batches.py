@@ -4,8 +4,6 @@ Every shard gets the caller's request id. A shard records the items of each name
 and those records move with the namespace, so a retry is recognized however it is split.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Writes that every shard applies: sweeps by filter, DrainWorker and RemoveHost."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -5,8 +5,6 @@ position serves all shards and each end is exported once. To find gaps, the curs
 shard's position in its own log and its watermark; see `service/_export.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, NamedTuple

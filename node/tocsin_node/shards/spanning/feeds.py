@@ -4,8 +4,6 @@ Their order across shards begins with cluster time. A page ends before the earli
 shard's log has reached, so that nothing can later appear behind the cursor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

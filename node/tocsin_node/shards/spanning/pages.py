@@ -4,8 +4,6 @@ A list's own page token names a position in its order, which means the same on e
 therefore used unchanged, and stays valid when a namespace moves or a shard is added.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

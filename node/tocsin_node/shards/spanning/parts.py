@@ -1,7 +1,5 @@
 """Serves one shard's part of a call, and reports which namespaces the answer covers."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The table of the calls that span shards, with the merger of each."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ answers are in, there was an instant at which all of them held. Such a set of ve
 so the second round is needed only once after a move.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, NamedTuple, TypeVar

@@ -4,8 +4,6 @@ Feeds that span shards are ordered by cluster time. Only an applied entry proves
 one can follow, whoever leads next.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Converts between one shard's log indexes and cluster time. Both ways err towards the past."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 

@@ -1,7 +1,5 @@
 """Page tokens and cursors that hold a position for each shard."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 from typing import Any, TypeVar

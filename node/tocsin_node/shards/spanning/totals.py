@@ -1,7 +1,5 @@
 """Adds up what several shards report about the same thing. Each list is in shard order."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import chain, islice

@@ -5,8 +5,6 @@ Every move copies those records, so each shard with one of the batch's namespace
 A shard that has a record of the id rejects its part, and is then asked about the whole batch.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from tocsin_node.admission import RequestError

@@ -4,8 +4,6 @@ A revision of such a watch is TIME_BASE plus a cluster time up to which every sh
 been sent. `ShardWatches` serves one shard in those terms, and `watch_all` merges the shards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """The dashboard's pages. They only read; their buttons call the HTTP API."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from starlette.routing import Mount, Route

@@ -1,7 +1,5 @@
 """The editor of calendars, with its preview of the dates and the review before saving."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Converts between the calendar form and a calendar. The fields are the keys of a calendar file."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

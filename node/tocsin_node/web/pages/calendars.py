@@ -1,7 +1,5 @@
 """The list of calendars, and one calendar."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from tocsin.v1 import calendar_pb2

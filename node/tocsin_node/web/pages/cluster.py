@@ -1,7 +1,5 @@
 """Queues and workers, cluster members, and the access log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A job's definition, arranged for reading."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass, fields
 from pathlib import Path

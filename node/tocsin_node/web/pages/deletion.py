@@ -1,7 +1,5 @@
 """What the dialog that confirms a job's deletion says. It is read when the dialog opens."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

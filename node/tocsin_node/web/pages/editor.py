@@ -1,7 +1,5 @@
 """The editor of jobs and subscriptions, with its schedule preview and the review before saving."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The dashboard's words for the events that a subscription sends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The queues, jobs and calendars that the editor offers for a namespace."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ named like `needs.0.job`. Keys without a field are YAML in the field `more`, so 
 what a job file does and loses nothing of an existing job.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The job file's reader and the cluster do the validating. Each stops at its first
 so the form is checked again with the bad fields replaced, until nothing new is found.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar

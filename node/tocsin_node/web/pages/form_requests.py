@@ -1,7 +1,5 @@
 """Reads the form that an editor posts, and answers one that cannot be saved."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from starlette.responses import JSONResponse, Response

@@ -1,7 +1,5 @@
 """What all pages share: login, errors, and what is shown without a quorum."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A job's graph, laid out in columns from upstream to downstream."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The grid of jobs by day or hour, with the repair of their undone work or of a whole period."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
 from itertools import groupby

@@ -1,7 +1,5 @@
 """The changes to the definition of a job, or to those of a namespace."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """Converts between the job form and a job file's document."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import defaultdict
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The list of jobs, one job, and its backfill form."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

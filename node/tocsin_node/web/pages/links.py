@@ -1,7 +1,5 @@
 """Finds the http and https URLs in a user's text, so that a template can link them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Undone work appears as the rows of its list. What those rows block appears below
 other problem has an entry of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 

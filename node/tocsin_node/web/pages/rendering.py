@@ -1,7 +1,5 @@
 """The template environment. Every value is escaped, and control characters are made visible."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

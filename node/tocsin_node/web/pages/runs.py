@@ -1,7 +1,5 @@
 """The list of runs, and one run."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable

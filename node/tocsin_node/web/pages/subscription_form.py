@@ -4,8 +4,6 @@ Events and payloads have several spellings. Hidden fields carry the stored ones,
 unless the user changes their meaning.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import shlex

@@ -1,7 +1,5 @@
 """The list of subscriptions."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from tocsin._convert.job import from_job

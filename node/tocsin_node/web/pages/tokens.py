@@ -1,7 +1,5 @@
 """The tokens that the owners of a namespace manage."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from tocsin._transport import credentials

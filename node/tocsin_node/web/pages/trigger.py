@@ -1,7 +1,5 @@
 """The form that triggers a job with parameters, arguments, variables, or some of its parts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any, NamedTuple

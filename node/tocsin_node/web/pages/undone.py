@@ -1,7 +1,5 @@
 """The list of undone work as the overview and a job's page show it, and the plan of a repair."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Chooses the requests behind Repair and Dismiss, for a row of the list, a job or a run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

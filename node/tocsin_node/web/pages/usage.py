@@ -1,7 +1,5 @@
 """What each namespace uses of its limits, and how late its runs start."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from starlette.responses import Response

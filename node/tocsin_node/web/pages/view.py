@@ -1,7 +1,5 @@
 """One user's request for a page: identity, preferences, reads and rendering."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

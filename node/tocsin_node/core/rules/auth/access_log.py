@@ -1,7 +1,5 @@
 """Applies an authenticated caller's command, and records its changes in the access log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

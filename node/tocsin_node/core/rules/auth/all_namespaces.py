@@ -6,8 +6,6 @@ other shards (see sharding/relay.py). No other namespace may use the subscriptio
 that namespace's workers would then receive the events of all namespaces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from tocsin_node.core.access import ADMIN_NAMESPACE, Binding, NamespacePolicy, Principal

@@ -9,8 +9,6 @@ rotating a token requires. Without `merge`, the command states what becomes of t
 lists or prunes, so it may change their roles.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
 

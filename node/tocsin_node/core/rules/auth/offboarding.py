@@ -16,8 +16,6 @@ with a `{namespace}` binding, it is "unnamed", and can change without the cluste
 then keeps the namespace until the next grant, which is a handover unless an admin reinstates it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence

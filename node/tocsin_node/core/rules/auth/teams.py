@@ -5,8 +5,6 @@ with the `owner` role in that namespace. Team principals exist only from schema 
 not affect older log entries.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property

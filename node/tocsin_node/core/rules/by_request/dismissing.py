@@ -4,8 +4,6 @@ A dismissed part counts as tolerated, so its run can succeed and start the jobs 
 dismissed run keeps its result. undone_work/dismissals.py takes the work off the list.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 This is apart from following.py, which changes the runs, because the hooks import it.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.job_traits import same_for_runs
 from tocsin_node.core.model import Job, JobSpec, Misfit, Overlap, Run, Update, namespace_of

@@ -4,8 +4,6 @@ The leader's plan only names the runs. Each is checked again here, so work that 
 dismissed since the plan is left alone. Times that never had a run go to pipelines/repairs.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from tocsin_node.core.command import RepairRuns

@@ -13,8 +13,6 @@ until no run is stale. An edit in a paused namespace is a "rollback". The earlie
 then be harmful, so no run keeps it, or continues with a list of parts that it made.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import shares

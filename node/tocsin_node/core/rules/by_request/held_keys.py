@@ -4,8 +4,6 @@ Such a "holder" keeps its place in the key's line, so later runs wait for it. It
 and counts toward the limits on pending runs and payloads instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from tocsin_node.core.command import DismissFailures, DismissRuns

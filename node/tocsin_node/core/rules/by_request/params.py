@@ -5,8 +5,6 @@ module, because it may change between releases and all replicas must get the sam
 checks that the two agree.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 The run gets its old name and job uid, which make its idempotency key and those of its parts.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import dates, shares

@@ -4,8 +4,6 @@ Only a worker can tell whether a function takes some arguments. It reports its f
 with a refusal. An old worker in a rolling deploy has another one than the job, so its run retries.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.command import Complete
 from tocsin_node.core.job_traits import same_execution

@@ -4,8 +4,6 @@ The run keeps its name, and so the idempotency key of each part. It also keeps t
 finished parts, which fan_out/listings.py leaves out of the new list.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core.model import Extra, Family, Job, Run, RunState, changed

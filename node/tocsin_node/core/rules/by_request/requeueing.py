@@ -1,7 +1,5 @@
 """Makes a run pending again, under its own name and so with its idempotency key."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

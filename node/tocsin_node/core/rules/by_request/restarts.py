@@ -4,8 +4,6 @@ The run does not end in between. It therefore keeps its checkpoint, starts no ot
 no event, and a new leader needs only the run's mark to continue. A cancellation overrides the mark.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.model import Run, changed
 from tocsin_node.core.rules.by_request import params, requeueing
 from tocsin_node.core.rules.fan_out import children

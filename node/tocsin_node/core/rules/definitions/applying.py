@@ -1,7 +1,5 @@
 """Creates or updates a batch of jobs under one request id, as `job apply` does."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 

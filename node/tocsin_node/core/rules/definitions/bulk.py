@@ -20,8 +20,6 @@ To add a kind:
    calls `count` for each finished item.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ Until it starts, that run only stands for the job's next time. An edit, pause or
 removes it without a record, and an edit or resume creates another.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

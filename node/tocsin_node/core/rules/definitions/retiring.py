@@ -4,8 +4,6 @@ A retired job is paused, and neither its schedule nor `after` creates runs. It k
 its undone work. leader/retirements.py deletes it once it owes nothing, and a resume brings it back.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

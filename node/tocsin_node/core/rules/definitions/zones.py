@@ -8,8 +8,6 @@ Only zones in use are stored, at two or three kilobytes each. A zone gets a new 
 its rules change. The newest `RULES_MAX` versions are kept, which limits how far back audits go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ connected. The alert is cleared by a successful run, or by an edit of `must_succ
 A job is done once its final run has succeeded. It then has no deadline until it gets a new time.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

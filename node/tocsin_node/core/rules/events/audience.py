@@ -5,8 +5,6 @@ run can also fail or pause a job that the team now has, so the team gets that ev
 run's name, error or output. Subscriptions to all namespaces belong to admins, who see everything.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

@@ -4,8 +4,6 @@ Another run's success does not do their work. Each counts until it is retried or
 key settles it (undone_work/same_work.py). One that is evicted counts as dropped instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 

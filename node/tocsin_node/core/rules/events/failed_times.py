@@ -4,8 +4,6 @@ The state machine cannot evaluate schedules, so the upstream times that a run ne
 from the times in the ledger and in stored runs. planning/needs.py computes them exactly.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import islice

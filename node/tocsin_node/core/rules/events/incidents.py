@@ -7,8 +7,6 @@ neither lose nor repeat it. A report whose event cannot be delivered changes not
 repeats the report later.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

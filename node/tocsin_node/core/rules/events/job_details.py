@@ -3,8 +3,6 @@
 This happens in the job's shard, before the event is stored, so every delivery has the same content.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ An event that reports a problem is sent only if the problem still exists. If the
 too many waiting runs, the event stays held back, so a large backlog is delayed and never dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -11,8 +11,6 @@ problem, if the subscription has no undelivered event of that kind about that jo
 used too, the job's newest event is held back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 That is a job's `Baseline`, and the due work that a policy has dropped, which the job still "owes".
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import allowances, endings, schemas

@@ -4,8 +4,6 @@ The event closes a ticket, so the success of other work must not send it. It fol
 the request that takes the last such work off the list. Until then the job stays in `State.failing`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 

@@ -5,8 +5,6 @@ command. The event is created in the log entry that starts the subscription's ne
 change can neither lose nor repeat it.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.command import ReportProblems
 from tocsin_node.core.model import DAY_MS, Event, EventKind, Job, ReminderDay
 from tocsin_node.core.result import Applied, Result

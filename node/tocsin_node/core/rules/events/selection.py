@@ -5,8 +5,6 @@ Labels can change while a problem lasts. The subscriptions that watched a job wh
 reported are therefore recorded as its "witnesses", and they also get the event that ends it.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.model import ALL_WATCHERS, Event, EventKind, Job, Notify, namespace_of
 from tocsin_node.core.store.state import State

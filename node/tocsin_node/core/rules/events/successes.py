@@ -4,8 +4,6 @@ Only a command has output here: its worker masks it and puts it in the result. O
 not masked, and logs are not replicated.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -6,8 +6,6 @@ ordinary replicated run, so all its events are sent again if its worker dies.
 Successes have summaries and intervals of their own, apart from all other events.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from msgspec.structs import replace

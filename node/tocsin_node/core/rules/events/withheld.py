@@ -8,8 +8,6 @@ If a job recovers although a scheduled time is still failed, one event names tha
 late_events.py sends the kept events after the pause, or when there is room.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Event, EventKind, Job
 from tocsin_node.core.silence import Recipient, Withheld

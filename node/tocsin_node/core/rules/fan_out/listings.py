@@ -6,8 +6,6 @@ their size. From then on the rules for fixed parts apply. A retry keeps both, so
 only on request (by_request/relisting.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

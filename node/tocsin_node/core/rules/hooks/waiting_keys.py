@@ -23,8 +23,6 @@ This holds because the name of a namespace, job, queue or concurrency key is nev
 contains neither `/` nor `@`.
 """
 
-from __future__ import annotations
-
 import functools
 
 from tocsin_node.core.model import CHILD_MARK, Run, Scope, ScopeKind, namespace_of

@@ -3,8 +3,6 @@
 The run's state stays, so nothing is repeated, and no event is raised.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

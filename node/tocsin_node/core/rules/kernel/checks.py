@@ -9,8 +9,6 @@ Invariants:
       rejected.
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol, TypeGuard
 
 from tocsin_node.core.command import RequestKey

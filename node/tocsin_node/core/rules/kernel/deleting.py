@@ -6,8 +6,6 @@ Invariants:
     - From schema 5, one call removes a bounded number of runs, so that no log entry takes long.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from tocsin_node.core import schemas

@@ -7,8 +7,6 @@ Invariants:
     - A run that keeps being released backs off, so that it cannot take every turn of its job.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

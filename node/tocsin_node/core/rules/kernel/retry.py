@@ -5,8 +5,6 @@ Invariants:
     - No wait exceeds the policy's maximum, even with jitter.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from tocsin_node.core.model import RetryPolicy

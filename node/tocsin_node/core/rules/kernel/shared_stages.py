@@ -7,8 +7,6 @@ A batch keeps its caches in plain dicts, and looks a run up before it calls a fu
 for every run would make grants 6% slower.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core.batch import Grants
 from tocsin_node.core.command import Decision
 from tocsin_node.core.model import Cause, Origin, Run, RunProgress, first_stage

@@ -3,8 +3,6 @@
 The pause also keeps the job's waiting runs from starting (see holds.py).
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

@@ -7,8 +7,6 @@ A trigger for now during a hold is exempt, and may "pass" (start ahead of) the h
 Callers first test whether it is empty, so a cluster without pauses does no extra work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, islice
 

@@ -6,8 +6,6 @@ it was last resumed. Notifications therefore resume on time even if the command 
 is delayed.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A dependant's run is created in the log entry that ends the upstream run, so a l
 neither lose nor repeat it. Its name is derived from the upstream run's name.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from collections.abc import Iterator

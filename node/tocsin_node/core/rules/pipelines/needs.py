@@ -5,8 +5,6 @@ The leader works out whether a run's needs are met (planning/needs.py). Its comm
 anything that the leader's decision depends on has changed since that index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, takewhile
 

@@ -6,8 +6,6 @@ memory, however many they are. The leader fires them in order as room appears, a
 misfire. The backlog ends when the job's next time is in the future. See planning/backlog.py.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, Overlap
 from tocsin_node.core.store.state import State

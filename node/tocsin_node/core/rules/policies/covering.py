@@ -4,8 +4,6 @@ Handlers read a run's times as one period, so that period must hold no time that
 cover, apart from those that a calendar excludes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 

@@ -4,8 +4,6 @@ The key's limit of one does the rest. It keeps a run that joins at the front, su
 retried by hand, from starting during another's attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tocsin_node.core.command import SetAside

@@ -4,8 +4,6 @@ An outage begins with the last entry before it, unless the new leader knows a la
 the cluster still worked. Safe mode is an outage too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tocsin_node.core import schemas

@@ -9,8 +9,6 @@ Creation, start and end times also stay, because they identify run logs and orde
 restores and offboardings.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

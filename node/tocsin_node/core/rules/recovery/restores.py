@@ -4,8 +4,6 @@ The lost cluster may have run any time up to the restore, under the idempotency 
 gets again. A handler skips a key that it knows, so work that is added to such a run would be lost.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import schemas

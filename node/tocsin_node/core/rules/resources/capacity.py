@@ -3,8 +3,6 @@
 The resources are listed in `shares.RESOURCES`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import filterfalse

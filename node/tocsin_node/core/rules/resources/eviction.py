@@ -7,8 +7,6 @@ entries continue it.
 From schema 8, some runs become extra runs instead of being evicted; see store/extras.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from itertools import islice

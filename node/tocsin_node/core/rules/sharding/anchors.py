@@ -9,8 +9,6 @@ using it. Once every shard has applied that, each shard's list of namespaces tha
 only shrink. The home shard then reads the lists, picks the anchor and opens the queue again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 

@@ -4,8 +4,6 @@ To copy another table, add it to `_TABLES`. Its records must be immutable object
 `marker` must change whenever a record is added, replaced or removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """A lock in the home shard: only one move, tzdata update, backup or shard removal runs at once."""
 
-from __future__ import annotations
-
 from tocsin_node.core.command import BeginExclusive, EndExclusive
 from tocsin_node.core.model import utc_text
 from tocsin_node.core.movement import Exclusive, ExclusiveKind

@@ -13,8 +13,6 @@ Without authentication, a fence is stored in the shard of the namespace that its
 or else in the home shard. Every namespace that has advanced the fence must be in that shard too.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -3,8 +3,6 @@
 A "halt" is an interval in which a move between shards kept the namespace from starting runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

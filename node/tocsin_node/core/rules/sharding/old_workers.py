@@ -1,7 +1,5 @@
 """Records the queues of workers that lack shard support, and so serve only the home shard."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 

@@ -4,8 +4,6 @@ The directory, which maps namespaces to shards, is used only to route calls. The
 guarantees that only one shard changes a namespace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import compress
 from typing import Any

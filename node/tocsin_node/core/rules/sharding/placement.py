@@ -1,7 +1,5 @@
 """Assigns a new namespace to a shard. The home shard chooses, and the chosen shard accepts it."""
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.command import (
     AdoptNamespace,

@@ -7,8 +7,6 @@ received. An event leaves the outbox only after the home shard has it, so each i
 even if either shard changes its leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Keeps the access logs of removed shards in the home shard. Events keep their sequence numbers."""
 
-from __future__ import annotations
-
 from tocsin_node.core.command import KeepEvents
 from tocsin_node.core.result import Applied, Result
 from tocsin_node.core.store.state import State

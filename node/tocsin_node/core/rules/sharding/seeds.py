@@ -8,8 +8,6 @@ The home shard sends these records once it has reached schema 7. Every node can 
 so a shard accepts them even if it has not reached schema 7 itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

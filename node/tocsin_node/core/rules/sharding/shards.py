@@ -1,7 +1,5 @@
 """Adds shards and changes their state. The home shard decides; other shards copy its list."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core.command import AddShard, FoundShard, SetShardState

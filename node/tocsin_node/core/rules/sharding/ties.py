@@ -4,8 +4,6 @@ Namespaces are tied by `after` and `needs`, by a queue with a limit (see anchors
 (see fence_ties.py). Calendars, subscriptions and concurrency keys create no ties.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 

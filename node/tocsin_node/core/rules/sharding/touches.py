@@ -4,8 +4,6 @@ Every command needs an entry in `NAMES`, except a `ShardCommand`, whose own rule
 shard may apply it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 

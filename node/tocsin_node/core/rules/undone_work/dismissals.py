@@ -4,8 +4,6 @@ A period selects the times in it. Without a start, it also selects the triggered
 by its end. by_request/dismissing.py selects single runs and parts, and stops repairs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

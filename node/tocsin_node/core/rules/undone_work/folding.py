@@ -5,8 +5,6 @@ the others, whose times it lists in `Entry.repeats`. The list shows a row for ea
 A rule "opens" an entry to read or change one of its times, and `undone.put` folds it again.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator

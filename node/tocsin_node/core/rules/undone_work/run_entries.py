@@ -1,7 +1,5 @@
 """Finds, builds and removes the entry of one run, for the rules in undone_runs.py."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tocsin_node.core import dates, schemas

@@ -7,8 +7,6 @@ A latest-only job's time     A whole success for a later time, or for a later tr
 A triggered run with a key   The cancellation of that key. Under `per_key`, also a newer run.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.model import Cause, Disposal, KeyState, Overlap, Run, RunState, changed
 from tocsin_node.core.rules.by_request import params

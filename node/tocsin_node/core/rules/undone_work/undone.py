@@ -14,8 +14,6 @@ written_off.py tells afterwards which work is dismissed.
 docs/internals/undone.md has the design.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace

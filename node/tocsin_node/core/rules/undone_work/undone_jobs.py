@@ -1,7 +1,5 @@
 """What the edit, deletion and return of a job do to its undone work, and what retention erases."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 

@@ -19,8 +19,6 @@ record (events/failed_runs.py), which outlives the job's history and counts towa
 entries. During its retry, an entry or the mark `Disposal.RETRY` stands in for it.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from msgspec.structs import replace

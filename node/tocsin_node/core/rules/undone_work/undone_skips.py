@@ -1,7 +1,5 @@
 """Adds the times that get no run to the list of undone work (undone.py)."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 

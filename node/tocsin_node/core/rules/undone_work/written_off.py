@@ -5,8 +5,6 @@ succeeded, and has no entry. Any other run is dismissed by its own mark, or by t
 A job keeps only its newest records, so dismissed work may have none.
 """
 
-from __future__ import annotations
-
 from tocsin_node.core import schemas
 from tocsin_node.core.command import RequestKey
 from tocsin_node.core.model import Disposal, Job, Run, RunState
