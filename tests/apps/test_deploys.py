@@ -10,7 +10,7 @@ from pydantic import create_model
 from tests.apps.test_arguments import declare
 from tests.apps.test_job_sync import HOURLY, app, client, cluster, names, tocsin  # noqa: F401
 from tocsin import Job, RunState, Worker
-from tocsin._specs import job_waiting
+from tocsin._deploy import waiting
 from tocsin.cli import worker_run
 from tocsin.cli._options import Settings
 from tocsin.errors import SyncError
@@ -180,13 +180,13 @@ def test_jobs_that_take_other_arguments_are_no_rename(client):
 
 
 def test_a_sync_says_when_it_has_not_checked_every_run(client, monkeypatch):
-    monkeypatch.setattr(job_waiting, "RUNS_MAX", 6)
+    monkeypatch.setattr(waiting, "RUNS_MAX", 6)
     delayed_call(client, count=7)
     worker, _ = declaring(with_another_name, name="remind", handler="shop.remind")
     limit, runs = worker.sync(client, force=True).warnings
     assert "only 6 of its waiting runs" in limit
     assert "6 waiting runs (" in runs
-    assert runs.count("manual-") == job_waiting.NAMES_MAX
+    assert runs.count("manual-") == waiting.NAMES_MAX
 
 
 async def test_waiting_runs_leave_a_handler_that_only_old_workers_have(cluster, client):

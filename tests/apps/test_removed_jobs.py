@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.old_schemas import held_at
 from tocsin import Job, Notify, Permanent, Trigger, Worker
-from tocsin._specs import job_sync
+from tocsin._deploy import sync
 from tocsin.errors import NotFound, SyncError
 from tocsin.testing import Cluster
 
@@ -395,15 +395,15 @@ async def test_removing_a_scheduled_job_fails_on_warning_only_once(shop):
 @pytest.mark.parametrize("step", ["_validate", "_apply"])
 async def test_equal_syncs_at_once_all_succeed(shop, monkeypatch, step):
     """Another sync does all of its work just before this one validates or stores its jobs."""
-    real = getattr(job_sync, step)
+    real = getattr(sync, step)
 
     async def overtaken(own, other):
         def after_other(client, *arguments):
-            monkeypatch.setattr(job_sync, step, real)
+            monkeypatch.setattr(sync, step, real)
             shop.release(**other).sync(client)
             return real(client, *arguments)
 
-        monkeypatch.setattr(job_sync, step, after_other)
+        monkeypatch.setattr(sync, step, after_other)
         await shop.deploy(**own)
 
     first = {"refund": {}, "tidy": HOURLY, "bill": {"priority": 1}}
@@ -423,14 +423,14 @@ async def test_a_job_returns_although_the_cluster_deletes_it_during_the_sync(sho
     for name in "refund", "bill":
         await shop.client.trigger(f"shop/{name}", delay="1h")
     await shop.deploy()
-    real = job_sync._apply
+    real = sync._apply
 
     def after_deletion(client, plan):
         for name in "refund", "bill":
             client.delete_job(f"shop/{name}", cancel_active_runs=True)
         return real(client, plan)
 
-    monkeypatch.setattr(job_sync, "_apply", after_deletion)
+    monkeypatch.setattr(sync, "_apply", after_deletion)
     await shop.deploy(refund={}, bill={"priority": 2})
     assert await asyncio.gather(shop.exists("refund"), shop.exists("bill")) == [True, True]
 

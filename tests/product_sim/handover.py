@@ -20,7 +20,7 @@ from tests.product_sim.sharded import busy, cluster
 from tests.product_sim.sharded import checks as sharded_checks
 from tests.product_sim.users import User
 from tocsin import Client, Worker
-from tocsin._specs import job_apply
+from tocsin._deploy import batches
 from tocsin.access import AccessPolicy, NamespacePolicy
 from tocsin.cli import cli
 from tocsin.cli._options import Settings
@@ -227,7 +227,7 @@ class _Portal:
 
 def _without_threads():
     executor = contextlib.nullcontext(SimpleNamespace(map=map))
-    return mock.patch.object(job_apply, "ThreadPoolExecutor", return_value=executor)
+    return mock.patch.object(batches, "ThreadPoolExecutor", return_value=executor)
 
 
 async def _set_timer(sim, job):

@@ -90,7 +90,7 @@ class Document:
     """One job of a file; `where` names it in messages.
 
     Attributes:
-        mistakes: The warnings about its source that can refuse a deploy; see job_mistakes.py.
+        mistakes: The warnings about its source that can refuse a deploy; see _deploy/mistakes.py.
     """
 
     where: str

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Container, Iterable
 from functools import cache
 
+from tocsin._deploy.stranded import grouped
 from tocsin._specs.job_documents import full_name
-from tocsin._specs.job_stranded import grouped
 from tocsin.cli import _output
 from tocsin.errors import ApiError
 from tocsin.schedule import Cron, Schedule

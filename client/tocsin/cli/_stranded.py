@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from tocsin._specs.job_stranded import review_edits
+from tocsin._deploy.stranded import review_edits
 from tocsin.cli import _output
 from tocsin.types import Applied
 lazy from tocsin.client import Client

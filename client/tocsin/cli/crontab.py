@@ -18,15 +18,15 @@ from typing import Any
 
 import click
 
+from tocsin._deploy.owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
+from tocsin._deploy.removals import owes_work
+from tocsin._deploy.stranded import review_edits
 from tocsin._imports.report import LEASE
 from tocsin._input.files import folder_entries, read_text, source_name
 from tocsin._losses import Losses, kept_suffix, losses_json, suffix, total
 from tocsin._scripts import CRONTAB_LABEL
 from tocsin._specs import losses
 from tocsin._specs.job_masking import masked_command
-from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
-from tocsin._specs.job_removals import owes_work
-from tocsin._specs.job_stranded import review_edits
 from tocsin._specs.times import known_zone, zone_name
 from tocsin.cli import _complete, _output
 from tocsin.cli._files import BadInput, file_errors

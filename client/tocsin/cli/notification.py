@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from tocsin._deploy.stranded import stranded_warnings
+from tocsin._deploy.workers import missing_worker
 from tocsin._display import summary
 from tocsin._losses import Losses, suffix
 from tocsin._owner_labels import USER, with_owner
 from tocsin._specs import losses
-from tocsin._specs.job_stranded import stranded_warnings
 from tocsin._specs.subscription_defaults import (
     ATTEMPT_TIMEOUT,
     ATTEMPTS,
@@ -35,7 +36,6 @@ from tocsin.cli._options import Settings, global_options, labels_callback, pass_
 from tocsin.cli._output import Column
 from tocsin.cli._runs import exit_code
 from tocsin.cli._values import DURATION
-from tocsin.cli._workers import missing_worker
 from tocsin.errors import ApiError, NotAllowed, NotFound, WaitTimeout
 from tocsin.types import Applied, EventKind, Job, Notify, RetryPolicy, Run
 from tocsin.types._event_groups import EVENT_GROUPS, IMPLIED_EVENTS

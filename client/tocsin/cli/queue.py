@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import click
 
+from tocsin._deploy.undo import resume_warnings
 from tocsin._display import with_later
-from tocsin._specs.job_undo import resume_warnings
 from tocsin._specs.times import shown_duration
 from tocsin.cli import _complete, _output, _usage
 from tocsin.cli._json import as_json

@@ -7,10 +7,10 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from tocsin._deploy.workers import may_serve
 from tocsin._transport.credentials import VARIABLE as CREDENTIALS_VARIABLE
 from tocsin.cli import _output
 from tocsin.cli._worker_options import MEMBERS, encodable, run_worker, worker_options
-from tocsin.cli._workers import may_serve
 from tocsin.errors import ApiError, NotAllowed
 lazy from tocsin._transport.channel import resolve
 lazy from tocsin.client import Client

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import click
 
+from tocsin._deploy.batches import refusals, store_all, validate_all
+from tocsin._deploy.stranded import review_edits
 from tocsin._durable import write_private
 from tocsin._input import files
 from tocsin._losses import suffix
 from tocsin._specs import losses
-from tocsin._specs.job_apply import refusals, store_all, validate_all
 from tocsin._specs.job_documents import BadDocuments, Document
-from tocsin._specs.job_stranded import review_edits
 from tocsin._transport.dev_folder import FOLDER
 from tocsin.cli import _output
 from tocsin.cli._files import BadInput, list_files, warn

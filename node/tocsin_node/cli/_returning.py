@@ -11,9 +11,9 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 
 from tocsin import _advice
+from tocsin._deploy.owners import is_retired
 from tocsin._owner_labels import APP_LABEL
 from tocsin._specs.job_documents import comes_after, full_needs
-from tocsin._specs.job_owners import is_retired
 from tocsin._specs.times import shown_instant
 from tocsin._transport.partial import collecting
 from tocsin.client import Client

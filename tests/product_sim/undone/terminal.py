@@ -12,7 +12,7 @@ from unittest import mock
 
 from click.testing import CliRunner
 
-from tocsin._specs import job_apply
+from tocsin._deploy import batches
 from tocsin.cli import cli, job
 from tocsin.cli._options import Settings
 from tocsin.client import Client
@@ -117,7 +117,7 @@ def stand_ins(sim):
     with contextlib.ExitStack() as stack:
         one_thread = contextlib.nullcontext(SimpleNamespace(map=map))
         stack.enter_context(
-            mock.patch.object(job_apply, "ThreadPoolExecutor", return_value=one_thread)
+            mock.patch.object(batches, "ThreadPoolExecutor", return_value=one_thread)
         )
         for name, module in list(sys.modules.items()):
             if name.startswith("tocsin.cli") and vars(module).get("datetime") is datetime:

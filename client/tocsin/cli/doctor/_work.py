@@ -7,9 +7,9 @@ from functools import partial
 from itertools import islice
 from typing import TypeVar
 
+from tocsin._deploy.workers import workers_for
 from tocsin.cli._attempts import snoozes
 from tocsin.cli._options import Settings
-from tocsin.cli._workers import workers_for
 from tocsin.cli.doctor import _checks, _jobs
 from tocsin.cli.doctor._checks import Finding, Level, fix_for
 from tocsin.diagnostics import ProblemGroup

@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
+from tocsin._deploy.owners import edit_warnings
 from tocsin._imports import kubernetes_origin
 from tocsin._imports.report import LABEL as IMPORT_LABEL
 from tocsin._owner_labels import APP_LABEL
 from tocsin._specs.job_documents import Document
-from tocsin._specs.job_owners import edit_warnings
 from tocsin.errors import NotFound, TocsinError
 from tocsin.types import Applied, Job
 lazy from tocsin.client import Client

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import click
 
-from tocsin._specs.job_apply import result_of
+from tocsin._deploy.batches import result_of
+from tocsin._deploy.mistakes import Judge, warnings_of
 from tocsin._specs.job_documents import Document, Documents
-from tocsin._specs.job_mistakes import Judge, warnings_of
 from tocsin.cli._files import warn
 from tocsin.errors import ApiError
 from tocsin.types import Applied, JobResult

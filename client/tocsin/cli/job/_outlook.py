@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from tocsin._specs.job_outlook import Outlooks
+from tocsin._deploy.outlook import Outlooks
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _output
 from tocsin.cli._files import warn, warning_count

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import click
 
-from tocsin._specs.job_past import long_past_warning
+from tocsin._deploy.past import long_past_warning
 from tocsin.cli import _output, _plan
 from tocsin.types import Job
 

@@ -9,13 +9,14 @@ from typing import Any, TypeVar
 
 import click
 
+from tocsin._deploy import removals
+from tocsin._deploy.owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
+from tocsin._deploy.team import is_bare
+from tocsin._deploy.undo import removal_warnings
 from tocsin._losses import Losses, kept_suffix, suffix, total
 from tocsin._owner_labels import APP_LABEL, from_file, owner_label
-from tocsin._specs import job_removals, losses
+from tocsin._specs import losses
 from tocsin._specs.job_documents import Document, comes_after
-from tocsin._specs.job_owners import is_paused_by_a_person, is_retired, kept_line, reinstate, remove
-from tocsin._specs.job_team import is_bare
-from tocsin._specs.job_undo import removal_warnings
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._files import BadInput, list_files, warn
 from tocsin.cli._options import labels_callback
@@ -177,7 +178,7 @@ def count(client: Client, obsolete: Sequence[Job]) -> dict[str, Losses]:
 
 def refuse_emptying(documents: Sequence[Document], obsolete: Sequence[Job]) -> None:
     """Raises BadInput if a namespace would lose jobs although the files define none in it."""
-    emptied = job_removals.emptied(obsolete, (each.name for each in documents))
+    emptied = removals.emptied(obsolete, (each.name for each in documents))
     problems = [
         f"the files define no job in namespace {namespace}, so --prune would remove {count:,} of "
         "its jobs; if these are the right files, pass --allow-empty"
@@ -193,10 +194,10 @@ def refuse_renames(client: Client, obsolete: Sequence[Job], created: Sequence[Ap
         return
     lost = count(client, obsolete)
     problems = [
-        f"{job_removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the name: "
+        f"{removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the name: "
         f"job: {old.name}. Otherwise pass --force, and the old job is retired with its work: the "
         "new job cannot run it, so it waits until the old job is defined again"
-        for old, new in job_removals.replaced_with_work(client, obsolete, created, lost)
+        for old, new in removals.replaced_with_work(client, obsolete, created, lost)
     ]
     if problems:
         raise BadInput("\n".join(problems))
@@ -229,7 +230,7 @@ def confirm(
 
 def verb(job: Job, lost: Mapping[str, Losses]) -> str:
     """What a prune would do to a job: "delete" or "retire"."""
-    return "retire" if job_removals.owes_work(job, lost[job.name]) else "delete"
+    return "retire" if removals.owes_work(job, lost[job.name]) else "delete"
 
 
 def caveat(job: Job, lost: Mapping[str, Losses]) -> str:

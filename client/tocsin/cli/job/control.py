@@ -5,6 +5,7 @@ from datetime import datetime, timedelta
 
 import click
 
+from tocsin._deploy.workers import missing_worker
 from tocsin._display import escape
 from tocsin._specs.payload import check_override
 from tocsin._specs.relative_times import RelativeTime
@@ -21,7 +22,6 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._runs import exit_code, print_run, wait_for
 from tocsin.cli._values import DURATION, KEY, usage_errors
-from tocsin.cli._workers import missing_worker
 from tocsin.cli.job import _run_input
 from tocsin.client import Client
 from tocsin.errors import TocsinError

@@ -5,16 +5,17 @@ from typing import Any
 
 import click
 
+from tocsin._deploy.owners import edit_warnings
+from tocsin._deploy.past import past_times
+from tocsin._deploy.upstream import Upstreams
+from tocsin._deploy.workers import missing_worker
 from tocsin._owner_labels import USER, with_owner
 from tocsin._specs.job_builder import build_job, interval_warnings
 from tocsin._specs.job_diff import difference_lines, stored_job
 from tocsin._specs.job_fields import (
     FIELDS,
 )
-from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_params import option_warnings
-from tocsin._specs.job_past import past_times
-from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._json import as_json
@@ -26,7 +27,6 @@ from tocsin.cli._options import (
 from tocsin.cli._schedule_notes import note_schedules
 from tocsin.cli._sections import SectionedCommand
 from tocsin.cli._values import usage_errors
-from tocsin.cli._workers import missing_worker
 from tocsin.cli.job import _past
 from tocsin.cli.job._field_options import field_options
 from tocsin.cli.job._flag_errors import flag_errors

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 
 import click
 
+from tocsin._deploy.owners import delete_warnings
+from tocsin._deploy.removals import owes_work
 from tocsin._losses import Losses, suffix, total
 from tocsin._specs import losses
-from tocsin._specs.job_owners import delete_warnings
-from tocsin._specs.job_removals import owes_work
 from tocsin._transport import partial
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._options import (

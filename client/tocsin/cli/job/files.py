@@ -10,20 +10,33 @@ from typing import Any, TypeVar
 
 import click
 
-from tocsin._imports.job_files import instant_text
-from tocsin._imports.report import LABEL as IMPORT_LABEL
-from tocsin._input.files import source_name
-from tocsin._input.tree import Fault
-from tocsin._input.variables import read_variables
-from tocsin._losses import Losses, kept_suffix, losses_json, suffix
-from tocsin._specs import job_removals
-from tocsin._specs.job_apply import (
+from tocsin._deploy import removals
+from tocsin._deploy.batches import (
     CHUNK,
     INVALID_OR_DENIED,
     refusals,
     store_all,
     validate_all,
 )
+from tocsin._deploy.mistakes import Judge
+from tocsin._deploy.outlook import Outlooks
+from tocsin._deploy.stranded import is_edit, review_edits
+from tocsin._deploy.team import (
+    displaced,
+    duplicates,
+    in_own_namespace,
+    is_bare,
+    team_jobs,
+    with_queues_kept,
+)
+from tocsin._deploy.upstream import resolved
+from tocsin._deploy.workers import missing_workers
+from tocsin._imports.job_files import instant_text
+from tocsin._imports.report import LABEL as IMPORT_LABEL
+from tocsin._input.files import source_name
+from tocsin._input.tree import Fault
+from tocsin._input.variables import read_variables
+from tocsin._losses import Losses, kept_suffix, losses_json, suffix
 from tocsin._specs.job_diff import Change, change_of
 from tocsin._specs.job_documents import (
     FILE_BYTES_MAX,
@@ -33,18 +46,6 @@ from tocsin._specs.job_documents import (
     cycles,
     read_what_is_good,
 )
-from tocsin._specs.job_mistakes import Judge
-from tocsin._specs.job_outlook import Outlooks
-from tocsin._specs.job_stranded import is_edit, review_edits
-from tocsin._specs.job_team import (
-    displaced,
-    duplicates,
-    in_own_namespace,
-    is_bare,
-    team_jobs,
-    with_queues_kept,
-)
-from tocsin._specs.job_upstream import resolved
 from tocsin._specs.job_variables import Variables
 from tocsin._specs.times import shown_duration, shown_instant
 from tocsin.cli import _denials, _output, _stranded, _suggest
@@ -57,7 +58,6 @@ from tocsin.cli._options import (
 )
 from tocsin.cli._progress import Progress
 from tocsin.cli._schedule_notes import note_schedules, schedule_warnings
-from tocsin.cli._workers import missing_workers
 from tocsin.cli.job import _conflicts, _mistakes, _outlook, _past, _prune
 from tocsin.errors import ApiError, NotAllowed, TocsinError
 from tocsin.schedule import At
@@ -263,7 +263,7 @@ def _plan_warnings(client: Client, plan: _Plan) -> list[str]:
     warnings = _conflicts.replaced_by_imports(client, plan.edits)
     warnings += _conflicts.owned_by_code(client, plan.edits)
     warnings += _conflicts.of_cron_jobs(client, plan.documents, plan.obsolete)
-    warnings += job_removals.schedule_warnings(plan.obsolete)
+    warnings += removals.schedule_warnings(plan.obsolete)
     return warnings
 
 

@@ -5,8 +5,8 @@ from datetime import datetime
 
 import click
 
+from tocsin._deploy.undo import job_resume_warnings
 from tocsin._display import covering
-from tocsin._specs.job_undo import job_resume_warnings
 from tocsin.calendar import OnExcluded
 from tocsin.cli import _complete, _output
 from tocsin.cli._json import as_json

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import click
 
+from tocsin._deploy.outlook import NEXT_RUNS_MAX
 from tocsin._loading import load_worker
 from tocsin._losses import losses_json
-from tocsin._specs.job_outlook import NEXT_RUNS_MAX
 from tocsin._specs.job_words import dumped
 from tocsin.cli import _output
 from tocsin.cli._json import instant_json

@@ -9,14 +9,14 @@ from typing import Any
 
 import click
 
+from tocsin._deploy.outlook import Outlooks
+from tocsin._deploy.owners import edit_warnings
+from tocsin._deploy.upstream import Upstreams
 from tocsin._specs.job_builder import interval_warnings
 from tocsin._specs.job_diff import difference_lines
 from tocsin._specs.job_fields import FIELDS
-from tocsin._specs.job_outlook import Outlooks
-from tocsin._specs.job_owners import edit_warnings
 from tocsin._specs.job_params import option_warnings
 from tocsin._specs.job_patch import Patch
-from tocsin._specs.job_upstream import Upstreams
 from tocsin._specs.job_words import dumped
 from tocsin.cli import _complete, _output, _stranded
 from tocsin.cli._files import BadInput

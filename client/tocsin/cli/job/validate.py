@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 import click
 
+from tocsin._deploy.related import Related
+from tocsin._deploy.stranded import grouped
 from tocsin._input.tree import Fault
 from tocsin._specs.job_documents import BadDocuments
-from tocsin._specs.job_related import Related
-from tocsin._specs.job_stranded import grouped
 from tocsin.cli import _output
 from tocsin.cli._bridge import checked_config, offline_warnings, preview_offline, validate_job
 from tocsin.cli._files import BadInput, list_files

@@ -25,10 +25,10 @@ from tocsin.sync_report import SyncReport
 from tocsin.worker._attempts._attempt import Retry
 from tocsin.worker._declaring import _declared, _decorators, _flask
 from tocsin.worker._declaring._declared import JobFunction
-lazy from tocsin._specs import job_sync
+lazy from tocsin._deploy.mistakes import with_bypassed_decorator
+lazy from tocsin._deploy.sync import sync
 lazy from tocsin._specs.job_code import Declaration
 lazy from tocsin._specs.job_defaults import check
-lazy from tocsin._specs.job_mistakes import with_bypassed_decorator
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -189,7 +189,7 @@ class Application:
         doubts = [*unloaded, *self._code_warnings()]
         with contextlib.ExitStack() as stack:
             client = client or self._own_client or stack.enter_context(self._new_client())
-            return job_sync.sync(
+            return sync(
                 client,
                 self.app,
                 list(map(self._with_decorators_checked, self._declarations.values())),

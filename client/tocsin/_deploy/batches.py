@@ -5,10 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
+from tocsin._deploy.related import Related
 from tocsin._input.tree import Fault
 from tocsin._owner_labels import from_file
 from tocsin._specs.job_documents import Document, comes_after, full_needs, layers
-from tocsin._specs.job_related import Related
 from tocsin.errors import ApiError, FailedPrecondition, InvalidArgument, NotAllowed, NotFound
 from tocsin.types import Applied, Job, JobResult, OverlapPolicy
 lazy from tocsin.client import Client

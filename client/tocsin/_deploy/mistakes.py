@@ -11,13 +11,13 @@ from dataclasses import dataclass, replace
 from datetime import date
 from typing import Any
 
+from tocsin._deploy.undo import is_stopped
 from tocsin._input.tree import Fault, matching_key
 from tocsin._mistakes import Mistake
 from tocsin._owner_labels import LABELS_MAX
 from tocsin._specs.job_diff import stored_job
 from tocsin._specs.job_documents import Document
 from tocsin._specs.job_fields import ATTRIBUTE_FIELDS, SCHEDULE_FIELDS
-from tocsin._specs.job_undo import is_stopped
 from tocsin._specs.job_words import document_of
 from tocsin.types import Applied, Job
 lazy from tocsin.client import Client

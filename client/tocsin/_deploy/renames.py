@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 
+from tocsin._deploy.owners import is_paused_by_a_person
 from tocsin._owner_labels import SIGNATURE_LABEL
-from tocsin._specs.job_owners import is_paused_by_a_person
 from tocsin.types import Applied, Job
 
 PAIRS_MAX = 10_000  # more than this is no rename by hand

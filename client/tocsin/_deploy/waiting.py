@@ -7,11 +7,11 @@ from itertools import chain, islice, starmap
 from typing import Any
 
 from tocsin._advice import counted
+from tocsin._deploy.undo import is_stopped
 from tocsin._owner_labels import SIGNATURE_LABEL
 from tocsin._signature import Parameters
 from tocsin._specs.job_code import Declaration
 from tocsin._specs.job_diff import stored_job
-from tocsin._specs.job_undo import is_stopped
 from tocsin.errors import NotFound
 from tocsin.params import Param
 from tocsin.types import Job, Run, RunState

@@ -10,18 +10,12 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tocsin._losses import Losses
-from tocsin._owner_labels import APP_LABEL
-from tocsin._signature_label import with_signature
-from tocsin._specs import job_removals, losses
-from tocsin._specs.job_apply import refusals, validate_all
-from tocsin._specs.job_code import Declaration, check_arguments
-from tocsin._specs.job_diff import Change, change_of, stored_job
-from tocsin._specs.job_documents import Document, comes_after, cycles, layers
-from tocsin._specs.job_mistakes import Judge
-from tocsin._specs.job_others import OtherJobs
-from tocsin._specs.job_outlook import Outlooks
-from tocsin._specs.job_owners import (
+from tocsin._deploy import removals
+from tocsin._deploy.batches import refusals, validate_all
+from tocsin._deploy.mistakes import Judge
+from tocsin._deploy.other_jobs import OtherJobs
+from tocsin._deploy.outlook import Outlooks
+from tocsin._deploy.owners import (
     DEPLOYS,
     is_paused_by_a_person,
     is_retired,
@@ -29,12 +23,19 @@ from tocsin._specs.job_owners import (
     reinstate,
     remove,
 )
-from tocsin._specs.job_renames import rename_hints
-from tocsin._specs.job_stranded import review_edits
-from tocsin._specs.job_team import displaced, duplicates, in_own_namespace, with_queues_kept
-from tocsin._specs.job_undo import removal_warnings
-from tocsin._specs.job_upstream import resolved
-from tocsin._specs.job_waiting import WaitingRuns
+from tocsin._deploy.renames import rename_hints
+from tocsin._deploy.stranded import review_edits
+from tocsin._deploy.team import displaced, duplicates, in_own_namespace, with_queues_kept
+from tocsin._deploy.undo import removal_warnings
+from tocsin._deploy.upstream import resolved
+from tocsin._deploy.waiting import WaitingRuns
+from tocsin._losses import Losses
+from tocsin._owner_labels import APP_LABEL
+from tocsin._signature_label import with_signature
+from tocsin._specs import losses
+from tocsin._specs.job_code import Declaration, check_arguments
+from tocsin._specs.job_diff import Change, change_of, stored_job
+from tocsin._specs.job_documents import Document, comes_after, cycles, layers
 from tocsin._transport import partial
 from tocsin.errors import (
     AlreadyExists,
@@ -258,7 +259,7 @@ def _predict(plan: _Plan) -> _Outcome:
 def _would_stay(job: Job, lost: Losses) -> bool:
     if is_paused_by_a_person(job):
         return job.active_run_count > 0
-    return job_removals.owes_work(job, lost)
+    return removals.owes_work(job, lost)
 
 
 def _apply(client: Client, plan: _Plan) -> _Outcome:
@@ -298,7 +299,7 @@ def _emptied_errors(app: str, obsolete: Sequence[Job], declared: Collection[str]
             "an application owns its jobs in all namespaces, so give each environment its own "
             f'name, as in Worker(app="{app}-staging")'
         )
-    for namespace in job_removals.emptied(obsolete, declared):
+    for namespace in removals.emptied(obsolete, declared):
         yield (
             f"the worker declares no jobs in the namespace {namespace}, so every job of {app} "
             f"there would be removed; {advice}, or pass --allow-empty (in Python, allow_empty=True)"
@@ -308,9 +309,9 @@ def _emptied_errors(app: str, obsolete: Sequence[Job], declared: Collection[str]
 def _rename_errors(
     client: Client, obsolete: Sequence[Job], answers: Sequence[Applied], lost: Mapping[str, Losses]
 ) -> Iterator[str]:
-    for old, new in job_removals.replaced_with_work(client, obsolete, answers, lost):
+    for old, new in removals.replaced_with_work(client, obsolete, answers, lost):
         yield (
-            f"{job_removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the "
+            f"{removals.rename_problem(old, new, lost[old.name])}. After a rename, keep the "
             f'job with name="{old.name}", handler="{old.handler}". Otherwise pass --force (in '
             "Python, force=True), and the old job is retired with its work: the new job cannot "
             "run it, so it waits until the old job is declared again"
@@ -319,7 +320,7 @@ def _rename_errors(
 
 def _renames(plan: _Plan) -> Iterator[str]:
     # The advice for a rename would store one environment's code under the other's names.
-    emptied = job_removals.emptied(plan.obsolete, plan.declared)
+    emptied = removals.emptied(plan.obsolete, plan.declared)
     renamed = [job for job in plan.obsolete if job.name.partition("/")[0] not in emptied]
     return rename_hints(renamed, [answer for answer in plan.changed.values() if answer.created])
 
@@ -353,7 +354,7 @@ def _report(
             *map(kept_line, kept.values()),
             *review,
             *unfit,
-            *job_removals.schedule_warnings(plan.obsolete),
+            *removals.schedule_warnings(plan.obsolete),
         ),
     )
 
@@ -395,7 +396,7 @@ def _needed(
 ) -> Iterator[str]:
     """An error for each remaining job that runs after a removed one."""
     replaced = {job.name for job in obsolete} | {document.name for document in documents}
-    leaving = {job.name for job in job_removals.newly_removed(obsolete)}
+    leaving = {job.name for job in removals.newly_removed(obsolete)}
     for job in obsolete:
         if is_paused_by_a_person(job):
             continue  # It is kept.

@@ -6,8 +6,8 @@ from dataclasses import replace
 from datetime import datetime
 from itertools import islice
 
+from tocsin._deploy.stranded import grouped
 from tocsin._owner_labels import from_file
-from tocsin._specs.job_stranded import grouped
 from tocsin.diagnostics import Caveat, Outlook
 from tocsin.errors import ApiError
 from tocsin.types import Applied

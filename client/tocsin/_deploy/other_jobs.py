@@ -8,10 +8,10 @@ from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from typing import Any
 
 from tocsin._convert import from_job
+from tocsin._deploy.waiting import NAMES_MAX, WaitingRuns
 from tocsin._owner_labels import APP_LABEL
 from tocsin._signature import Parameters, misfit, signature_of
 from tocsin._specs.job_code import Declaration, check_arguments, starts_by_itself
-from tocsin._specs.job_waiting import NAMES_MAX, WaitingRuns
 from tocsin._specs.payload import json_object
 from tocsin.errors import ApiError
 from tocsin.types import Job

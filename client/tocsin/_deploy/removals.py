@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 
+from tocsin._deploy.owners import DEPLOYS, is_paused_by_a_person
+from tocsin._deploy.undo import is_stopped
 from tocsin._losses import Losses, suffix
-from tocsin._specs.job_owners import DEPLOYS, is_paused_by_a_person
-from tocsin._specs.job_undo import is_stopped
 from tocsin.types import Applied, Job
 lazy from tocsin.client import Client
 

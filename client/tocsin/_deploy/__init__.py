@@ -1,0 +1,1 @@
+"""Deploys: making the stored jobs match those that files, code or a crontab define."""
