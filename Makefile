@@ -12,7 +12,7 @@ TIME_LIMIT := -o faulthandler_timeout=600 -o faulthandler_exit_on_timeout=true -
 MAIN_SUITE := tests $(addprefix --ignore=tests/,browser chaos containers hosts kubernetes mutation openapi system)
 # It follows five minutes of a real schedule, so `make chaos` runs it.
 LONG_HANDOVER := tests/kubernetes/test_handover.py::test_100_cron_jobs_are_handed_over_and_back
-JAVASCRIPT_API := examples/javascript/tocsin-worker/src/api.json
+JAVASCRIPT_API := client/javascript/src/api.json
 # For `make cost`, whose counts include the standard library, and for the container tests.
 PINNED_PYTHON := 3.15.1
 CONDA_CREATE := micromamba create --yes --quiet --override-channels --channel conda-forge
@@ -110,11 +110,11 @@ check-types: .venv/.installed
 
 # Not part of `check`, which needs no Node.js.
 check-javascript: .tools/interop/.installed .tools/biome/.installed ## format, lint and types of the JavaScript worker; ARGS=--write fixes; needs npm
-	cd examples/javascript/tocsin-worker && '$(CURDIR)'/.tools/biome/node_modules/.bin/biome check --error-on-warnings $(ARGS)
+	cd client/javascript && '$(CURDIR)'/.tools/biome/node_modules/.bin/biome check --error-on-warnings $(ARGS)
 	rm -rf build/proto-types
 	.tools/interop/node_modules/.bin/proto-loader-gen-types --keepCase --longs=String --enums=String --defaults --oneofs \
 	  -I proto --grpcLib=@grpc/grpc-js --outDir=build/proto-types tocsin/v1/worker.proto
-	.tools/biome/node_modules/.bin/tsc --project examples/javascript/tocsin-worker
+	.tools/biome/node_modules/.bin/tsc --project client/javascript
 
 # Fails if the committed stubs differ from those generated from proto/.
 check-stubs: .venv/.installed .tools/grpcio-tools/.installed .tools/mypy-protobuf/.installed
@@ -222,7 +222,7 @@ $(BIN)/pip:
 	@touch $@
 
 # Dependencies of the JavaScript tests, which are skipped without npm.
-.tools/interop/.installed: examples/javascript/package.json examples/javascript/package-lock.json | .tools/typescript/.installed
+.tools/interop/.installed: client/javascript/package.json client/javascript/package-lock.json | .tools/typescript/.installed
 .tools/typescript/.installed: tests/interop/package.json tests/interop/package-lock.json
 .tools/interop/.installed .tools/typescript/.installed:
 	rm -rf $(@D)

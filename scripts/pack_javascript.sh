@@ -3,7 +3,7 @@
 # Usage, from the root of the checkout: scripts/pack_javascript.sh FOLDER
 set -euo pipefail
 
-source=examples/javascript/tocsin-worker
+source=client/javascript
 version=$(sed -n 's/^  "version": "\(.*\)",$/\1/p' "$source/package.json")
 staging=$(mktemp -d)
 trap 'rm -rf "$staging"' EXIT

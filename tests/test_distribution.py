@@ -31,12 +31,12 @@ def test_the_source_archive_has_nothing_of_a_cluster_that_was_made_in_the_checko
 
 
 def test_the_npm_package_has_the_projects_version_and_the_tested_dependencies():
-    folder = ROOT / "examples/javascript"
-    package = json.loads((folder / "tocsin-worker/package.json").read_text())
-    example = json.loads((folder / "package.json").read_text())
+    folder = ROOT / "client/javascript"
+    package = json.loads((folder / "package.json").read_text())
+    locked = json.loads((folder / "package-lock.json").read_text())["packages"][""]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    assert package["version"] == project["version"]
-    assert package["dependencies"] == example["dependencies"]
+    assert package["version"] == locked["version"] == project["version"]
+    assert package["dependencies"] == locked["dependencies"]
 
 
 def test_the_chart_has_its_own_copy_of_the_alert_rules():

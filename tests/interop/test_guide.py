@@ -7,7 +7,16 @@ import subprocess
 import pytest
 
 from tests.docs.pages import blocks
-from tests.support.javascript import EXAMPLE, PACKAGES, ROOT, TOOLS, needs_node, pack, unpack
+from tests.support.javascript import (
+    EXAMPLE,
+    PACKAGES,
+    ROOT,
+    SOURCE,
+    TOOLS,
+    needs_node,
+    pack,
+    unpack,
+)
 from tests.support.sample_cluster import copy_with_free_ports, environment, running_up
 from tocsin_node.runtime.ports import free_ports
 
@@ -95,8 +104,9 @@ def test_the_worker_refuses_a_bad_option(tmp_path, option, message):
     (tmp_path / "empty.js").touch()
     (tmp_path / "empty.tsx").touch()
     (tmp_path / "broken.mjs").write_text("null.a")
+    valid = f"--handlers={EXAMPLE / 'handlers.mjs'}", f"--endpoints=127.0.0.1:{free_ports(1)[0]}"
     done = subprocess.run(
-        ["node", EXAMPLE / "worker.cjs", f"--endpoints=127.0.0.1:{free_ports(1)[0]}", option],
+        ["node", SOURCE / "bin.js", *valid, option],
         env={"PATH": os.environ["PATH"], "NODE_PATH": str(PACKAGES)},
         cwd=tmp_path,
         capture_output=True,

@@ -10,10 +10,10 @@ import pytest
 from tests.docs.pages import block
 from tests.support.cluster import running
 from tests.support.javascript import (
-    EXAMPLE,
     PACKAGES,
     PATIENCE_S,
     ROOT,
+    SOURCE,
     example_worker,
     needs_node,
     program,
@@ -64,22 +64,23 @@ async def test_a_javascript_client_follows_the_leader_and_misses_no_run(
 
 
 async def test_a_javascript_worker_runs_jobs_through_a_failover_and_drains(tmp_path):
-    await _run_jobs_through_a_failover(tmp_path, EXAMPLE)
+    await _run_jobs_through_a_failover(tmp_path, SOURCE)
 
 
-async def test_a_copy_of_the_released_example_still_works(tmp_path):
-    extract(tmp_path, PREVIOUS.commit, folders=("examples/javascript", "proto"))
-    await _run_jobs_through_a_failover(tmp_path / "cluster", tmp_path / "examples/javascript")
+async def test_the_released_worker_still_works(tmp_path):
+    package = "examples/javascript/tocsin-worker"
+    extract(tmp_path, PREVIOUS.commit, folders=(package,))
+    await _run_jobs_through_a_failover(tmp_path / "cluster", tmp_path / package / "src")
 
 
-async def _run_jobs_through_a_failover(tmp_path, example):
+async def _run_jobs_through_a_failover(tmp_path, source):
     with running(tmp_path, 3, secured=True) as cluster:
         addresses = dict(endpoints(str(cluster.scratch.config)).api).values()
         env = cluster.scratch.client_environment()
         async with (
             asyncio.timeout(PATIENCE_S),
             cluster.client() as client,
-            example_worker(addresses, env, folder=example) as (process, lines),
+            example_worker(addresses, env, source=source) as (process, lines),
         ):
             leader = await cluster.leader(client)
             retry = RetryPolicy(max_attempts=2, initial_backoff=timedelta(milliseconds=1))

@@ -10,7 +10,7 @@ import pytest
 
 from tests.docs.pages import block
 from tests.support.cluster import SETTINGS, ProcessCluster, Scratch
-from tests.support.javascript import EXAMPLE, PATIENCE_S, TOOLS, needs_node, pack, program
+from tests.support.javascript import PATIENCE_S, TOOLS, WORKER_PACKAGE, needs_node, pack, program
 from tests.support.web_cluster import with_web
 from tocsin._transport import credentials
 from tocsin_node.security.provision import secure_in_place
@@ -44,7 +44,8 @@ def project(tmp_path_factory):
     folder = tmp_path_factory.mktemp("project")
     package = pack(tmp_path_factory.mktemp("dist"))
     (folder / "package.json").write_text(json.dumps({"type": "module"}))
-    shutil.copy(EXAMPLE / "package-lock.json", folder)  # npm then chooses the locked versions.
+    # npm then chooses the locked versions.
+    shutil.copy(WORKER_PACKAGE / "package-lock.json", folder)
     (folder / "jobs.ts").write_text(JOBS)
     (folder / "service.ts").write_text(block("guide/javascript.md", "// service.ts"))
     for command in (

@@ -13,12 +13,13 @@ from tests.support.project import ROOT
 PACKAGES = ROOT / ".tools" / "interop" / "node_modules"
 TOOLS = ROOT / ".tools" / "typescript" / "node_modules"
 EXAMPLE = ROOT / "examples" / "javascript"
-SOURCE = EXAMPLE / "tocsin-worker" / "src"
+WORKER_PACKAGE = ROOT / "client" / "javascript"
+SOURCE = WORKER_PACKAGE / "src"
 PATIENCE_S = 90
 
 needs_node = pytest.mark.skipif(
     shutil.which("node") is None or not (PACKAGES.exists() and TOOLS.exists()),
-    reason="needs Node.js, and npm that can install examples/javascript/package.json; "
+    reason="needs Node.js, and npm that can install client/javascript/package.json; "
     "`make test-slow` says why it could not",
 )
 
@@ -56,9 +57,11 @@ async def program(env, *arguments, cwd=None):
         await process.communicate()
 
 
-def example_worker(addresses, env, *options, folder=EXAMPLE):
+def example_worker(addresses, env, *options, source=SOURCE):
+    """Runs the package's command. Its default handlers are those of the example."""
     env = env | {"NODE_PATH": str(PACKAGES)}
-    return program(env, folder / "worker.cjs", "--endpoints", ",".join(addresses), *options)
+    arguments = "--endpoints", ",".join(addresses), *options
+    return program(env, source / "bin.js", *arguments, cwd=EXAMPLE)
 
 
 async def next_event(lines, kind):

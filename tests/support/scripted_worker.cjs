@@ -3,7 +3,7 @@
 'use strict';
 
 const readline = require('node:readline');
-const { startWorker } = require('../../examples/javascript/tocsin-worker');
+const { startWorker } = require('../../client/javascript');
 
 const workers = new Map();
 

@@ -26,7 +26,7 @@ _NO_LOG_CAUSES = (
     "  Python: sends printed text and `logging` records at the enabled levels, unless "
     "capture_logging=False",
     "  JavaScript: tocsin-worker sends `context.log` lines, and printed text if it captures output "
-    "(captureOutput); a copied worker.cjs sends nothing",
+    "(captureOutput)",
     "  other languages: the worker must upload logs, as the worker protocol describes",
 )
 _ERASE_LINE = "\r\x1b[K"

@@ -1,1 +1,0 @@
-export type { Context, Handler, Timestamp } from './tocsin-worker/src/types.js';
