@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.deploys import HOURLY, shop  # noqa: F401
 from tocsin import Calendar
+from tocsin_node.core.rules.by_request.updating import UNWANTED
 
 # ruff: noqa: F811
 
@@ -317,6 +318,20 @@ async def test_a_begun_run_that_only_a_bad_calendar_allowed_is_held(shop, bad, c
     assert "it has begun, but the job's calendars exclude its time" in held
     shop.follow(held)
     assert await repair_and_finish(shop) == []
+
+
+@pytest.mark.parametrize("text", ["not needed", UNWANTED])
+async def test_a_run_that_a_person_cancelled_is_not_left_out_whatever_the_text(shop, text):
+    failing = GOOD | {"retry_initial": "10m", "args": {"version": "bad", "who": "fails"}}
+    await close_at(shop, "23")
+    shop.deploy("good", report=failing)
+    shop.tocsin(BACKFILL.replace("T20:00Z", "T22:30Z"))
+    await shop.cluster.advance(60)
+    shop.deploy("good", report=failing | CLOSED)
+    (begun,) = shop.calls
+    await shop.client.cancel_runs([begun.context.run], text)
+    shop.stop()
+    assert "of a backfill" not in shop.deploy("good", report=failing)
 
 
 @pytest.mark.parametrize("why", ["succeeded before", "latest only"])

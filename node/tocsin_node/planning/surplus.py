@@ -23,6 +23,7 @@ from tocsin_node.core.model import (
     SCHEDULED_CAUSES,
     SECOND_MS,
     Cause,
+    Disposal,
     Job,
     JobSpec,
     OnExcluded,
@@ -34,7 +35,7 @@ from tocsin_node.core.model import (
     namespace_of,
 )
 from tocsin_node.core.model.periods import single, span
-from tocsin_node.core.rules.by_request import reconciling, updating
+from tocsin_node.core.rules.by_request import reconciling
 from tocsin_node.core.rules.by_request.finishing import Busy
 from tocsin_node.core.rules.pauses import holds
 from tocsin_node.core.rules.pipelines import backfill, unrepaired
@@ -278,7 +279,7 @@ class Surplus:
         """The times that backfills passed while a version lasted, or whose runs it withdrew."""
         state, job = self._state, self._job
         for run in state.ordinary_runs(job.name):
-            is_withdrawn = run.cause is Cause.BACKFILL and run.reason == updating.UNWANTED
+            is_withdrawn = run.cause is Cause.BACKFILL and run.stage.disposal is Disposal.WITHDRAW
             if is_withdrawn and run.end_index >= bad.start_index and run.nominal_time_ms:
                 yield from self._times(self._spec, run.nominal_time_ms, run.nominal_time_ms)
         for from_ms, to_ms in backfill.passed_again(state, job, bad.after_ms, bad.end_index):
