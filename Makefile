@@ -27,7 +27,8 @@ DIST := dist
         check-javascript docs pictures docs-site check-docs proto cost bench bench-peers chaos chaos-quick clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-21s %s\n", $$1, $$2} \
+	  /^## / {split($$0, part, /^## |: /); printf "  make chaos %-15s %s\n", part[2], part[3]}' $(MAKEFILE_LIST)
 
 venv: .venv/.installed ## install Tocsin and its tools, exactly as locked, into .venv
 
@@ -158,37 +159,40 @@ chaos-quick: .venv/.installed ## kill leaders and followers of three and five no
 	@scripts/chaos_quick.sh
 
 # Each test prints the command that repeats a failing seed. The times are for two idle cores.
+# A simulation that has a number of seeds plays others with ARGS='--first 2000 --seeds 10000'.
 chaos: .venv/.installed ## hours of faults and random tests; LIST=1 prints the stages, STAGE=soak runs one, CONTINUE=1 resumes
 ifeq ($(SIM),scheduler)
-# Leaders, workers and edits on virtual time: 2,000 seeds, or ARGS='--first 2000 --seeds 10000'.
+## SIM=scheduler: leaders, workers and edits on virtual time; 2,000 seeds
 	$(BIN)/python -m tests.scheduler_sim $(ARGS)
 else ifeq ($(SIM),product)
-# Every feature with two teams, judged by the manual: 2,000 seeds, with the same ARGS.
+## SIM=product: every feature with two teams, judged by the manual; 2,000 seeds
 	$(BIN)/python -m tests.product_sim $(ARGS)
 else ifeq ($(SIM),swarm)
-# SIM=product with few actions and options in each seed: new seeds for 10 minutes of CPU, or ARGS='--first 0 --cpu-minutes 60'.
+## SIM=swarm: few actions and options in each seed; new seeds for 10 minutes, or ARGS='--first 0 --cpu-minutes 60'
 	$(BIN)/python -m tests.product_sim.swarm --first $$(date +%s)000 --cpu-minutes 10 --traces build/swarm $(ARGS)
 else ifeq ($(SIM),long)
-# Histories of 400 days with low bounds: 300 seeds, with the same ARGS.
+## SIM=long: histories of 400 days with low bounds; 300 seeds
 	$(BIN)/python -m tests.product_sim.long $(ARGS)
 else ifeq ($(SIM),sharded)
-# SIM=product while shards change, and compared with one group: 500 seeds, with the same ARGS.
+## SIM=sharded: SIM=product while shards change, compared with one group; 500 seeds
 	$(BIN)/python -m tests.product_sim.sharded --seeds 500 $(ARGS)
 else ifeq ($(SIM),rollouts)
-# SIM=product with draining and prefetching workers: 500 seeds, with the same ARGS.
+## SIM=rollouts: SIM=product with draining and prefetching workers; 500 seeds
 	$(BIN)/python -m tests.product_sim.rollouts --seeds 500 $(ARGS)
 else ifeq ($(SIM),restored)
-# Recoveries, compared with the cluster that was lost: 300 seeds, with the same ARGS, or --shards.
+## SIM=restored: recoveries, compared with the cluster that was lost; 300 seeds, and ARGS=--shards adds shards
 	$(BIN)/python -m tests.product_sim.restored $(ARGS)
 else ifeq ($(SIM),shards)
-# Moves between shards on virtual time: 2,000 seeds, with the same ARGS.
+## SIM=shards: moves between shards on virtual time; 2,000 seeds
 	$(BIN)/python -m tests.shards.move_sim $(ARGS)
-else ifdef SIM
-# The Raft layer on virtual time: new histories for MINUTES=10.
+else ifeq ($(SIM),raft)
+## SIM=raft: the Raft layer and its membership changes on virtual time; new histories for MINUTES=10
 	$(BIN)/python -m tests.raft_sim.chaos
 	$(BIN)/python -m tests.raft_sim.membership
+else ifdef SIM
+	@echo 'there is no simulation of that name; make help lists them' >&2; exit 2
 else ifdef RAFT
-# The Raft layer alone: 100 kills on 3 and on 5 nodes, disk damage and partitions.
+## RAFT=1: real processes of the Raft layer; 100 kills on 3 and on 5 nodes, disk damage and partitions
 	$(BIN)/python -m pytest tests/chaos/test_raft.py -s $(ARGS)
 else
 	@SIDE_BY_SIDE='$(SIDE_BY_SIDE)' LONG_HANDOVER='$(LONG_HANDOVER)' \
@@ -228,7 +232,7 @@ $(BIN)/pip:
 	rm -rf $(@D)
 	mkdir -p $(@D)
 	cp $^ $(@D)
-	if command -v npm >/dev/null; then npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund \
+	if command -v npm >/dev/null; then cd $(@D) && npm ci --ignore-scripts --no-audit --no-fund \
 	  || echo "npm could not install them: the test in another language is skipped" >&2; fi
 	@touch $@
 

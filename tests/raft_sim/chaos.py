@@ -1,4 +1,4 @@
-"""New random histories of the Raft layer for ten minutes; `make chaos SIM=1` runs this.
+"""New random histories of the Raft layer for ten minutes; `make chaos SIM=raft` runs this.
 
 MINUTES is for how long, SEED where to begin (the seconds of now, otherwise). Prints the seed of
 every history that breaks a promise, as `tests.raft_sim.history.play(seed)` replays it, and in the

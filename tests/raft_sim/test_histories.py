@@ -1,4 +1,4 @@
-"""A fixed set of random histories, each played to its end; `make chaos SIM=1` plays new ones."""
+"""A fixed set of random histories, each played to its end; `make chaos SIM=raft` plays new ones."""
 
 import os
 import subprocess
