@@ -15,6 +15,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 CONTENTS = Path("docs/README.md")
+EARLIER_RELEASES = "changelog/*.md"  # The changelog links to them, so the navigation does not.
 PAGE_PATTERNS = ("*.md", "docs/**/*.md", "bench/*.md", "examples/*.md", "tests/*.md")
 
 _LINK = re.compile(r"\]\(([^)#:\s]+)(#[^)]*)?\)")
@@ -27,7 +28,8 @@ def stage(root: Path, project: Path) -> None:
     shutil.rmtree(project, ignore_errors=True)
     folder = project / "pages"
     pages = {path.relative_to(root) for pattern in PAGE_PATTERNS for path in root.glob(pattern)}
-    for page in pages:
+    releases = {path.relative_to(root) for path in root.glob(EARLIER_RELEASES)}
+    for page in pages | releases:
         write(folder / page, for_python_markdown(with_linked_files(root, page, folder)))
     shutil.copy(HERE / "site.css", folder)
     settings = (HERE / "zensical.toml").read_text()

@@ -12,11 +12,8 @@ from markdown_it import MarkdownIt
 from markdown_it.token import Token
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = sorted(
-    str(path.relative_to(ROOT))
-    for pattern in ("*.md", "docs/**/*.md", "bench/*.md", "examples/*.md", "tests/*.md")
-    for path in ROOT.glob(pattern)
-)
+PATTERNS = "*.md", "docs/**/*.md", "bench/*.md", "changelog/*.md", "examples/*.md", "tests/*.md"
+PAGES = sorted(str(path.relative_to(ROOT)) for pattern in PATTERNS for path in ROOT.glob(pattern))
 GENERATED = [f"docs/reference/{name}.md" for name in ("cli", "configuration", "python")]
 WRITTEN = [page for page in PAGES if page not in GENERATED]
 TEST_COMMENT = re.compile(r"<!-- test: (\S+) -->")

@@ -9,7 +9,7 @@ from tests.docs.pages import PAGES, ROOT
 
 CURRENT = version("tocsin")
 MANUAL = [page for page in PAGES if page == "README.md" or page.startswith("docs/")]
-RELEASES = re.findall(r"(?m)^## (\d\S+)", (ROOT / "CHANGELOG.md").read_text())
+RELEASES = [CURRENT, *(page.stem for page in ROOT.glob("changelog/*.md"))]
 RELEASE = re.compile(rf"(?<![\d.])(?:{'|'.join(map(re.escape, RELEASES))})(?!\.?\d)")
 SCHEMA = re.compile(r"\b[Ss]chema \d+")
 # These describe formats or procedures that span releases, or say which release was measured.
@@ -23,6 +23,7 @@ NAME_RELEASES = {
 
 def releases(text):
     """The releases that a page names. Sample output may show the current one."""
+    text = re.sub(r"\]\([./]*changelog/[^)]*\)", "]", text)  # A link's target is not shown.
     current = re.compile(rf"\b{re.escape(CURRENT)}\b")
     text = re.sub(r"(?s)```text\n.*?```", lambda output: current.sub("", output[0]), text)
     return RELEASE.findall(text)

@@ -55,7 +55,9 @@ def test_links_resolve():
 def test_the_readme_leads_to_every_page():
     contents = "docs/README.md"
     assert (contents, "") in links("README.md")
-    assert set(PAGES) - {path for path, _ in links(contents)} == {"README.md", contents}
+    listed = {path for path, _ in links(contents)}
+    releases = {path for path, _ in links("CHANGELOG.md") if path.startswith("changelog/")}
+    assert set(PAGES) - listed - releases == {"README.md", contents}
 
 
 @pytest.mark.slow
