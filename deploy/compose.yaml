@@ -16,7 +16,7 @@ x-node: &node
   tmpfs: [/tmp]
   stop_grace_period: 30s
   environment:
-    # To be able to undo an upgrade, set this in .env to the previous release's schema, 12.
+    # To be able to undo an upgrade, set this in .env to the previous release's schema, 13.
     TOCSIN_HOLD_SCHEMA: "${TOCSIN_HOLD_SCHEMA:-}"
   healthcheck:
     # The certificate does not name localhost, and the probe sends no secret.

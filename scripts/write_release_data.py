@@ -81,6 +81,10 @@ if c.SCHEMA >= 12:
 
     MODULES += (undone,)
 
+if c.SCHEMA >= 13:
+    from tocsin_node.core.rules.by_request import following
+    from tocsin_node.core.rules.events import reminders
+
 START_MS = 1_750_000_000_000
 SEGMENT_BYTES = 32 * 1024
 ZONE = "Europe/Berlin"
@@ -151,6 +155,8 @@ class History:
         return (await self.do(c.TriggerJob(self.key(), job, b'{"manual": true}'))).name
 
     async def grant(self, run: str) -> tuple[str, int]:
+        if c.SCHEMA >= 13 and (job := self.state.runs[run].job) in self.state.updates:
+            await self.follow(job)
         self.now_ms = max(self.now_ms, self.state.runs[run].ready_time_ms)
         return run, (await self.do(c.Grant(run, "worker", "instance"))).last_token
 
@@ -229,6 +235,17 @@ class History:
             await self.undone_deletions()
             await self.merged_times()
             await self.lines()
+        if c.SCHEMA >= 13:
+            await self.misfits()
+            await self.refused_input()
+            await self.endings()
+            await self.held_keys()
+            await self.retirements()
+            await self.backlogs()
+            await self.moved_days()
+            await self.long_repairs()
+            await self.final_dismissals()
+            await self.reminders()
 
     async def calendars(self, tzdata: str) -> None:
         before, calendar = self.state.tzdata, f"{self.namespace}/holidays"
@@ -394,9 +411,8 @@ class History:
 
     async def notifications(self) -> None:
         job = await self.create("watched", must_succeed_within_ms=5_000)
-        events = sorted(
-            kind for kind in getattr(m, "RELEASED_EVENTS", m.EventKind) if kind != "reminder"
-        )
+        kinds = "alert_cleared", "alert_raised", "attempt_failed", "dead_letter", "recovered"
+        events = map(m.EventKind, kinds)
         await self.create("subscription", notify=m.Notify(tuple(events), (job,)))
         run = await self.trigger(job)
         await self.fail(run, retryable=True)
@@ -1061,6 +1077,159 @@ class History:
         await self.fail(first.name, retryable=True)
         kept = c.TriggerJob(self.key(), job, None, key="first", keep_unfinished=True, **given)
         await self.do(kept)
+
+    async def follow(self, job: str) -> None:
+        """Lets a job's runs follow its last edit, as the leader does."""
+        runs = (run for run in self.state.runs.values() if run.job == job)
+        stale = sorted(run.name for run in runs if following.is_due_to_follow(self.state, run))
+        versions = self.state.jobs[job].version, self.state.updates[job].version
+        await self.do(c.FollowEdit(job, *versions, tuple(stale)))
+        await self.do(c.FollowEdit(job, *versions, (), last=True))
+
+    async def misfits(self) -> None:
+        """Each job has a waiting run that cannot take an edit, for another reason."""
+
+        async def waiting(name: str, spec: dict[str, Any], payload: Any, **given: Any) -> str:
+            job = await self.create(f"misfit-{name}", **spec)
+            version = self.state.jobs[job].version
+            await self.do(c.TriggerJob(self.key(), job, payload, version=version, **given))
+            return job
+
+        rows = {"params": (m.Param("rows", "INTEGER"),)}
+        job = await waiting("params", rows, None, params=b'{"rows":"7"}', has_own_params=True)
+        await self.edit(job, params=())
+        await self.follow(job)
+
+        job = await waiting("payload", {}, b"1")
+        await self.edit(job, handler="shell")
+        await self.follow(job)
+
+        job = await waiting("parts", {"fan_out": m.FanOut(3)}, None, only=("2",))
+        await self.edit(job, fan_out=m.FanOut(2))
+        await self.follow(job)
+
+        job = await waiting("size", {"payload": b'{"a":1}'}, b'{"a":1}', default_args=("a",))
+        await self.edit(job, payload=b'{"a":"a much longer default"}')
+        await self.do(c.SetByteLimits(m.ByteLimits(2**22, 1, 2**24)))
+        await self.follow(job)
+        await self.do(c.SetByteLimits(m.ByteLimits(2**22, 2**23, 2**24)))
+
+        job = await waiting("list", {"fan_out": m.FanOut(1, (m.LISTING,))}, None)
+        (parent,) = self.runs_of(job)
+        await self.do(c.AdvanceParent(parent))
+        listing = await self.grant(f"{parent}@{m.LISTING}")
+        await self.do(c.Complete(*listing, m.AttemptOutcome.SUCCEEDED, parts="a b"))
+        namespace = m.ScopeKind.NAMESPACE, self.namespace
+        await self.do(c.PauseGate(self.key(), *namespace, True, "rollback"))
+        await self.edit(job, payload=b"rolled back")
+        await self.follow(job)
+        await self.do(c.PauseGate(self.key(), *namespace, False, ""))
+
+    async def refused_input(self) -> None:
+        """New code refuses one run's arguments. Another run reports an error after its success."""
+        job = await self.create("refusing", overlap=m.Overlap.ALLOW)
+        run = await self.trigger(job)
+        labels = ("tocsin.app", "shop"), ("tocsin.signature", "new")
+        await self.edit(job, labels=labels, payload=b"{}")
+        refusal = {"error_kind": "arguments-invalid", "signature": "new"}
+        await self.do(c.Complete(*await self.grant(run), m.AttemptOutcome.FAILED, **refusal))
+        lease = await self.grant(await self.trigger(job))
+        await self.do(c.Complete(*lease, m.AttemptOutcome.SUCCEEDED))
+        await self.do(c.Complete(*lease, m.AttemptOutcome.SUCCEEDED, details=b"late", amends=True))
+
+    async def endings(self) -> None:
+        """The leader cancels a run for each reason that a rule can read."""
+        job = await self.create("endings", overlap=m.Overlap.ALLOW)
+        for ending in sorted(set(m.Ending) - {m.Ending.UNRECORDED}):
+            await self.do(
+                c.CancelRuns(self.key(), (await self.trigger(job),), "why", ending=ending)
+            )
+
+    async def held_keys(self) -> None:
+        """A failed run holds its key, and a later run waits behind it."""
+        job = await self.create(
+            "holding",
+            overlap=m.Overlap.IN_ORDER,
+            params=(m.Param("account", "STRING"),),
+            concurrency_key="held-{{param.account}}",
+            max_concurrent_per_key=1,
+            hold_key=True,
+            inferred=(m.Inferred("hold_key"),),
+        )
+        given = {"version": self.state.jobs[job].version, "params": b'{"account":"7"}'}
+        first = await self.do(c.TriggerJob(self.key(), job, None, **given))
+        await self.do(c.TriggerJob(self.key(), job, None, **given))
+        await self.fail(first.name)
+
+    async def retirements(self) -> None:
+        """A deploy retires a job that has a timer, and deletes one that owes nothing."""
+        job = await self.create("retired", schedules=EVERY)
+        await self.do(c.TriggerJob(self.key(), job, None, key="k", delay_ms=9_000 * m.DAY_MS))
+        planned = self.plan(planner.settle, job)
+        await self.do(c.PauseJob(self.key(), *self.at(job), "removed", *planned, retires=True))
+        job = await self.create("removed", schedules=EVERY)
+        await self.do(c.DeleteJob(self.key(), job, 0, False, True, is_removal=True))
+
+    async def backlogs(self) -> None:
+        """One job's due times wait for room. Another has missed times, and then a new schedule."""
+        job = await self.create("backlog", schedules=EVERY, overlap=m.Overlap.QUEUE_ALL)
+        self.now_ms += 10_000
+        fire = self.fire(job)
+        await self.do(replace(fire, plan=replace(fire.plan, due_time_ms=None)))
+        options = {"schedules": EVERY, "misfire": m.Misfire.SKIP, "latest_only": False}
+        job = await self.create("rescheduled", **options)
+        self.now_ms += 120_000
+        await self.do(self.fire(job))
+        await self.edit(job, schedules=(replace(EVERY[0], every_ms=20_000),))
+
+    async def moved_days(self) -> None:
+        """A daily job records a move of its hour, and passes its date to a follower."""
+        day_s = self.now_ms // m.DAY_MS * 86_400
+        kept = m.KeptTime(day_s + 3_600, "2025-06-15", day_s, day_s + 7_200, day_s + 60, day_s)
+        moves = m.Moves((kept,), (m.FormerZone(day_s, ZONE, (3_600,)),))
+        daily = m.Schedule(m.ScheduleKind.CRON, "1 0 * * *", time_zone="UTC", moves=moves)
+        day = m.Param("day", "DATE", today_zone="", yesterday=True)
+        job = await self.create("moved", schedules=(daily,), params=(day,), inferred=())
+        await self.create("dated", after=(m.After(job),), params=(day,), inferred=())
+        run = await self.do(c.TriggerJob(self.key(), job, None, version=self.at(job)[2]))
+        await self.succeed(run.name)
+
+    async def long_repairs(self) -> None:
+        """A repair has listed its second batch of times, and has yet to list its last."""
+        options = {"schedules": EVERY, "misfire": m.Misfire.SKIP, "latest_only": False}
+        job = await self.create("long-repair", **options)
+        self.now_ms += 120_000
+        await self.do(self.fire(job))
+        missed = self.state.ledger[job].ranges[0]
+        first, second, *_, last = range(missed.from_ms, missed.to_ms + 1, 10_000)
+        part = rerun.RerunJob.of(job, self.at(job)[1], [first])
+        rest = rerun.RestOfRepair(first, last)
+        begin = c.BeginRepair(self.key(), first, last, self.state.index, (part,), rest=rest)
+        change = await self.do(begin)
+        await self.do(repair_step(self.state, change.id, part, 1))
+        await self.do(c.ContinueRepair(change.id, job, first, second, (second,)))
+
+    async def final_dismissals(self) -> None:
+        """A dismissal stops a retry that has not begun. A stuck attempt is being cancelled."""
+        job = await self.create("written-off", overlap=m.Overlap.ALLOW)
+        await self.fail(run := await self.trigger(job))
+        await self.do(c.RepairRuns(self.key(), job, (run,)))
+        await self.do(c.DismissRuns(self.key(), job, (run,), (run,), note="refunded by hand"))
+        stuck, _ = await self.grant(await self.trigger(job))
+        await self.do(c.CancelRuns(self.key(), (stuck,), "it hangs", stuck=(stuck,)))
+        await self.fail(await self.trigger(job := await self.create("all-dismissed")))
+        await self.do(c.DismissFailures(self.key(), job, None, None))
+
+    async def reminders(self) -> None:
+        """A subscription's job has a problem, of which the first one gets a reminder."""
+        job = await self.create("troubled")
+        notify = m.Notify(tuple(sorted(m.PROBLEM_EVENTS)), (job,))
+        name, uid = self.at(await self.create("reminded", notify=notify))[:2]
+        report = c.ReportProblems(name, uid, (job,), 1, "1 job has a problem")
+        await self.do(report)
+        if self.namespace == "first":  # as in `pauses`
+            with mock.patch.object(reminders, "DAY_MS", 0):
+                await self.do(report)
 
     def content(self) -> dict[str, object]:
         """The chunks of a snapshot of the present state, by section."""

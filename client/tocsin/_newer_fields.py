@@ -12,15 +12,8 @@ from google.protobuf.message import DecodeError, Message
 
 from tocsin.v1 import job_pb2
 
-# By the schema that they need, and then by message, as in `{13: {"Job": ("priority",)}}`.
-FIELDS: dict[int, dict[str, tuple[str, ...]]] = {
-    13: {
-        "DeleteJobRequest": ("removed_by",),
-        "DismissFailuresRequest": ("validate_only",),
-        "Job": ("hold_key",),
-        "Param": ("yesterday",),
-    },
-}
+# By the schema that they need, and then by message, as in `{14: {"Job": ("priority",)}}`.
+FIELDS: dict[int, dict[str, tuple[str, ...]]] = {}
 _SCHEMAS = {
     f"tocsin.v1.{message}.{name}": schema
     for schema, messages in FIELDS.items()

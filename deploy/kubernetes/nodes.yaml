@@ -79,7 +79,7 @@ spec:
             # The claim's size, for a storage class that gives a folder instead of a file system.
             - {name: TOCSIN_VOLUME_SIZE, value: 20480MiB}
             - {name: TOCSIN_RAFT__CERTS, value: /etc/tocsin}
-            # To be able to undo an upgrade, set this to the previous release's schema, "12".
+            # To be able to undo an upgrade, set this to the previous release's schema, "13".
             - {name: TOCSIN_HOLD_SCHEMA, value: ""}
           ports:
             - {name: raft, containerPort: 7101}

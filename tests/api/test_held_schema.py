@@ -27,11 +27,11 @@ def test_the_finalize_command_knows_the_newest_schema():
     "text", ["1", "true", "0.4.0", "70", "-7", "9" * 5000], ids=lambda t: t[:5]
 )
 def test_a_mistaken_hold_stops_the_start(tmp_path, text):
-    with pytest.raises(ConfigError, match=r"TOCSIN_HOLD_SCHEMA.*12, to keep the way back"):
+    with pytest.raises(ConfigError, match=r"TOCSIN_HOLD_SCHEMA.*13, to keep the way back"):
         parse(api.config_text(1), path=tmp_path / "c.yaml", env={"TOCSIN_HOLD_SCHEMA": text})
 
 
-@pytest.mark.parametrize("text", ["4", "11"])
+@pytest.mark.parametrize("text", ["4", "12"])
 def test_a_hold_below_the_floor_stops_the_start(tmp_path, text):
     with pytest.raises(ConfigError, match=r"cannot hold an earlier schema, so take a backup"):
         parse(api.config_text(1), path=tmp_path / "c.yaml", env={"TOCSIN_HOLD_SCHEMA": text})

@@ -50,7 +50,7 @@ def succeed(cluster, *arguments):
 @pytest.mark.parametrize("sharded", [False, True], ids=["held schema", "shards"])
 async def test_a_cluster_recovers_from_an_entry_that_raises(cluster, tmp_path, sharded):
     scratch, data, file = cluster.scratch, tmp_path / "data", tmp_path / "rescued.tocsin"
-    scratch.environment["n1"] = {} if sharded else {"TOCSIN_HOLD_SCHEMA": "12"}
+    scratch.environment["n1"] = {} if sharded else {"TOCSIN_HOLD_SCHEMA": "13"}
     cluster.start()
     async with cluster.client() as client:
         client.timeout = PATIENCE_S

@@ -125,7 +125,7 @@ def group(**values):
         ({"nodes": {"count": 5}, "secrets": {"nodes": ["a", "b", "c"]}}, "one Secret for each"),
         ({"secrets": {"nodes": ["a", "a", "c"]}}, "/secrets/nodes"),
         ({"holdSchema": "eight"}, "/holdSchema"),
-        ({"holdSchema": 11}, "/holdSchema"),
+        ({"holdSchema": 12}, "/holdSchema"),
         ({"workers": {"Bad_Name": {}}}, "Bad_Name"),
         (group(drainSecond=5), "drainSecond"),
         (group(probeGraceSeconds=0), "probeGraceSeconds"),
@@ -292,7 +292,7 @@ def test_the_chart_installs_upgrades_and_rolls_back(chart_plane, operator):
 
     def held():
         return {
-            env_of(chart_plane.get("Pod", n)["spec"])["TOCSIN_HOLD_SCHEMA"] == "12" for n in NODES
+            env_of(chart_plane.get("Pod", n)["spec"])["TOCSIN_HOLD_SCHEMA"] == "13" for n in NODES
         }
 
     init, install, *_ = documented("helm install tocsin deploy/helm/tocsin -n tocsin --set image")

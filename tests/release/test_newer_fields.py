@@ -12,22 +12,7 @@ from tocsin_node.admission import RequestError
 from tocsin_node.service import newer_fields
 
 # Fields that an older leader may ignore, by the reason.
-EXEMPT = {
-    "an older leader infers nothing": "Job.inferred Job.has_earlier_defaults",
-    "an older leader refuses no trigger": "TriggerJobRequest.again TriggerJobLaterRequest.again "
-    "TriggerJobsRequest.Trigger.again",
-    "an older leader keeps any unfinished run": "TriggerJobRequest.calling_run "
-    "TriggerJobLaterRequest.calling_run TriggerJobsRequest.Trigger.calling_run",
-    "an older leader returns more than was asked for": "ListJobsRequest.brief",
-    "an older leader retries any run": "RetryRunsRequest.even_if_dismissed",
-    "an older leader retries a run that new code refuses": "Completions.Item.signature",
-    "output only": "Job.retired Job.outdated_defaults Job.hidden_undone_count Job.late_error_run "
-    "Job.problems",
-    "only shown, and the attempt succeeds either way": "AttemptDetails.late_error "
-    "AttemptDetails.result_error",
-    "an older leader warns of the mistakes that it knows": "CreateJobRequest.refuse_mistakes "
-    "UpdateJobRequest.refuse_mistakes",
-}
+EXEMPT: dict[str, str] = {}
 
 
 def short(descriptor):
@@ -88,7 +73,7 @@ def test_both_tables_name_only_fields_that_exist():
 def _made_up_rows(monkeypatch):
     names = "Job.finish_within Job.each_host Job.keep_runs Notify.after_failures"
     others = "PauseQueueRequest.resume_time NamespacePolicy.max_priority"
-    make_newer(monkeypatch, 13, *names.split(), *others.split())
+    make_newer(monkeypatch, 14, *names.split(), *others.split())
 
 
 def in_columns(**job):
@@ -110,9 +95,9 @@ def in_columns(**job):
 )
 @pytest.mark.usefixtures("_made_up_rows")
 def test_a_node_forwards_a_newer_field_only_at_its_schema(name, message):
-    newer_fields.refuse(message, 13)
+    newer_fields.refuse(message, 14)
     with pytest.raises(RequestError, match=f"too old for the field {name}"):
-        newer_fields.refuse(message, 12)
+        newer_fields.refuse(message, 13)
 
 
 @pytest.mark.parametrize(

@@ -27,6 +27,7 @@ CONTENT = {each: json.loads((each.data / "content.json").read_text()) for each i
 RENAMED_FIELDS = {}
 # The enums that are stored as numbers, and the fields that store them.
 NUMBERED_ENUMS = {"Extra": "extra", "KeyState": "key_state", "Disposal": "disposal"}
+NUMBERED_ENUMS |= {"Ending": "ending", "Misfit": "misfit"}
 
 
 def differences(records, expected, actual, path=""):
@@ -127,7 +128,8 @@ def test_the_fixtures_cover_every_command_record_section_and_enum_value(release)
     if release.schema >= 6:  # A state keeps only its newest move, in one step.
         unused |= {"founding", "running", "copying", "installing", "discarded", "purged"}
         unused |= {"move", "shard removal"}
-    values -= {"stuck", "retrying", "dropped", "retried"}  # undone work that readers compute
+    # Readers compute these kinds of undone work.
+    values -= {"stuck", "retrying", "dropped", "retried", "held", "removed"}
     assert values - in_journal - in_snapshot == unused
 
 

@@ -2,28 +2,14 @@
 
 import re
 
-# Options, Python parameters and proto fields.
-WITHDRAWN = {"--keep-paused-times", "keep_paused_times"}
-WITHDRAWN |= {"listing_warning", "listing_warning_run", "compresses_failures"}
-WITHDRAWN |= {"--strict", "strict"}
-WITHDRAWN |= {"--move-runs", "move-runs", "move_runs", "update_runs", "RunUpdate", "moved"}
-WITHDRAWN |= {"MoveRuns", "MoveRunsRequest", "MoveRunsResponse"}
-WITHDRAWN |= {"list_stalls", "ListStalls", "ListStallsRequest", "ListStallsResponse"}
-WITHDRAWN |= {"stalls", "Stall", "StallGroup", "with_failures", "Failures", "FailureGroup"}
-WITHDRAWN |= {"unrepaired_count", "first_unrepaired_time", "last_unrepaired_time"}
-WITHDRAWN |= {"failed_run_count", "first_failed_run_time", "failed_runs_outdated"}
-WITHDRAWN |= {"dropped_run_count", "last_dropped_run_time", "failing_count", "alert_jobs"}
-WITHDRAWN |= {"unserved"}
-# Proto fields whose names other messages still use.
-WITHDRAWN_FIELDS = {"GetJobResponse.failures", "GetOverviewResponse.failures"}
-WITHDRAWN_FIELDS |= {"GetOverviewResponse.alert_count", "SearchJobsResponse.Match.failing"}
-WITHDRAWN_FIELDS |= {"SearchJobsRequest.failing", "SearchJobsRequest.blocked"}
-# The new defaults of Python parameters, by method and parameter.
-NEW_DEFAULTS = {("apply_jobs", "check"): "True", ("pause_job", "hold"): "True"}
-NEW_DEFAULTS |= {(job, "min_parts"): "None" for job in ("tocsin:Job", "types:Job")}
-NEW_DEFAULTS |= {("delete_job", "keep_archived_runs"): "True"}
-# The values that an option no longer accepts.
-WITHDRAWN_CHOICES = {"--on": {"default"}, "--notify-on": {"default"}}
+# Commands, options, Python names and parameters, and proto methods, messages and fields.
+WITHDRAWN: set[str] = set()
+# Proto fields whose names other messages still use, as in "GetJobResponse.failures".
+WITHDRAWN_FIELDS: set[str] = set()
+# The new defaults of Python parameters, as in {("pause_job", "hold"): "True"}.
+NEW_DEFAULTS: dict[tuple[str, str], str] = {}
+# The values that an option no longer accepts, as in {"--on": {"default"}}.
+WITHDRAWN_CHOICES: dict[str, set[str]] = {}
 
 
 def without_withdrawn(interface):

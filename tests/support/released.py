@@ -54,11 +54,12 @@ V0_6 = Release("0.6.0", "1fb1fc827b57fd64be14e10fa96784d4f8bfdd08", schema=9)
 V0_7 = Release("0.7.0", "334f449ed5ffd827d9b977a4a072b199f7fbaaaa", schema=10)
 V0_8 = Release("0.8.0", "a59e4249f7b2d1b07d6a639e72cf359606cfced5", schema=11)
 V0_9 = Release("0.9.0", "9a92013fee5a7a71d51a6e026704b5d551d2c12e", schema=12)
-RELEASES = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9)
+V0_10 = Release("0.10.0", "5eb2a359da272cbe80d71024548052090f2b4164", schema=13)
+RELEASES = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10)
 each_release = pytest.mark.parametrize("release", RELEASES, ids=str)
 
 # The only release whose nodes, workers and clients work beside the current ones.
-PREVIOUS = V0_9
+PREVIOUS = V0_10
 BELOW_FLOOR = tuple(each for each in RELEASES if each.schema < PREVIOUS.schema)
 
 

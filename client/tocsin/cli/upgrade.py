@@ -5,7 +5,7 @@ import click
 from tocsin.cli import _output, _plan
 from tocsin.cli._options import Settings, global_options, pass_settings
 
-NEWEST_SCHEMA = 13  # of this release's nodes, which may not be installed
+NEWEST_SCHEMA = 14  # of this release's nodes, which may not be installed
 
 
 @click.group()

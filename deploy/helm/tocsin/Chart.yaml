@@ -3,6 +3,6 @@ apiVersion: v2
 name: tocsin
 description: A distributed cron and job scheduler with no external database
 type: application
-version: 0.10.0
-appVersion: 0.10.0
+version: 0.11.0
+appVersion: 0.11.0
 kubeVersion: ">=1.27.0-0"

@@ -4,7 +4,7 @@
 image: ""
 imagePullSecrets: []
 
-# The schema to hold during an upgrade. 12 keeps a rollback to the previous release possible, and 0 holds none.
+# The schema to hold during an upgrade. 13 keeps a rollback to the previous release possible, and 0 holds none.
 holdSchema: 0
 
 logFormat: json

@@ -143,7 +143,7 @@ from tocsin_node.core.command.shards import (
 from tocsin_node.core.compat import required_schema, trimmed
 from tocsin_node.core.model import JobSpec
 
-SCHEMA = 13  # the newest command schema that this release supports
+SCHEMA = 14  # the newest command schema that this release supports
 
 
 class UnknownCommand(msgspec.ValidationError):
