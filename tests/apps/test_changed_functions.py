@@ -4,7 +4,6 @@ from contextlib import nullcontext
 
 import pytest
 
-from tests.support.old_schemas import held_at
 from tocsin import Trigger, Worker
 from tocsin.errors import SyncError
 from tocsin.testing import Cluster
@@ -32,18 +31,16 @@ async def set_timers(client, count=COUNT):
     )
 
 
-@pytest.mark.parametrize("schema", [12, 13])
-async def test_the_sync_is_refused_and_the_old_code_does_the_work(schema):
+async def test_the_sync_is_refused_and_the_old_code_does_the_work():
     calls = []
     old, new = releases(calls)
-    with held_at(schema):
-        async with Cluster.embedded() as cluster:
-            await old.sync_async(cluster.client)
-            await set_timers(cluster.client)
-            with pytest.raises(SyncError, match=rf"cannot take {COUNT} waiting runs \(manual-"):
-                await new.sync_async(cluster.client)
-            await cluster.serve(old)
-            await cluster.advance("11m")
+    async with Cluster.embedded() as cluster:
+        await old.sync_async(cluster.client)
+        await set_timers(cluster.client)
+        with pytest.raises(SyncError, match=rf"cannot take {COUNT} waiting runs \(manual-"):
+            await new.sync_async(cluster.client)
+        await cluster.serve(old)
+        await cluster.advance("11m")
     assert sorted(calls) == list(range(COUNT))
 
 

@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.support.old_schemas import held_at
 from tocsin import Job, Notify, Permanent, Trigger, Worker
 from tocsin._deploy import sync
 from tocsin.errors import NotFound, SyncError
@@ -433,28 +432,6 @@ async def test_a_job_returns_although_the_cluster_deletes_it_during_the_sync(sho
     monkeypatch.setattr(sync, "_apply", after_deletion)
     await shop.deploy(refund={}, bill={"priority": 2})
     assert await asyncio.gather(shop.exists("refund"), shop.exists("bill")) == [True, True]
-
-
-async def test_a_cluster_held_at_the_earlier_schema_keeps_the_work_of_a_removed_job():
-    with held_at(12):
-        async with Cluster.embedded(now="2027-01-01T00:30:00Z") as cluster:
-            shop = Shop(cluster)
-            await shop.serve("refund")
-            await shop.deploy(refund={"overlap": "allow"}, idle={})
-            shop.is_broken = True
-            await shop.refunds([1])
-            await cluster.advance("1m")
-            report = await shop.deploy()
-            assert (report.deleted, report.paused) == (("shop/idle",), {"shop/refund": 0})
-            await shop.pause()
-            await shop.refunds([2])
-            await shop.client.reconcile_runs("shop")
-            await shop.resume()
-            shop.is_broken = False
-            await shop.deploy(refund={"overlap": "allow"})
-            await shop.client.repair_undone("shop/")
-            await cluster.advance("1m")
-            assert shop.labels("refund") == [1, 2]
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -14,7 +13,6 @@ from tocsin.workers._messages import Style, message_of
 from tocsin_node.core.rules.by_request import dismissing
 from tocsin_node.core.rules.pipelines import repairs
 from tocsin_node.core.rules.undone_work import undone_runs
-from tocsin_node.embedded import cluster as embedded
 from tocsin_node.service.jobs._dismissals import Dismissals
 
 # ruff: noqa: F811
@@ -86,22 +84,6 @@ async def test_a_dismissal_outlasts_its_leader(billing):
     await billing.repair(f"{BILL} --from 2027-01-01")
     billing.assert_charged_once([1], but=[(1, "globex")])
     assert "paid by hand" in billing.tocsin(f"run get {run_of(1)}")
-
-
-@pytest.fixture
-def held_schema(monkeypatch):
-    config = embedded._config
-    monkeypatch.setattr(embedded, "_config", lambda nodes: replace(config(nodes), held_schema=12))
-
-
-async def test_a_dismissal_stops_a_repair_before_the_upgrade_is_finished(held_schema, billing):
-    await fail_once(billing)
-    assert "schema 13" in billing.tocsin(f"job dismiss {BILL} --dry-run", code=4)
-    output = await while_nothing_starts(
-        billing, f"job repair {BILL} --yes --no-wait", f"job dismiss {BILL}"
-    )
-    assert "it was waiting, and will not start" in output
-    billing.assert_charged_once([1], but=[(1, "globex")])
 
 
 async def test_a_stopped_repair_starts_no_job_that_follows_every_end(billing):

@@ -7,8 +7,7 @@ from msgspec import structs
 
 from tests.features.test_in_order import JOB, KEY, MINUTE, PARAMS, Bank
 from tests.features.test_later import HOUR, NOW
-from tests.support.old_schemas import held_at
-from tocsin import FailedPrecondition, InvalidArgument, Job, Notify, Permanent
+from tocsin import InvalidArgument, Job, Notify, Permanent
 from tocsin._specs.job_documents import read_documents
 from tocsin._specs.job_words import document_of, dumped
 from tocsin.cli.job.undone import _why
@@ -205,16 +204,6 @@ async def test_an_export_keeps_a_job_that_does_not_hold_its_keys(bank, is_earlie
 
     assert job.overlap_policy is OverlapPolicy.IN_ORDER
     assert (bool(job.hold_key), job.retry_policy.max_attempts) == (False, 3)
-
-
-async def test_such_an_export_applies_before_the_upgrade_is_final():
-    with held_at(12):
-        async with Cluster.embedded(now=NOW) as c:
-            fields = {"handler": "post", "params": PARAMS, "concurrency_key": KEY}
-            stored = (await c.client.apply_job(JOB, **fields, overlap="in_order")).job
-            assert await export_and_apply(c.client, is_full=False) == stored
-            with pytest.raises(FailedPrecondition, match="hold_key"):
-                await c.client.apply_job(JOB, **fields, overlap="in_order", hold_key=True)
 
 
 async def test_the_hold_and_the_retries_are_inferred_again_and_not_exported(bank):

@@ -4,11 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.old_schemas import held_at
+from tests.support.old_schemas import inferring_nothing
 from tests.support.team import Team, team  # noqa: F401
 from tocsin import Worker
 from tocsin.errors import InvalidArgument
-from tocsin.testing import Cluster
 
 # ruff: noqa: F811
 
@@ -122,53 +121,43 @@ async def test_an_edit_infers_again_what_it_does_not_name(team):
     assert await settings(team) == ("all", "allow", False)
 
 
-@pytest.fixture
-async def held():
-    with held_at(12):
-        async with Cluster.embedded(now="2027-01-01T06:00:00Z") as cluster:
-            yield Team(cluster)
+def apply_with_earlier_defaults(team, keys):
+    with inferring_nothing():
+        apply(team, keys)
 
 
-async def finalize(team):
-    team.tocsin("cluster upgrade finalize --yes")
-    await team.cluster.advance(5)
-
-
-async def test_a_stored_job_keeps_its_settings_until_it_is_deployed_whole(held):
-    apply(held, f"handler: work, {DAY}")
-    assert await settings(held) == MERGING
-    await finalize(held)
-    held.tocsin("job update a --priority 9")
-    await held.client.update_job("a", priority=5)
-    assert await settings(held) == MERGING
-    (group,) = await held.client.list_warnings(kinds=["outdated_defaults"])
+async def test_a_stored_job_keeps_its_settings_until_it_is_deployed_whole(team):
+    apply_with_earlier_defaults(team, f"handler: work, {DAY}")
+    assert await settings(team) == MERGING
+    team.tocsin("job update a --priority 9")
+    await team.client.update_job("a", priority=5)
+    assert await settings(team) == MERGING
+    (group,) = await team.client.list_warnings(kinds=["outdated_defaults"])
     assert group.jobs == ("default/a",)
-    assert "overlap: queue_one" in held.tocsin("job export a").stdout
+    assert "overlap: queue_one" in team.tocsin("job export a").stdout
 
     file = f"{{job: a, cron: 0 7 * * *, handler: work, {DAY}}}"
-    diff = held.tocsin("job diff -f -", file, 9).stdout
+    diff = team.tocsin("job diff -f -", file, 9).stdout
     assert "+ misfire: all" in diff
     assert "+ overlap: queue_all" in diff
-    held.tocsin("job apply -f -", file)
-    assert await settings(held) == EVERY_TIME
-    assert await held.client.list_warnings(kinds=["outdated_defaults"]) == []
+    team.tocsin("job apply -f -", file)
+    assert await settings(team) == EVERY_TIME
+    assert await team.client.list_warnings(kinds=["outdated_defaults"]) == []
 
 
 @pytest.mark.parametrize("keys", ["", f"{DAY}, misfire: all, overlap: queue_all"])
-async def test_an_upgrade_does_not_make_a_safe_job_differ_from_its_file(held, keys):
-    apply(held, f"handler: work, {keys}")
-    await finalize(held)
-    assert await held.client.list_warnings(kinds=["outdated_defaults"]) == []
-    assert "no change" in apply(held, f"handler: work, {keys}").stdout
+async def test_an_upgrade_does_not_make_a_safe_job_differ_from_its_file(team, keys):
+    apply_with_earlier_defaults(team, f"handler: work, {keys}")
+    assert await team.client.list_warnings(kinds=["outdated_defaults"]) == []
+    assert "no change" in apply(team, f"handler: work, {keys}").stdout
 
 
-async def test_a_deploy_confirms_a_policy_that_its_file_names(held):
+async def test_a_deploy_confirms_a_policy_that_its_file_names(team):
     keys = f"handler: work, {DAY}, latest_only: false, overlap: queue_one"
-    apply(held, keys)
-    await finalize(held)
-    apply(held, keys)  # The contradiction is not new.
-    assert await settings(held) == ("all", "queue_one", False)
-    assert await held.client.list_warnings(kinds=["outdated_defaults"]) == []
+    apply_with_earlier_defaults(team, keys)
+    apply(team, keys)  # The contradiction is not new.
+    assert await settings(team) == ("all", "queue_one", False)
+    assert await team.client.list_warnings(kinds=["outdated_defaults"]) == []
 
 
 @pytest.mark.parametrize(
@@ -181,9 +170,8 @@ async def test_a_deploy_confirms_a_policy_that_its_file_names(held):
     ],
 )
 async def test_an_edit_of_which_times_matter_infers_an_earlier_jobs_policies(
-    held, keys, edit, expected
+    team, keys, edit, expected
 ):
-    apply(held, f"handler: work, {keys}")
-    await finalize(held)
-    held.tocsin(f"job update a {edit}")
-    assert await settings(held) == expected
+    apply_with_earlier_defaults(team, f"handler: work, {keys}")
+    team.tocsin(f"job update a {edit}")
+    assert await settings(team) == expected

@@ -5,19 +5,11 @@ import json
 import pytest
 
 from tests.support.deploys import HOURLY, shop  # noqa: F401
-from tests.support.old_schemas import held_at
 
 # ruff: noqa: F811
 
 pytestmark = pytest.mark.slow
 ALLOW = {"overlap": "allow"}
-
-
-@pytest.fixture
-def during_upgrade():
-    """An edit then updates no run. It must come before the fixture `shop`."""
-    with held_at(12):
-        yield
 
 
 async def roll_back(shop, stop="namespace pause shop --team"):
@@ -70,7 +62,7 @@ async def test_a_script_reads_the_plan_as_json(shop):
     assert job["held"] == {timer.name: "it is a timer of a removed job"}
 
 
-async def test_the_advice_of_a_resume_saves_the_runs_that_still_wait(during_upgrade, shop):
+async def test_the_advice_of_a_resume_saves_the_runs_that_still_wait(runs_keep_definitions, shop):
     shop.deploy("bad", remind={})
     await shop.client.trigger("shop/remind", delay="1h")
     shop.stop()
@@ -82,7 +74,7 @@ async def test_the_advice_of_a_resume_saves_the_runs_that_still_wait(during_upgr
 
 @pytest.mark.parametrize("overlap", ["allow", "queue_all", "per_key"])
 async def test_timers_retries_and_snoozes_keep_their_keys_arguments_and_times(
-    during_upgrade, shop, overlap
+    runs_keep_definitions, shop, overlap
 ):
     shop.deploy("bad", remind=ALLOW)
     keys = {}
@@ -140,7 +132,7 @@ async def test_the_timers_of_a_removed_job_wait_for_its_corrected_definition(sho
     ],
 )
 async def test_a_run_that_cannot_be_updated_is_held_and_named(
-    during_upgrade, shop, who, good, reason
+    runs_keep_definitions, shop, who, good, reason
 ):
     shop.deploy("bad", remind={})
     await shop.client.trigger("shop/remind", args={"who": who})
@@ -158,7 +150,7 @@ async def test_a_run_that_cannot_be_updated_is_held_and_named(
     assert {call.version for call in shop.calls} == {"good"}
 
 
-async def test_outside_a_pause_a_running_attempt_holds_no_job(during_upgrade, shop):
+async def test_outside_a_pause_a_running_attempt_holds_no_job(runs_keep_definitions, shop):
     shop.deploy("bad", remind=ALLOW)
     await shop.client.trigger("shop/remind", args={"who": "lingers"})
     await shop.client.trigger("shop/remind", args={"who": "ann"}, delay=10)
@@ -169,7 +161,9 @@ async def test_outside_a_pause_a_running_attempt_holds_no_job(during_upgrade, sh
     assert ("remind", "good", "ann") in shop.seen()
 
 
-async def test_an_earlier_hold_neither_exempts_such_a_run_nor_ends_by_itself(during_upgrade, shop):
+async def test_an_earlier_hold_neither_exempts_such_a_run_nor_ends_by_itself(
+    runs_keep_definitions, shop
+):
     shop.deploy("bad", remind={})
     shop.tocsin("job pause shop/remind --hold --until 2027-01-01T00:30:30Z")
     await shop.client.trigger("shop/remind", args={"who": "fails"})

@@ -1,7 +1,6 @@
 """A subscription to `problems` is delivered one reminder a day while a problem is urgent."""
 
 import json
-from dataclasses import replace
 from datetime import timedelta
 from itertools import pairwise
 from types import SimpleNamespace
@@ -14,7 +13,6 @@ from tocsin.errors import InvalidArgument
 from tocsin.testing import Cluster
 from tocsin.workers._messages import Style, message_of
 from tocsin.workers.notify import body_of
-from tocsin_node.embedded import cluster as embedded
 
 MINUTE, HOUR, DAY = 60, 3_600, 86_400
 PROBLEMS = ("problems",)
@@ -179,21 +177,6 @@ async def test_a_silent_pause_delays_a_reminder_without_starting_the_day_again(t
         await team.advance(23 * HOUR)
         assert len(team.reminders()) == count + 1
     assert all(b.time - a.time >= timedelta(days=1) for a, b in pairwise(team.reminders()))
-
-
-@pytest.fixture
-def held_schema(monkeypatch):
-    config = embedded._config
-    monkeypatch.setattr(embedded, "_config", lambda nodes: replace(config(nodes), held_schema=12))
-
-
-async def test_reminders_wait_for_the_upgrade(held_schema, team):
-    await team.fail("monthly")
-    await team.advance(3 * DAY)
-    assert team.kinds() == [EventKind.DEAD_LETTER]
-    await team.client.finalize_upgrade()
-    await team.advance(DAY + HOUR)
-    assert team.reminded_of() == [("default/monthly",)]
 
 
 async def test_a_subscription_cannot_name_reminders(team):

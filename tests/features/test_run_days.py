@@ -1,26 +1,14 @@
 """The defaults `today` and `yesterday`, judged by the arguments that handlers get."""
 
-from dataclasses import replace
 from datetime import UTC, date, datetime
 
 import pytest
 
 from tocsin import Param, ParamType, Worker
-from tocsin.errors import ApiError
 from tocsin.testing import Cluster, run_handler
 from tocsin.v1 import job_pb2
 from tocsin_node.admission import Violations, inference, job_spec
-from tocsin_node.core.command import SCHEMA
-from tocsin_node.core.schemas import FLOOR
 from tocsin_node.embedded import cluster as embedded
-
-
-@pytest.fixture
-def held(monkeypatch):
-    config = embedded._config
-    monkeypatch.setattr(
-        embedded, "_config", lambda nodes: replace(config(nodes), held_schema=FLOOR)
-    )
 
 
 @pytest.mark.parametrize(("word", "first"), [("today", 2), ("yesterday", 1)])
@@ -94,24 +82,13 @@ async def test_an_option_needs_no_type_and_survives_an_edit(team):
     assert Param("day", default="yesterday").type is ParamType.DATE
 
 
-async def test_a_held_cluster_takes_today_and_refuses_yesterday(held, team):
-    await team.client.apply_job("a", handler="h", params={"day": "today"})
-    assert (await team.client.trigger("a")).params == {"day": "2027-01-01"}
-    with pytest.raises(ApiError, match=r"yesterday.*13|13.*yesterday"):
-        await team.client.apply_job("a", handler="h", params={"day": "yesterday"})
-    await team.client.finalize_upgrade()
-    await team.client.apply_job("a", handler="h", params={"day": "yesterday"})
-    assert (await team.client.trigger("a")).params == {"day": "2026-12-31"}
-
-
-@pytest.mark.parametrize(("schema", "kind"), [(FLOOR, "STRING"), (SCHEMA, "DATE")])
-def test_a_request_without_a_type_gets_a_date_once_the_cluster_is_upgraded(schema, kind):
+def test_a_request_without_a_type_gets_a_date():
     params = [{"name": "day", "default": "yesterday in Asia/Tokyo"}]
     faults = Violations()
     spec = job_spec(job_pb2.Job(handler="h", params=params), faults, embedded._config(1))
     assert not faults.found
-    (param,) = inference.completed_with_payload(spec, schema).params
-    assert (param.type, param.yesterday) == (kind, kind == "DATE")
+    (param,) = inference.completed_with_payload(spec).params
+    assert (param.type, param.yesterday) == ("DATE", True)
     job_spec(
         job_pb2.Job(handler="h", params=[params[0] | {"default": "today in Mars"}]),
         faults,

@@ -11,6 +11,7 @@ from tests.support.timeline import FOREVER, Does, Timeline, ms
 from tocsin_node.core import command as c
 from tocsin_node.core.model import After, EventKind, Need, Notify, Overlap
 from tocsin_node.core.rules.events import failed_runs
+from tocsin_node.core.schemas import FLOOR
 from tocsin_node.planning import undone
 from tocsin_node.service.problems.scan import ProblemScan
 
@@ -146,6 +147,6 @@ def test_it_pages_before_and_after_the_upgrade_is_finalized(failure, schema):
     t = Timeline(schema)
     kind = failure(t)
     assert paged_on_0_9(t.state)
-    for upgraded in range(max(schema, 12), 14):
+    for upgraded in range(max(schema, FLOOR), c.SCHEMA + 1):
         t.one(c.UseSchema(upgraded))
         assert paged_kinds(t) == [kind]

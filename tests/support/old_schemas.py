@@ -7,6 +7,7 @@ from unittest import mock
 from msgspec import Struct
 from msgspec.structs import replace
 
+from tocsin_node.admission import inference
 from tocsin_node.core import command as c
 from tocsin_node.core import schemas
 from tocsin_node.core.compat import for_schema, required_schema
@@ -42,17 +43,35 @@ def leading_at(schema):
     This stands in for an earlier release in tests of the state that it leaves behind. Only the
     rules are those of that release, so assert nothing about its answers before the upgrade.
     """
-    execute_many = Replica.execute_many
+    execute_many, in_use = Replica.execute_many, schema
 
     async def without_newer_fields(replica, batch, **options):
+        nonlocal in_use
         older = [downgraded(each, max(schema, replica.state.schema)) for each in batch]
-        return await execute_many(replica, older, **options)
+        try:
+            return await execute_many(replica, older, **options)
+        finally:
+            in_use = replica.state.schema
 
     with (
         mock.patch.object(schemas, "FLOOR", schema),
         mock.patch.object(Replica, "execute_many", without_newer_fields),
+        inferring_nothing(lambda: in_use < schemas.INFERRED_SETTINGS),
     ):
         yield
+
+
+def inferring_nothing(is_old=lambda: True):
+    """While `is_old()`, the nodes of this process store jobs as releases before 0.10.0 did."""
+
+    def stand_in(infer):
+        def inferred(spec, *others, **options):
+            return replace(spec, inferred=None) if is_old() else infer(spec, *others, **options)
+
+        return inferred
+
+    steps = "completed", "with_new_listing", "after_edit"
+    return mock.patch.multiple(inference, **{s: stand_in(getattr(inference, s)) for s in steps})
 
 
 class FolderStore(Store):

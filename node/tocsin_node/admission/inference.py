@@ -3,7 +3,7 @@
 The job's own setting wins, then the inferred one, then the cluster file's. A write takes two steps:
 
 1. `job_spec` reads a job `as_written`, gives it the cluster's defaults, and lists what is `unset`.
-2. `completed` infers better values for those, once the cluster's schema can store the result.
+2. `completed` infers better values for those.
 
 A job that is read names its inferred settings. An edit sends them back, so they are inferred again.
 A job from before schema 13 has no such list. It keeps its settings until it is deployed whole.
@@ -27,7 +27,7 @@ from tocsin_node.admission import (
 )
 from tocsin_node.admission.fields import duration_text
 from tocsin_node.config import Config
-from tocsin_node.core import dates, schemas
+from tocsin_node.core import dates
 from tocsin_node.core.model import Inferred, JobSpec, Misfire, Overlap
 
 REASONS = {
@@ -109,15 +109,12 @@ def unset(written: job_pb2.Job) -> tuple[Inferred, ...] | None:
     return (*settings, *run_days.unset_types(written), *subscriptions.unset_events(written))
 
 
-def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
+def completed(spec: JobSpec, *, uses_time: bool) -> JobSpec:
     """Infers the settings that a result of `job_spec` leaves unset.
 
     Args:
         uses_time: the result of `every_time.has_placeholder` for the job's payload.
     """
-    if schema < schemas.INFERRED_SETTINGS:
-        # No job holds its keys yet, so `hold_key: false` need not be stored.
-        return replace(spec, inferred=None, hold_key=spec.hold_key or None)
     if spec.inferred is None:
         return spec
     spec = in_order.applied(run_days.with_types(spec))
@@ -127,22 +124,20 @@ def completed(spec: JobSpec, schema: int, *, uses_time: bool) -> JobSpec:
     return every_time.applied(spec, uses_time=uses_time)
 
 
-def completed_with_payload(spec: JobSpec, schema: int) -> JobSpec:
-    return completed(spec, schema, uses_time=every_time.has_placeholder(spec.payload))
+def completed_with_payload(spec: JobSpec) -> JobSpec:
+    return completed(spec, uses_time=every_time.has_placeholder(spec.payload))
 
 
-def with_new_listing(
-    spec: JobSpec, before: JobSpec, schema: int, sent: Callable[[], job_pb2.Job]
-) -> JobSpec:
+def with_new_listing(spec: JobSpec, before: JobSpec, sent: Callable[[], job_pb2.Job]) -> JobSpec:
     """Gives `min_parts` its default if an edit adds listed parts to a job with earlier defaults."""
-    if schema < schemas.INFERRED_SETTINGS or before.is_listed or not spec.is_listed:
+    if before.is_listed or not spec.is_listed:
         return spec
     return spec if sent().HasField("min_parts") else min_parts.with_default(spec)
 
 
-def after_edit(spec: JobSpec, before: JobSpec, schema: int, config: Config) -> JobSpec:
+def after_edit(spec: JobSpec, before: JobSpec, config: Config) -> JobSpec:
     """Infers the policies of a job with earlier defaults, if an edit changes which times matter."""
-    if schema < schemas.INFERRED_SETTINGS or spec.inferred is not None:
+    if spec.inferred is not None:
         return spec
     uses_time = every_time.has_placeholder(spec.payload)
     is_needed = every_time.reason(spec, uses_time=uses_time)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tocsin_node.core import dates, schemas
+from tocsin_node.core import dates
 from tocsin_node.core.model import Cause, Job, JobSpec, Run, RunState
 from tocsin_node.core.model.periods import span
 from tocsin_node.core.rules.auth import offboarding
@@ -99,8 +99,6 @@ def _is_owed(state: State, job: Job, spec: JobSpec, bad: Version, ended: Run) ->
 
 
 def _entries(state: State, job: str, spec: JobSpec, blank: Entry, missed: _Missed) -> list[Entry]:
-    if state.schema < schemas.LISTS_MISSED_FOLLOWERS:
-        return []
     known = {entry.run for entry in undone.entries(state, job)}
     is_counted = any(entry.kind is Kind.OLDER for entry in undone.entries(state, job))
     found, is_partial = list[Entry](), False

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tocsin_node.core import dates, schemas
+from tocsin_node.core import dates
 from tocsin_node.core.model import (
     SCHEDULED_CAUSES,
     SECOND_MS,
@@ -228,7 +228,7 @@ class Surplus:
     def _displaced(self) -> list[int]:
         """The first times that the bad schedules lacked, unless one of theirs stands in."""
         state, spec = self._state, self._spec
-        if state.schema < schemas.RUNS_FOLLOW_EDITS or not (self._lacked or self._bad_calendars):
+        if not (self._lacked or self._bad_calendars):
             return []
         after_ms = self._needed_after_ms()
         lacked = (each for each in self._lacked if each > after_ms and not self._has_stand_in(each))

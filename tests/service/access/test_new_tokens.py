@@ -1,7 +1,6 @@
 """A new token has the roles that were asked for, and changes those of no other token."""
 
 import asyncio
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import grpc
@@ -23,9 +22,9 @@ VERA = "red:vera"
 VIEWER, EDITOR = "viewer:red", "editor:red"
 
 
-@pytest.fixture(params=[12, 0], ids=["held-at-12", "current"])
-async def teams(tmp_path, request):
-    async with secured(replace(config(tmp_path, secured=True), held_schema=request.param)) as found:
+@pytest.fixture
+async def teams(tmp_path):
+    async with secured(config(tmp_path, secured=True)) as found:
         yield found
 
 

@@ -14,7 +14,6 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from tocsin.diagnostics import Advice
-from tocsin_node.core import schemas
 from tocsin_node.core.model import Job, JobSpec, PauseCause, Run, RunState, ScopeKind, namespace_of
 from tocsin_node.core.rules.auth import offboarding
 from tocsin_node.core.rules.by_request import edits
@@ -352,8 +351,6 @@ def _will_follow(state: State, run: Run, route: Route) -> bool:
     """Whether a stored or proposed edit is about to move a run to the job's new route."""
     if run is chains.unstarted(state, run.job):
         return True
-    if state.schema < schemas.RUNS_FOLLOW_EDITS:
-        return False
     _, handler, _ = route
     stored = state.jobs[run.job].template
     is_proposed = route[:2] != (stored.queue, stored.handler)

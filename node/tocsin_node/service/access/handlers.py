@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from tocsin_node.admission import RequestError, printable
-from tocsin_node.core import schemas
 from tocsin_node.core.access import ADMIN_NAMESPACE
 from tocsin_node.core.command import RequestKey
 from tocsin_node.core.model import DEFAULT_NAMESPACE, Job, namespace_of
@@ -55,11 +54,6 @@ class HandlerRights:
     def job(self, name: str) -> Job:
         """Returns a job that the handler may trigger, or raises RequestError."""
         require_namespace(self._state.access, self._caller, self._claim, namespace_of(name))
-        if self._state.schema < schemas.HANDLERS_TRIGGER:
-            raise _denied(
-                "a worker's credential may trigger and cancel only once the cluster's upgrade to "
-                f"schema {schemas.HANDLERS_TRIGGER} is complete"
-            )
         if not self._holds_lease():
             raise _denied(
                 f"the lease on {self._claim.run} has ended or does not belong to "

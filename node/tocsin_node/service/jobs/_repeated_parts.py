@@ -13,7 +13,7 @@ from typing import NamedTuple
 from tocsin import _advice
 from tocsin_node.admission import RequestError
 from tocsin_node.admission.params import values_of
-from tocsin_node.core import dates, schemas
+from tocsin_node.core import dates
 from tocsin_node.core.command import TriggerJob
 from tocsin_node.core.model import Cause, Job, Origin, first_stage, manual_run_name, new_run
 from tocsin_node.core.rules.by_request import keyed, params, triggers
@@ -117,9 +117,7 @@ class RepeatedParts:
         return spans
 
     def _applies_to(self, job: Job) -> bool:
-        if not may_repeat_work(job) or self._state.schema < schemas.REFUSES_REPEATED_PARTS:
-            return False
-        return not undone.is_latest_only(self._state, job)
+        return may_repeat_work(job) and not undone.is_latest_only(self._state, job)
 
     def _creates_run(self, command: TriggerJob) -> bool:
         """A restored timer was accepted before, and so was a repeated request."""

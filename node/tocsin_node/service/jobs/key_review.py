@@ -1,34 +1,20 @@
-"""Warns of a definition or edit that would not limit or order each key as its author expects."""
+"""Warns of a definition that would not limit or order each key as its author expects."""
 
 from collections.abc import Iterator, Mapping
-from itertools import chain, islice
+from itertools import islice
 
-from tocsin_node.core import schemas
-from tocsin_node.core.model import CONCURRENT, JobSpec, Overlap
-from tocsin_node.core.rules.auth import offboarding
+from tocsin_node.core.model import CONCURRENT, JobSpec
 from tocsin_node.core.store.counters import PARAM_PLACEHOLDER, PLACEHOLDER, key_scope
 from tocsin_node.core.store.state import State
 
-RUNS_READ = 1_000
 JOBS_READ = 100
 
 
-def warnings(state: State, name: str, spec: JobSpec, before: JobSpec | None) -> Iterator[str]:
+def warnings(spec: JobSpec) -> Iterator[str]:
     if PARAM_PLACEHOLDER in spec.concurrency_key and spec.overlap not in CONCURRENT:
         yield (
             f"with overlap {spec.overlap} it runs one run at a time, whatever their concurrency "
             "keys; to run keys side by side, set overlap to in_order or allow"
-        )
-    if before is None or _rule(before) == _rule(spec) or state.schema >= schemas.RUNS_FOLLOW_EDITS:
-        return
-    if PLACEHOLDER not in before.concurrency_key and PLACEHOLDER not in spec.concurrency_key:
-        return
-    names = chain(state.active.get(name, ()), state.pending.get(name, ()))
-    runs = (state.runs[each] for each in islice(names, RUNS_READ))
-    if any(not offboarding.is_withheld(state, run) for run in runs):
-        yield (
-            "until the upgrade is complete, unfinished runs keep their concurrency key, so new "
-            "runs can overtake them; if that would do harm, trigger no run until they have ended"
         )
 
 
@@ -51,7 +37,3 @@ def of_shared_prefix(
             f"of {own}, so the lowest, {min(limit, own)}, applies to both; for separate limits, "
             "use another prefix"
         )
-
-
-def _rule(spec: JobSpec) -> tuple[str, bool]:
-    return spec.concurrency_key, spec.overlap is Overlap.IN_ORDER

@@ -17,7 +17,7 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from tocsin_node.admission import every_time
-from tocsin_node.core import dates, schemas
+from tocsin_node.core import dates
 from tocsin_node.core.model import (
     DAY_MS,
     SECOND_MS,
@@ -46,7 +46,7 @@ def with_days_kept(state: State, job: Job, planned: JobSpec, mark_ms: int) -> Jo
     Args:
         planned: the new definition, with the versions of its calendars and zones.
     """
-    if state.schema < schemas.MOVED_DAYS or not planned.schedules:
+    if not planned.schedules:
         return planned
     old, new = job.spec, _with_moves(planned, None)
     before = old.moves or Moves()

@@ -9,7 +9,6 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import RequestError, Violations, inference
 from tocsin_node.config import Config, parse
-from tocsin_node.core.command import SCHEMA
 from tocsin_node.core.model import JobSpec
 from tocsin_node.core.store.state import State
 from tocsin_node.schedule import Fire, describe, preview, surprises
@@ -41,10 +40,10 @@ def warnings(
     if job.handler == _scripts.HANDLER:
         job.payload = _scripts.settled(job.payload, is_edit=False)  # as a client would
     others: dict[str, JobSpec] = {}
-    for parsed in read_related(related, faults, config, SCHEMA):
+    for parsed in read_related(related, faults, config):
         others |= parsed
     review = Review(State(), others, lambda _: True, now_ms, knows_stored=False)
-    spec = inference.completed_with_payload(admission.job_spec(job, faults, config), SCHEMA)
+    spec = inference.completed_with_payload(admission.job_spec(job, faults, config))
     return review.warnings(name, job, spec)
 
 

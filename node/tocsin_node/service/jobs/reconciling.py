@@ -12,7 +12,7 @@ from tocsin.v1 import job_pb2
 from tocsin_node import admission
 from tocsin_node.admission import Violations
 from tocsin_node.core import command as commands
-from tocsin_node.core import machine, schemas
+from tocsin_node.core import machine
 from tocsin_node.core.model import Cause, Job, Misfit, Overlap, Run, namespace_of
 from tocsin_node.core.rules.by_request import edits, reconciling, relisting, updating
 from tocsin_node.core.rules.definitions import retiring
@@ -236,7 +236,7 @@ class _JobPass:
     async def _surplus_rows(self) -> list[Remainder]:
         state = self.replica.state
         job = state.job(self.job)
-        if job is None or self.job not in state.undone or state.schema < schemas.RUNS_FOLLOW_EDITS:
+        if job is None or self.job not in state.undone:
             return []
         rows = []
         for row in surplus.Surplus(state, job, job.template).rows():
@@ -323,8 +323,6 @@ class _JobPass:
             return found
         if found.verdict is Verdict.DOUBTFUL and not self._is_stopped():
             return None
-        if state.schema < schemas.RUNS_FOLLOW_EDITS:
-            return found
         # An edit decides the others. Only runs that it has left have an earlier definition.
         return found if reconciling.is_affected(state, run) else None
 
@@ -381,8 +379,7 @@ def _is_finishing(state: State, job: str) -> bool:
 
 
 def _must_keep_checkpoint(state: State, run: Run) -> bool:
-    is_automatic = state.schema >= schemas.RUNS_FOLLOW_EDITS
-    return is_automatic and bool(run.checkpoint) and not edits.is_namespace_paused(state, run.job)
+    return bool(run.checkpoint) and not edits.is_namespace_paused(state, run.job)
 
 
 async def _in_line_order(state: State, job: str, names: list[str], pace: TimeSlice) -> list[str]:

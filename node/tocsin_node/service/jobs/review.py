@@ -51,7 +51,7 @@ _JUST_PASSED_MS = 60_000
 
 
 def read_related(
-    jobs: Sequence[job_pb2.Job], faults: Violations, config: Config, schema: int
+    jobs: Sequence[job_pb2.Job], faults: Violations, config: Config
 ) -> Iterator[dict[str, JobSpec]]:
     """Parses the other definitions that the caller is about to store, and yields each by name.
 
@@ -63,7 +63,7 @@ def read_related(
     for job in jobs:
         own = Violations()
         name, spec = admission.job_name(job.name, "name", own), admission.job_spec(job, own, config)
-        yield {} if own.found else {name: inference.completed_with_payload(spec, schema)}
+        yield {} if own.found else {name: inference.completed_with_payload(spec)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class Review:
             found += rollback_review.of_waiting_runs(self.state, stored, spec, self.now_ms)
         found += _past_times.warnings(self.state, name, spec, self.now_ms)
         found += rollback_review.of_contradiction(self.state, name, spec, before)
-        found += key_review.warnings(self.state, name, spec, before)
+        found += key_review.warnings(spec)
         found += key_review.of_shared_prefix(self.state, name, spec, self.related)
         if spec.overlap is Overlap.PER_KEY:
             found += self._of_old_inputs(name)

@@ -80,8 +80,7 @@ class Reminders(LeaderLoop):
             return
         index = state.index
         self._scanned_index = 0  # A virtual clock must not skip ahead during the scan.
-        if state.schema >= ReportProblems.schema:
-            await self._report(state, now_ms)
+        await self._report(state, now_ms)
         self._scanned_ms, self._scanned_index = now_ms, index
         self._look_ms = now_ms + LOOK_MS
         if (reminder_ms := _next_reminder_ms(state, now_ms)) is not None:
