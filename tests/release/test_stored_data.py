@@ -231,7 +231,8 @@ async def test_a_node_serves_released_data(release, cluster, source):
             assert (job.payload, job.priority, job.labels) == (b"\x00\xff", 7, {"team": "data"})
             # Retention applies to finished runs only.
             events = [run async for run in client.list_runs(f"{namespace}/subscription")]
-            count = 7 if release.schema >= 6 else 6  # Older releases dropped the last event.
+            # Older releases dropped the last event. Newer ones send no `recovered` for this job.
+            count = 7 if 6 <= release.schema <= 12 else 6
             assert [run.state.name for run in events] == ["PENDING"] * count
             assert (await client.trigger(job.name)).state.name == "PENDING"
     assert not expected
