@@ -1,5 +1,6 @@
 """Each kind of process loads only the modules that it uses."""
 
+import os
 import subprocess
 import sys
 
@@ -22,6 +23,13 @@ notes.write("flushed at exit")
 worker = tocsin.Worker(app="shop")
 @worker.job(cron="0 3 * * *")
 def report(): ...
+"""
+
+FIRST_TRIGGERS = """
+from concurrent.futures import ThreadPoolExecutor
+import shop
+with ThreadPoolExecutor(8) as threads:
+    print(*threads.map(lambda _: shop.report.trigger().name, range(8)))
 """
 
 
@@ -82,3 +90,19 @@ def test_a_node_starts_without_loading_the_client_or_the_worker():
 def test_the_web_process_loads_neither_raft_nor_the_state_machine():
     unused = {"pysyncobj", "tocsin_node.core.machine"}
     assert loaded_by("tocsin_node.web.__main__") & unused == set()
+
+
+def test_an_application_that_declares_jobs_loads_neither_the_client_nor_yaml(tmp_path, monkeypatch):
+    (tmp_path / "shop.py").write_text(APPLICATION)
+    monkeypatch.chdir(tmp_path)
+    unused = {"grpc", "yaml", "multiprocessing", "tocsin.client._async", "tocsin._deploy"}
+    assert loaded_by("shop") & unused == set()
+
+
+def test_threads_can_send_their_first_triggers_at_once(node, tmp_path):
+    (tmp_path / "shop.py").write_text(APPLICATION)
+    tocsin(node, "job", "sync", "shop:worker", cwd=tmp_path)
+    environment = os.environ | {"TOCSIN_ENDPOINTS": load(node.scratch.config).nodes[0].api_address}
+    command = [sys.executable, "-c", FIRST_TRIGGERS]
+    names = subprocess.check_output(command, cwd=tmp_path, env=environment, timeout=60)
+    assert len(set(names.split())) == 8

@@ -6,8 +6,11 @@ the values and exceptions that they use.
 
 import importlib
 import os
+import sys
 import typing
 
+# These are lazy, so that a program loads only what it uses, and `tocsin --help` does not load gRPC.
+lazy from tocsin._lazy_imports import exempt_dependencies as _exempt_dependencies
 lazy from tocsin._log_chunk import LogChunk
 lazy from tocsin.calendar import (
     Calendar,
@@ -291,36 +294,16 @@ os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 # handlers, a child that makes no calls, such as one in a process pool, is safe.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
-# Names are imported on first use, so that `tocsin --help` does not load gRPC. Cheapest first.
-_MODULES = (
-    "_log_chunk",
-    "schedule",
-    "calendar",
-    "params",
-    "types",
-    "errors",
-    "sync_report",
-    "context",
-    "client",
-    "client._triggered",
-    "worker",
-)
+if sys.get_lazy_imports() == "all":
+    _exempt_dependencies()
 
 if not typing.TYPE_CHECKING:  # type checkers would otherwise accept any name
 
     def __getattr__(name: str) -> object:
-        if name in __all__:
-            for source in _MODULES:
-                module = importlib.import_module(f"tocsin.{source}")
-                if hasattr(module, name):
-                    return globals().setdefault(name, getattr(module, name))
-        elif name.isidentifier() and not name.startswith("_"):
+        if name.isidentifier() and not name.startswith("_"):
             try:  # `import tocsin` is enough to use a submodule such as `tocsin.errors`
                 return importlib.import_module(f"tocsin.{name}")
             except ModuleNotFoundError as error:
                 if error.name != f"tocsin.{name}":
                     raise
         raise AttributeError(f"module 'tocsin' has no attribute {name!r}")
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})

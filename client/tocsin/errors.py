@@ -364,7 +364,6 @@ class Snooze(TocsinError):
     """
 
     def __init__(self, delay: timedelta | float | str, message: str = "") -> None:
-
         if isinstance(delay, str):
             if (delay_ms := durations.milliseconds(delay)) is None:
                 raise ValueError(f"delay is {delay!r}, expected a duration such as 90s or 10m")

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NoReturn
 
+from tocsin import _lazy_imports
 from tocsin._platform.files import lock
 from tocsin_node.config import Config, ConfigError, UnknownNode, load
 from tocsin_node.raft.storage.datadir import IDENTITY_NAME, has_identity
@@ -49,6 +50,7 @@ def become_supervisor(config: Config, node_id: str, level: str, flags: Sequence[
 
 
 def main(node_id: str, path: str, data_dir: str, level: str, *flags: str) -> int:
+    _lazy_imports.load_for_node()
     try:
         config = read_settled(lambda: load(path), ConfigError)
         config.node(node_id)

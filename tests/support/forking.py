@@ -30,6 +30,7 @@ FRESH_PATHS = (
     "cluster/test_access_cli.py",
     "cluster/test_founding.py",
     "cluster/test_refusals.py",
+    "cluster/test_late_imports.py",
     "shards/test_supervisor.py",
     "test_startup.py",
     # The doctor compares the states of its shards, and its nodes restart themselves.

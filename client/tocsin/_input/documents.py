@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import yaml
+lazy import yaml
 
 from tocsin._input.json_events import json_events
 from tocsin._input.tree import FAULTS_MAX, Fault, Node, Tree, join, shown

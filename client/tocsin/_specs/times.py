@@ -129,7 +129,6 @@ def zone_name(text: str) -> str:
 
 @functools.cache
 def _zone_names() -> dict[str, str]:
-
     return {name.lower(): name for name in zoneinfo.available_timezones()}
 
 

@@ -30,7 +30,6 @@ def enabled() -> bool:
 
 @contextlib.contextmanager
 def attempt_span(context: Context) -> Iterator[None]:
-
     parent = _remote(context.trigger_traceparent, context.tracestate)
     with trace.get_tracer("tocsin").start_as_current_span(
         f"process {context.handler}",
@@ -72,7 +71,6 @@ def continued(context: Context) -> Iterator[None]:
 
 
 def _remote(traceparent: str, tracestate: str) -> Any:
-
     headers = {"traceparent": traceparent, "tracestate": tracestate}
     return TraceContextTextMapPropagator().extract(headers)
 

@@ -88,7 +88,6 @@ def _from_list(source: str) -> ClusterFile:
 
 
 def _from_file(path: Path) -> ClusterFile:
-
     try:
         text = read_text(path, "a cluster file")
     except FileError as error:

@@ -5,8 +5,8 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import NamedTuple
 
-from tocsin._transport.channel import Nodes, resolve
 from tocsin.errors import ConfigError
+lazy from tocsin._transport.channel import Nodes, resolve
 
 _Endpoints = str | Path | Sequence[str] | None
 

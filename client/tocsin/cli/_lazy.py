@@ -56,7 +56,6 @@ class LazyGroup(click.Group):
                 formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-
         return [
             CompletionItem(name, help=summary)
             for name, summary in self._summaries(ctx)

@@ -223,5 +223,4 @@ def _yaml(data: Any) -> str:
 
 @functools.cache
 def _yaml_writer() -> Writer:
-
     return Writer(yaml.SafeDumper, width=80)

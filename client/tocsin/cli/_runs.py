@@ -240,7 +240,6 @@ def output_of(run: Run) -> tuple[str | None, dict[str, Any]]:
 
 
 def _input_fields(run: Run) -> list[tuple[str, str | list[str]]]:
-
     params = [escape(f"{name}={value}") for name, value in run.params.items()]
     # A delivery's payload is its destination, which may hold a secret.
     payload = b"" if run.event else masked_payload(run.handler, run.payload)

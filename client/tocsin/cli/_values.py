@@ -111,7 +111,6 @@ def shown_pause(paused: Job | Queue | NamespacePause) -> str:
 
 
 def _key(text: str) -> str:
-
     try:
         return to_key(text)
     except ValueError as error:

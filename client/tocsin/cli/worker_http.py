@@ -143,7 +143,6 @@ def _worker_arguments(settings: Settings, options: Mapping[str, Any]) -> dict[st
 
 
 def _policy(networks: Sequence[str], hosts: Sequence[str], *, private: bool) -> AddressPolicy:
-
     try:
         allowed = tuple(ipaddress.ip_network(network) for network in networks)
     except ValueError as error:
@@ -152,7 +151,6 @@ def _policy(networks: Sequence[str], hosts: Sequence[str], *, private: bool) -> 
 
 
 def _tls(ca: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
-
     try:
         context = client_context(ca)
     except ssl.SSLError as error:

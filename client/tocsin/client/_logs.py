@@ -108,7 +108,6 @@ class LogCalls(ServiceCalls):
     async def _chunks(
         self, urls: list[str], run: str, token: int, follow: bool
     ) -> AsyncGenerator[LogChunk]:
-
         offset, first_size, deadline, pause_s = 0, None, None, 0.0
         with contextlib.closing(WebClient(self.timeout)) as web:
             while True:

@@ -7,6 +7,7 @@ requests. An enum's UNKNOWN stands for a value that is newer than this library.
 # The API reference lists the types in the order of these imports. The imports that look unused let
 # `typing.get_type_hints` resolve the annotations of the types, which it looks up in this module.
 # ruff: noqa: F401, I001
+import sys
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -163,6 +164,8 @@ __all__ = [
 ]
 
 # Pickles and reprs name this module, so that they do not depend on the layout of the package.
+# `getattr` resolves a lazy import, as under PYTHON_LAZY_IMPORTS=all, and `globals()` does not.
 for _name in __all__:
-    if globals()[_name].__module__.startswith(f"{__name__}."):
-        globals()[_name].__module__ = __name__
+    _type = getattr(sys.modules[__name__], _name)
+    if _type.__module__.startswith(f"{__name__}."):
+        _type.__module__ = __name__

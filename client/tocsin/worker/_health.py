@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from http import HTTPStatus
 
 from tocsin.errors import ConfigError
-from tocsin.worker._link._shards import ShardSessions
+lazy from tocsin.worker._link._shards import ShardSessions
 
 TICK_S = 1.0
 # An event loop counts as blocked after this many ticks. Counting ticks instead of reading a clock
@@ -30,7 +30,7 @@ log = logging.getLogger("tocsin.worker")
 _ADDRESS = re.compile(r"(?:([\w.-]{1,253}):|\[([\da-fA-F:.]{2,45})\]:)?(\d{1,5})", re.ASCII)
 
 # Returns the sessions and slots of each worker. A worker that is not serving has no sessions.
-Watched = Callable[[], Sequence[tuple[ShardSessions | None, int]]]
+type Watched = Callable[[], Sequence[tuple[ShardSessions | None, int]]]
 
 
 def address(value: int | str) -> tuple[str, int]:

@@ -8,7 +8,6 @@ heartbeats. The cluster, not the worker, decides whether a report is valid and w
 import asyncio
 import contextlib
 import functools
-import importlib.metadata
 import itertools
 import logging
 import os
@@ -22,20 +21,17 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal, TypeVar, overload
+lazy from importlib.metadata import version
 
+from tocsin import _lazy_imports
 from tocsin._platform.clock import boottime
 from tocsin._signature import lacks_context
-from tocsin._transport.channel import Router, quiet_poller, resolve
 from tocsin._transport.green_threads import require_real_threads
-from tocsin._transport.retry import new_request_id
 from tocsin._transport.worker_settings import Connection
-from tocsin.client import Endpoints, _blocked_loop
 from tocsin.client._handlers import declare
-from tocsin.client._logs import log_urls
 from tocsin.errors import ApiError, ConfigError
 from tocsin.worker import _exit, _health, _settings
 from tocsin.worker._attempts import _abandoned, _listing, _process, _signals, _variables
-from tocsin.worker._attempts._assigned import Assigned
 from tocsin.worker._attempts._attempt import (
     HANDLER_MISSING,
     Attempt,
@@ -44,22 +40,27 @@ from tocsin.worker._attempts._attempt import (
     Retry,
     WorkerServices,
 )
-from tocsin.worker._attempts._executor import LoopQueue, Runner
 from tocsin.worker._attempts._hooks import Hooks, check_hook
-from tocsin.worker._attempts._reports import Ended
-from tocsin.worker._attempts._threads import ThreadRunner
 from tocsin.worker._capture import _log_writer, _logging, _spool
 from tocsin.worker._capture._logs import FLUSH_S, Uploader
 from tocsin.worker._capture._secrets import Secrets
 from tocsin.worker._declaring import _decorators, _flask
 from tocsin.worker._declaring._application import Application
 from tocsin.worker._garbage import Collector
-from tocsin.worker._link._handler_loop import HandlerLoop
-from tocsin.worker._link._identity import Identity
-from tocsin.worker._link._prefetch import ATTEMPTS_MIN
 from tocsin.worker._link._recycling import Lifetime
-from tocsin.worker._link._shards import ShardSessions
 from tocsin.worker._options import check_encodable, check_types
+lazy from tocsin._transport.channel import Router, quiet_poller, resolve
+lazy from tocsin._transport.retry import new_request_id
+lazy from tocsin.client import Endpoints, _blocked_loop
+lazy from tocsin.client._logs import log_urls
+lazy from tocsin.worker._attempts._assigned import Assigned
+lazy from tocsin.worker._attempts._executor import LoopQueue, Runner
+lazy from tocsin.worker._attempts._reports import Ended
+lazy from tocsin.worker._attempts._threads import ThreadRunner
+lazy from tocsin.worker._link._handler_loop import HandlerLoop
+lazy from tocsin.worker._link._identity import Identity
+lazy from tocsin.worker._link._prefetch import ATTEMPTS_MIN
+lazy from tocsin.worker._link._shards import ShardSessions
 
 __all__ = ["Retry", "Worker"]
 
@@ -483,6 +484,7 @@ class Worker(Application):
             await self._serve(stop)
 
     async def _serve(self, stop: asyncio.Event | None) -> None:
+        _lazy_imports.load_for_worker()
         nodes = functools.cache(lambda: resolve(self.endpoints, self.credentials))
         logs, flush_s = Uploader(lambda: Router(nodes(), pings_rarely=True), log_urls), FLUSH_S
         logs.echoes = bool(_settings.effective("echo_output", self.echo_output))
@@ -704,7 +706,7 @@ class Worker(Application):
             host=self.host or "",
             prefetchable=self._prefetchable(),
             proxy_connections=_settings.effective("proxy_connections", self.proxy_connections),
-            sdk=f"tocsin-python/{importlib.metadata.version('tocsin')}",
+            sdk=f"tocsin-python/{version('tocsin')}",
         )
 
     def _prefetchable(self) -> list[str]:

@@ -8,6 +8,7 @@ import sys
 from multiprocessing.connection import Connection
 from pathlib import Path
 
+from tocsin import _lazy_imports
 from tocsin_node.archive.database import Database
 from tocsin_node.archive.records import Unavailable
 
@@ -15,6 +16,7 @@ _PARENT_GONE = EOFError, OSError, pickle.UnpicklingError
 
 
 def main(folder: str, niceness: str) -> None:
+    _lazy_imports.load_for_node()
     os.nice(int(niceness))
     gc.set_threshold(100_000)  # A batch makes many tuples, and no cycles.
     parent, database = Connection(sys.stdin.fileno()), Database(Path(folder))

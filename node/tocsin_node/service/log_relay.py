@@ -123,7 +123,6 @@ class LogRelay:
         return await asyncio.to_thread(self._post, self._url(), rows)
 
     def _post(self, url: str, rows: list[Row]) -> Any:
-
         web = self._web = self._web or WebClient(TIMEOUT_S)
         pem = self.certificates.current.pem if self.certificates else None
         token, ca = (relay_token(pem.key), pem.ca.decode()) if pem else ("", "")

@@ -16,6 +16,8 @@ from pathlib import Path
 import msgspec
 from starlette.applications import Starlette
 
+from tocsin import _lazy_imports
+from tocsin._specs.times import known_zone
 from tocsin_node.config import ConfigError, UnknownNode, load
 from tocsin_node.runlogs.membership import Membership
 from tocsin_node.runtime.log_format import log_to_stderr
@@ -76,6 +78,8 @@ def _report_ready(app: Starlette) -> None:
 
 
 if __name__ == "__main__":
+    _lazy_imports.load_for_node()
+    known_zone("UTC")  # The first zone loads tzdata.
     gc.freeze()
     gc.enable()
     shorten_switch_interval()

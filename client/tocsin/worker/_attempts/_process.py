@@ -13,8 +13,6 @@ import contextlib
 import functools
 import inspect
 import itertools
-import multiprocessing
-import multiprocessing.spawn
 import os
 import pickle
 import select
@@ -25,8 +23,10 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from multiprocessing.connection import Connection
 from typing import Any, cast
+lazy import multiprocessing
+lazy from multiprocessing import spawn
+lazy from multiprocessing.connection import Connection
 
 from tocsin import errors
 from tocsin._platform.clock import boottime
@@ -151,13 +151,13 @@ def _run_child(
     work: Work, control: Control, grace: float, output: Output
 ) -> tuple[Ended, dict[str, Any]]:
     """Runs the child. Returns how it ended, and its final message as {kind: values}."""
-    preparation = multiprocessing.spawn.get_preparation_data(f"tocsin-{work.context.run}")
+    preparation = spawn.get_preparation_data(f"tocsin-{work.context.run}")
     preparation["authkey"] = bytes(preparation["authkey"])
     # A `Control` cannot cross processes; the child creates its own.
     sent = replace(work, context=replace(work.context, control=cast("Control", None)))
     stdin = b"".join(map(pickle.dumps, (sys.path, preparation, sent)))
     flags: list[str] = getattr(subprocess, "_args_from_interpreter_flags", list)()
-    argv = [os.fsdecode(multiprocessing.spawn.get_executable()), *flags, "-Pu", "-c", _BOOTSTRAP]
+    argv = [os.fsdecode(spawn.get_executable()), *flags, "-Pu", "-c", _BOOTSTRAP]
     command = Command(
         argv, dict(os.environ), preparation["dir"], grace, outputs=2, cooperative=True
     )
@@ -260,7 +260,7 @@ def main() -> None:
     pipe = Connection(int(sys.argv[-1]))
     os.set_inheritable(pipe.fileno(), False)
     importing.set()
-    multiprocessing.spawn.prepare(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the worker
+    spawn.prepare(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the worker
     work = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the worker
     importing.clear()
     _logging.print_by_default()

@@ -27,7 +27,6 @@ from tocsin._runlog import (
     DELAY_MAX_S,
     web_access,
 )
-from tocsin._transport.channel import Router, quiet_poller
 from tocsin.errors import (
     ApiError,
     FailedPrecondition,
@@ -43,6 +42,7 @@ from tocsin.worker._capture._output import RESULT_BYTES_MAX
 from tocsin.worker._capture._spool import Budget, Spool
 from tocsin.worker._lease import Key, Lease
 from tocsin.worker._pace import Pace, woken
+lazy from tocsin._transport.channel import Router, quiet_poller
 lazy from tocsin._transport.web import WebClient
 
 FIRST_UPLOAD_S = 1.0
@@ -458,7 +458,6 @@ class Uploader:
         return self._pool
 
     def _web_client(self) -> WebClient:
-
         self._web = self._web or WebClient(TIMEOUT_S)
         return self._web
 

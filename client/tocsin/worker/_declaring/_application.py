@@ -17,18 +17,19 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 from tocsin._mistakes import Mistake
 from tocsin._parts import LISTED
 from tocsin._signature import Parameters
-from tocsin.client import AsyncClient, Client, Endpoints
 from tocsin.client._handlers import DEFAULT_QUEUE, declare
-from tocsin.client._portal import BorrowedPortal
 from tocsin.errors import SyncError
-from tocsin.sync_report import SyncReport
 from tocsin.worker._attempts._attempt import Retry
 from tocsin.worker._declaring import _declared, _decorators, _flask
 from tocsin.worker._declaring._declared import JobFunction
 lazy from tocsin._deploy.mistakes import with_bypassed_decorator
 lazy from tocsin._deploy.sync import sync
+lazy from tocsin._specs import job_code, job_copies, job_defaults
 lazy from tocsin._specs.job_code import Declaration
 lazy from tocsin._specs.job_defaults import check
+lazy from tocsin.client import AsyncClient, Client, Endpoints
+lazy from tocsin.client._portal import BorrowedPortal
+lazy from tocsin.sync_report import SyncReport
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -248,7 +249,6 @@ class Application:
         return [*_decorators.ignored(self._job_definitions.values()), *self._code_warnings()]
 
     def _with_decorators_checked(self, declaration: Declaration) -> Declaration:
-
         definition = self._job_definitions.get(declaration.document.name)
         if definition is None or definition.wrapper() is None:
             return declaration
@@ -281,8 +281,6 @@ class Application:
     def _declare(
         self, function: Callable[..., Any], options: dict[str, Any]
     ) -> JobFunction[..., Any]:
-        from tocsin._specs import job_code, job_copies, job_defaults  # noqa: PLC0415
-
         if not callable(function) or not hasattr(function, "__name__"):
             raise TypeError(f"a job needs a function, got {function!r}")
         options = job_defaults.merged(self._job_defaults, options)

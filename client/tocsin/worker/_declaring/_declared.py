@@ -13,23 +13,26 @@ from inspect import Parameter
 from typing import Any, ParamSpec, Protocol, TypeVar, cast
 
 from tocsin import _values
-from tocsin._convert.params import CallPayload, keep_problem, to_key
 from tocsin._signature import Parameters, is_declared
 from tocsin._signature_label import digest_of
-from tocsin._transport.retry import request_id_or_new
-from tocsin.client import AsyncClient, Client
-from tocsin.client._later import later_request
-from tocsin.client._triggered import AsyncTriggeredRun, TriggeredRun
 from tocsin.errors import AttemptFailed, NotFound
 from tocsin.params import Param, allowed, default_on, text_of
 from tocsin.types import Job, OverlapPolicy, Run, Trigger
-from tocsin.v1 import job_pb2
 from tocsin.worker._attempts._arguments import ARGUMENTS_INVALID, DECODE, DIGEST
+lazy from tocsin._convert.params import CallPayload, keep_problem, to_key
+lazy from tocsin._transport.retry import request_id_or_new
+lazy from tocsin.client import AsyncClient, Client
+lazy from tocsin.client._later import later_request
+lazy from tocsin.client._triggered import AsyncTriggeredRun, TriggeredRun
 lazy from tocsin.context import Context
+lazy from tocsin.v1 import job_pb2
 
 _P = ParamSpec("_P")
 _R_co = TypeVar("_R_co", covariant=True)
 _Function = Callable[..., Any]
+# A dataclass evaluates its annotations at once, which would load gRPC. An alias defers that.
+type _AnyClient = Client | AsyncClient
+type _GetClient = Callable[[], Client]
 
 _HANDLER = "_tocsin_handler"  # the attribute of a declared function that holds its handler
 
@@ -154,9 +157,9 @@ class Triggering:
     job_payload: bytes
     job_params: Sequence[Param]
     ordered_by: str
-    default_client: Callable[[], Client]
+    default_client: _GetClient
     build_job: Callable[[str, Mapping[str, Any]], Job]
-    client: Client | AsyncClient | None = None
+    client: _AnyClient | None = None
     options: Mapping[str, Any] = field(default_factory=dict)
 
     def function(self) -> JobFunction[..., Any]:

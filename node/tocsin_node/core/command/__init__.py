@@ -11,6 +11,7 @@ A replica that meets an unknown tag must stop.
 import functools
 import hashlib
 import operator
+from types import LazyImportType
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -154,9 +155,13 @@ if TYPE_CHECKING:
     AnyCommand = Command
 else:
     # The decoder needs a union. It consists of the commands imported above that have a tag.
+    _imported = [
+        each.resolve() if isinstance(each, LazyImportType) else each  # PYTHON_LAZY_IMPORTS=all
+        for each in list(globals().values())
+    ]
     _kinds = [
         each
-        for each in list(globals().values())
+        for each in _imported
         if isinstance(each, type) and issubclass(each, Command)
         if each.__struct_config__.tag is not None
     ]

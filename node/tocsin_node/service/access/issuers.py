@@ -170,10 +170,9 @@ class Issuers:
 
     def _read(self, text: str) -> IdToken:
         try:
-            from tocsin_node.service.access.id_tokens import IdToken  # noqa: PLC0415 - optional
+            return IdToken(text, self.configured)
         except ImportError:
             raise RequestError("ISSUER_UNAVAILABLE", _NO_EXTRA) from None
-        return IdToken(text, self.configured)
 
 
 def _read_authority(path: Path) -> str:
