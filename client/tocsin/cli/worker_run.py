@@ -122,7 +122,7 @@ def _load(reference: str) -> Worker:
 def _check(worker: Worker, reference: str) -> None:
     """Reports as user errors what `Worker.run` would raise as programming errors."""
     try:
-        worker._flask.load()
+        worker._load()
     except TocsinError:
         raise
     except Exception as error:

@@ -552,7 +552,7 @@ class Worker(Application):
     def _check_startable(self) -> None:
         if self._session is not None:
             raise RuntimeError("this worker is already running")
-        self._flask.load()
+        self._load()
         if not self._handlers:
             raise RuntimeError("this worker has no handlers: add one before starting it")
         if _process.importing.is_set():

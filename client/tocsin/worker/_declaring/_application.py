@@ -22,6 +22,7 @@ from tocsin.errors import SyncError
 from tocsin.worker._attempts._attempt import Retry
 from tocsin.worker._declaring import _declared, _decorators, _flask
 from tocsin.worker._declaring._declared import JobFunction
+from tocsin.worker._declaring._lazy_modules import LazyModules
 lazy from tocsin._deploy.mistakes import with_bypassed_decorator
 lazy from tocsin._deploy.sync import sync
 lazy from tocsin._specs import job_code, job_copies, job_defaults
@@ -84,6 +85,7 @@ class Application:
         self._definitions: list[_decorators.Definition] = []  # of handlers
         self._job_definitions: dict[str, _decorators.Definition] = {}  # by job name
         self._flask = _flask.Source()
+        self._lazy_modules = LazyModules()
         self._own_client: Client | None = None
         self._client_lock = threading.Lock()
 
@@ -230,15 +232,23 @@ class Application:
         )
 
     def _load_for_sync(self) -> list[str]:
-        """Calls a Flask factory, whose imports can declare jobs. Returns a warning if it fails."""
+        """Returns a warning for each part of the application that could not be loaded."""
         try:
-            self._flask.load()
+            self._load()
         except (Exception, SystemExit) as error:
             return [
                 "the Flask factory failed, so the jobs that it imports may be missing, and no job "
                 f"is removed: {type(error).__name__}: {error}"
             ]
-        return []
+        return [
+            f"no job is removed, because some may be missing: {failure}"
+            for failure in self._lazy_modules.failures
+        ]
+
+    def _load(self) -> None:
+        """Calls a Flask factory and loads lazily imported modules. Both can declare jobs."""
+        self._flask.load()
+        self._lazy_modules.load(self._modules)
 
     def _code_warnings(self) -> list[str]:
         """Warnings that both a sync and a starting worker report."""
@@ -246,7 +256,8 @@ class Application:
 
     def _start_warnings(self) -> list[str]:
         """A worker starts despite a mistake, because the sync may have had to accept it."""
-        return [*_decorators.ignored(self._job_definitions.values()), *self._code_warnings()]
+        ignored = _decorators.ignored(self._job_definitions.values())
+        return [*ignored, *self._code_warnings(), *self._lazy_modules.failures]
 
     def _with_decorators_checked(self, declaration: Declaration) -> Declaration:
         definition = self._job_definitions.get(declaration.document.name)
