@@ -37,6 +37,9 @@ from tocsin.worker._link._shards import ShardSessions
 if TYPE_CHECKING:
     from tocsin_node.embedded.cluster import EmbeddedCluster
 
+# The node is an extra. An alias lets `inspect.signature` read the annotations without it.
+type _Embedded = EmbeddedCluster
+
 __all__ = ["Cluster", "HandlerError", "HandlerRun", "list_parts", "run_handler"]
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)  # a cluster's initial time
@@ -332,7 +335,7 @@ class Cluster:
         default/report/20270101T070000Z SUCCEEDED
     """
 
-    def __init__(self, embedded: EmbeddedCluster) -> None:
+    def __init__(self, embedded: _Embedded) -> None:
         self._embedded = embedded
         self._served: list[tuple[Worker, ShardSessions, concurrent.futures.Future[None]]] = []
         self._sync_clients: list[Client] = []
@@ -543,7 +546,7 @@ class Cluster:
         if running.done():
             running.result()
 
-    async def _call(self, work: Callable[[EmbeddedCluster], Coroutine[Any, Any, _T]]) -> _T:
+    async def _call(self, work: Callable[[_Embedded], Coroutine[Any, Any, _T]]) -> _T:
         return await self._embedded.call(work(self._embedded))
 
     def _note_error(self, run: str, attempt: int, error: BaseException) -> None:

@@ -105,3 +105,13 @@ def test_methods_from_a_private_base_class_are_listed():
     text = (ROOT / "docs/reference/python.md").read_text()
     for method in ("job", "sync", "sync_async"):
         assert f"#### Worker.{method}\n" in text
+
+
+def test_every_public_signature_can_be_inspected():
+    """`inspect.signature` evaluates annotations, which fails for a name under TYPE_CHECKING."""
+    classes = [value for value in VALUES.values() if inspect.isclass(value)]
+    methods = [each for cls in classes for _, each in inspect.getmembers(cls, inspect.isfunction)]
+    functions = [value for value in VALUES.values() if inspect.isfunction(value)]
+    assert Cluster.__init__ in methods
+    for function in *functions, *methods:
+        inspect.signature(function)

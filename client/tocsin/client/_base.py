@@ -2,21 +2,18 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
 from tocsin._named import no_job_in
 from tocsin._newer_fields import newest_field
 from tocsin._team import own_namespace
-from tocsin._transport.channel import Router, Stubs
+from tocsin._transport.channel import Router, Unary
 from tocsin._transport.directory import pinned
 from tocsin.client._filter_warnings import warn_of_job_name, why_empty
 from tocsin.errors import ApiError, FailedPrecondition, NotAllowed, NotFound
 from tocsin.v1 import access_pb2, cluster_pb2, job_pb2
-
-if TYPE_CHECKING:  # The import contracts count a lazy import as a real one.
-    from grpc.aio import UnaryUnaryMultiCallable
 
 _Req = TypeVar("_Req")
 _Page = TypeVar("_Page")
@@ -100,9 +97,7 @@ class ServiceCalls:
         if parent and "/" not in parent and not self._has_exact_parents:
             await warn_of_job_name(self._pool, parent, within=self.timeout)
 
-    def _pages(
-        self, method: Callable[[Stubs], UnaryUnaryMultiCallable[_Req, _Page]], request: _Req
-    ) -> AsyncIterator[_Page]:
+    def _pages(self, method: Unary[_Req, _Page], request: _Req) -> AsyncIterator[_Page]:
         """Iterates over the responses of a paginated call. Changes `request.page_token`."""
         return _Pages(lambda: self._pool.call(method, request, within=self.timeout), request)
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import pwd  # Windows has no such module.
 
 from tocsin import _scripts
 from tocsin.context import Context
@@ -16,9 +16,6 @@ from tocsin.errors import AttemptFailed
 from tocsin.params import text_of
 from tocsin.worker._capture._secrets import Secrets
 from tocsin.workers.shell_payload import ShellPayload
-
-if TYPE_CHECKING:
-    from pwd import struct_passwd
 
 # What every command inherits from the worker.
 PASSED_ON = ("PATH", "HOME", "LANG", "USER", "LOGNAME")
@@ -50,7 +47,7 @@ class ShellPolicy:
             if os.geteuid() not in (0, account.pw_uid):
                 raise ValueError(f"cannot allow user {name!r}: the worker must run as root")
 
-    def account(self, user: str | None) -> struct_passwd | None:
+    def account(self, user: str | None) -> pwd.struct_passwd | None:
         """The account to switch to for a job's `user`; None to stay the worker's.
 
         Raises:
@@ -73,7 +70,7 @@ class ShellPolicy:
             raise AttemptFailed(f"user {name} no longer exists", kind="user-not-allowed")
         return account
 
-    def inherited(self, account: struct_passwd | None) -> dict[str, str]:
+    def inherited(self, account: pwd.struct_passwd | None) -> dict[str, str]:
         """The variables that a command gets before the job's own."""
         env = {name: os.environ[name] for name in PASSED_ON if name in os.environ}
         for pattern in self.pass_env:
@@ -144,7 +141,7 @@ def attempt_variables(context: Context) -> dict[str, str]:
     return env
 
 
-def identity(account: struct_passwd) -> tuple[int, int, list[int]]:
+def identity(account: pwd.struct_passwd) -> tuple[int, int, list[int]]:
     """An account's user ID, group ID and supplementary groups."""
     return account.pw_uid, account.pw_gid, os.getgrouplist(account.pw_name, account.pw_gid)
 
@@ -159,10 +156,8 @@ def _own_name() -> str:
     return account.pw_name if account else str(os.geteuid())
 
 
-def _lookup(user: str | int) -> struct_passwd | None:
+def _lookup(user: str | int) -> pwd.struct_passwd | None:
     try:
-        import pwd  # noqa: PLC0415 - not on every platform
-
         return pwd.getpwnam(user) if isinstance(user, str) else pwd.getpwuid(user)
     except ImportError, KeyError:
         return None

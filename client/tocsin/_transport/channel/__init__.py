@@ -1,7 +1,7 @@
 """gRPC connections to a cluster: `resolve` finds the nodes, and a `Router` calls them."""
 
 from tocsin._transport.channel._endpoints import Nodes, resolve
-from tocsin._transport.channel._pool import Caller, Pool
+from tocsin._transport.channel._pool import Caller, Pool, Unary
 from tocsin._transport.channel._router import BaseRouter, Router
 from tocsin._transport.channel._standby import StandbyStream
 from tocsin._transport.channel._status import StreamBroken
@@ -25,6 +25,7 @@ __all__ = [
     "StreamBroken",
     "Stubs",
     "TriggerStream",
+    "Unary",
     "append_logs",
     "open_channel",
     "open_session",

@@ -68,8 +68,8 @@ _Req = TypeVar("_Req")
 _Resp = TypeVar("_Resp")
 
 
-Unary = Callable[[Stubs], "UnaryUnaryMultiCallable[_Req, _Resp]"]
-Streaming = Callable[[Stubs], "UnaryStreamMultiCallable[_Req, _Resp]"]
+type Unary[Req, Resp] = Callable[[Stubs], UnaryUnaryMultiCallable[Req, Resp]]
+type Streaming[Req, Resp] = Callable[[Stubs], UnaryStreamMultiCallable[Req, Resp]]
 
 
 class Caller:
