@@ -21,16 +21,10 @@ groups:
       # An alert must keep its labels when the leader changes. If your targets have other labels
       # that differ between nodes, such as a zone, add them to the second "without" list.
       # A firing alert also stays while its job is unknown or may have been omitted.
-      # A leader of the previous release has two more kinds, which are translated here.
       - record: tocsin_job:tocsin_job_needs_attention:group
         expr: >-
           group without (alertname, alertstate, severity, since) (
-            group without (cause, shard, instance, pod, container, service, endpoint, node) (
-              tocsin_job_needs_attention{kind!~"failing|alert"}
-              or label_replace(tocsin_job_needs_attention{kind="failing"}, "kind", "undone", "", "")
-              or label_replace(tocsin_job_needs_attention{kind="alert", cause="planning"}, "kind", "blocked", "", "")
-              or label_replace(tocsin_job_needs_attention{kind="alert", cause!="planning"}, "kind", "overdue", "", "")
-            )
+            group without (cause, shard, instance, pod, container, service, endpoint, node) (tocsin_job_needs_attention)
             or (
               ALERTS{alertname=~"TocsinJob(Undone|Blocked|Overdue)", alertstate="firing", again=""}
               and on (job) job:tocsin_jobs_unknown:group

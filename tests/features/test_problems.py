@@ -10,14 +10,12 @@ from tests.support.dashboard import Pages, dashboard
 from tests.support.old_schemas import held_at, leading_at
 from tests.support.problems import urgent
 from tocsin import (
-    Client,
     Cron,
     InvalidArgument,
     Job,
     Notify,
     Permanent,
     RetryPolicy,
-    Unimplemented,
     Worker,
 )
 from tocsin_node.service import _scans
@@ -269,17 +267,6 @@ async def test_a_triggered_run_that_failed_before_the_list_pages_through_a_succe
     (group,) = await site.client.list_problems()
     site.tocsin(group.problem.advice.command.removeprefix("tocsin "))
     await site.agree(set())
-
-
-async def test_doctor_says_that_its_checks_of_jobs_need_upgraded_nodes(site, monkeypatch):
-    def list_problems(client):
-        raise Unimplemented("Method not found!")
-
-    monkeypatch.setattr(Client, "list_problems", list_problems)
-    report = json.loads(site.tocsin("doctor --team -o json", exit_code=8).stdout)
-    queues, jobs = report["findings"]
-    assert (queues["level"], jobs["level"]) == ("ok", "skipped")
-    assert "need upgraded nodes" in jobs["message"]
 
 
 async def test_an_unknown_kind_is_refused(site):

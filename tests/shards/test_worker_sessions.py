@@ -153,7 +153,7 @@ async def test_confirmations_reports_and_checkpoints_belong_to_their_shard(shard
     home.assign(item("a/job/1", 5))
     other.assign(item("b/job/saves", 5))
     for stream in home, other:
-        await stream.until(lambda s=stream: any(c.seen_assign_seq for c in s.of_kind("credit")))
+        await stream.until(lambda s=stream: any(c.seen_assign_seq for c in s.credits()))
     other.confirm(5)
     saved = await other.frame("checkpoints")
     assert shards.started == [("b/job/saves", 5)]

@@ -1,7 +1,7 @@
 """Nodes for the client's tests: real gRPC servers whose behaviour a test scripts."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any
 
 import grpc
@@ -27,8 +27,18 @@ from tocsin.worker._attempts import _drain
 PATIENCE = 20.0  # seconds that a condition may take before a test fails
 
 
+def _as_items(successes: Any) -> Iterator[worker_pb2.Completions.Item]:
+    results = successes.results or [b""] * len(successes.runs)
+    for run, token, result in zip(successes.runs, successes.fencing_tokens, results, strict=True):
+        lease = worker_pb2.Lease(run=run, fencing_token=token)
+        yield worker_pb2.Completions.Item(lease=lease, result=result)
+
+
 class Stream:
-    """The node's end of one worker session. Heartbeats are acknowledged unless told otherwise."""
+    """The node's end of one worker session.
+
+    While `acknowledges` is set, it acknowledges heartbeats and confirms assignments.
+    """
 
     def __init__(self) -> None:
         self.frames: list[worker_pb2.SessionRequest] = []
@@ -36,6 +46,7 @@ class Stream:
         self.pace: worker_pb2.Pace | None = None  # in those acknowledgements
         self.ended = asyncio.Event()
         self.refusal: Callable[[Any], Awaitable[None]] | None = None
+        self._unconfirmed: dict[int, set[int]] = {}  # fencing tokens, by `Assignments.seq`
         self._changed = asyncio.Event()
         self._out: asyncio.Queue[worker_pb2.SessionResponse | None] = asyncio.Queue()
 
@@ -56,9 +67,11 @@ class Stream:
     def welcome(self, node_id: str = "n1", **fields: Any) -> None:
         fields.setdefault("heartbeat_interval", Duration(seconds=1))
         fields.setdefault("term", 1)
+        fields |= {"reads_groups": True, "sends_confirmations": True}
         self.send(welcome=worker_pb2.Welcome(node_id=node_id, **fields))
 
     def assign(self, *items: worker_pb2.Assignments.Item, seq: int = 1) -> None:
+        self._unconfirmed[seq] = {item.lease.fencing_token for item in items}
         self.send(assignments=worker_pb2.Assignments(seq=seq, items=items))
 
     def confirm(self, *tokens: int) -> None:
@@ -88,11 +101,19 @@ class Stream:
         return [getattr(frame, kind) for frame in self.frames if frame.HasField(kind)]
 
     def reports(self) -> dict[tuple[str, int], worker_pb2.Completions.Item]:
+        """Each report as an item, also if it came in a frame's group of successes."""
         return {
             (item.lease.run, item.lease.fencing_token): item
             for frame in self.of_kind("completions")
-            for item in frame.items
+            for item in (*frame.items, *_as_items(frame.successes))
         }
+
+    def credits(self) -> list[worker_pb2.Credit]:
+        """The credits so far, whether they had their own frames or came with reports."""
+        holders = [
+            frame.completions if frame.HasField("completions") else frame for frame in self.frames
+        ]
+        return [each.credit for each in holders if each.HasField("credit")]
 
     async def report(self, run: str, token: int) -> worker_pb2.Completions.Item:
         found: worker_pb2.Completions.Item = await self.until(
@@ -104,7 +125,7 @@ class Stream:
         await self.until(
             lambda: any(
                 credit.slots == slots and credit.seen_assign_seq == seq
-                for credit in self.of_kind("credit")[-1:]
+                for credit in self.credits()[-1:]
             )
         )
 
@@ -131,7 +152,17 @@ class Stream:
             self.send(
                 heartbeat_ack=worker_pb2.HeartbeatAck(seq=frame.heartbeat.seq, pace=self.pace)
             )
+        self._confirm_assignments()
         self._changed.set()
+
+    def _confirm_assignments(self) -> None:
+        """Confirms the leases of the assignments that a credit has acknowledged."""
+        is_expected = self.acknowledges and self.frames[0].hello.reads_confirmations
+        if not (is_expected and self._unconfirmed):
+            return
+        seen = max((credit.seen_assign_seq for credit in self.credits()), default=0)
+        for seq in [seq for seq in self._unconfirmed if seq <= seen]:
+            self.confirm(*self._unconfirmed.pop(seq))
 
 
 class Standby:

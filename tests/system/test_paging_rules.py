@@ -75,37 +75,9 @@ def test_an_alert_outlasts_an_outage_and_the_return_of_workers(tmp_path, kind, a
     check(tmp_path, [*old, waiting, *new], {alert: (first, 32), UNKNOWN: (11, 19)})
 
 
-@pytest.mark.parametrize(
-    ("old_kind", "cause", "kind"),
-    [
-        ("blocked", "no_worker", "blocked"),
-        ("failing", "dead_letter", "undone"),
-        ("failing", "failed_runs", "undone"),
-        ("failing", "dropped_runs", "undone"),
-        ("overdue", "finish_within", "overdue"),
-        ("alert", "must_succeed_within", "overdue"),
-        ("alert", "planning", "blocked"),
-    ],
-)
-def test_an_alert_lasts_through_leaders_of_both_releases(tmp_path, old_kind, cause, kind):
-    alert, first = {"undone": (UNDONE, 0), "blocked": (BLOCKED, 2), "overdue": (OVERDUE, 0)}[kind]
-    inputs = [
-        *(scanned(0, 5), problem(0, 5, kind=old_kind, cause=cause)),
-        *(scanned(9, 15, node="b"), problem(9, 15, kind=kind, cause=cause, node="b")),
-        *(scanned(19, node="c"), problem(19, 30, kind=old_kind, cause=cause, node="c")),
-    ]
-    check(tmp_path, inputs, {alert: (first, 32)})
-
-
-def test_a_failure_that_the_previous_release_reports_twice_pages_once(tmp_path):
-    old = [*undone(0, 10, count=2, failed_minute=0), problem(0, 10, kind="failing")]
-    new = undone(11, 20, count=2, failed_minute=0, node="b")
-    check(tmp_path, [scanned(), *old, *new], {UNDONE: (0, 22)})
-
-
 def test_a_job_that_misses_both_deadlines_pages_once(tmp_path):
     late = problem(0, 10, kind="overdue", cause="finish_within")
-    silent = problem(5, 20, kind="alert", cause="must_succeed_within")
+    silent = problem(5, 20, kind="overdue", cause="must_succeed_within")
     check(tmp_path, [scanned(), late, silent], {OVERDUE: (0, 22)})
 
 

@@ -38,7 +38,7 @@ def blocking_worker(kit, node):
 
 
 def offered(stream):
-    return stream.of_kind("credit")[-1].slots
+    return stream.credits()[-1].slots
 
 
 async def test_it_returns_its_other_runs_offers_no_slots_and_names_the_handler(kit, caplog):

@@ -34,7 +34,7 @@ async def naming(stream):
 
 
 async def test_a_confirmation_starts_the_handler_with_its_whole_lease(kit) -> None:
-    _, stream, started, ahead = await assigned(kit, sends_confirmations=True)
+    _, stream, started, ahead = await assigned(kit)
     stream.send(confirmed=worker_pb2.Confirmed(fencing_tokens=[8]))
     await naming(stream)
     assert not started
@@ -47,7 +47,7 @@ async def test_a_confirmation_starts_the_handler_with_its_whole_lease(kit) -> No
 
 
 async def test_a_confirmation_from_a_leader_that_may_be_deposed_starts_nothing(kit) -> None:
-    _, stream, started, ahead = await assigned(kit, sends_confirmations=True)
+    _, stream, started, ahead = await assigned(kit)
     ahead[0] = 15  # without an acknowledged heartbeat
     stream.send(confirmed=worker_pb2.Confirmed(fencing_tokens=[9]))
     beat = await naming(stream)
@@ -62,7 +62,7 @@ async def test_an_assignment_that_is_never_confirmed_is_released_unstarted(kit) 
 
 
 async def test_a_worker_reports_the_newest_token_that_it_started_and_forgot(kit) -> None:
-    node, first, started, _ = await assigned(kit, sends_confirmations=True)
+    node, first, started, _ = await assigned(kit)
     first.send(confirmed=worker_pb2.Confirmed(fencing_tokens=[9]))
     await kit.until(lambda: started)
     lost = worker_pb2.Lease(run=RUN, fencing_token=9)
@@ -74,7 +74,7 @@ async def test_a_worker_reports_the_newest_token_that_it_started_and_forgot(kit)
 
 
 async def test_a_confirmed_lease_is_renewed_by_the_regular_heartbeats(kit) -> None:
-    _, stream, started, ahead = await assigned(kit, sends_confirmations=True)
+    _, stream, started, ahead = await assigned(kit)
     stream.send(confirmed=worker_pb2.Confirmed(fencing_tokens=[9]))
     await kit.until(lambda: started)
     before = len(stream.of_kind("heartbeat"))

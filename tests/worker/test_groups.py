@@ -47,7 +47,7 @@ async def test_a_run_of_a_group_is_given_what_an_item_for_it_would_say(kit: Any)
     kit.serve(worker)
     stream = await node.accept()
     assert (await stream.frame("hello")).reads_groups
-    stream.welcome(reads_groups=True)
+    stream.welcome()
     plain = common(41, nominal_time=Timestamp(seconds=5), due_time=Timestamp(seconds=6))
     rich = common(
         42,
@@ -102,7 +102,7 @@ async def test_successes_travel_as_lists_and_all_but_the_named_ones_are_acknowle
 
     served = kit.serve(worker)
     stream = await node.accept()
-    stream.welcome(reads_groups=True)
+    stream.welcome()
     runs = [f"a/b/{number}" for number in range(4)]
     payloads = [b'{"number": %d}' % number for number in range(4)]
     group = Groups(common=common(41), runs=runs, job_uids=[7] * 4, payloads=payloads)
@@ -158,7 +158,7 @@ async def test_frames_that_come_at_once_are_taken_in_their_order(kit: Any) -> No
 
     kit.serve(worker)
     stream = await node.accept()
-    stream.welcome(reads_groups=True)
+    stream.welcome()
     lease = kit.item("a/b/1", 41).lease
     frames = [
         worker_pb2.SessionResponse(
@@ -184,43 +184,10 @@ async def test_what_a_worker_takes_is_said_with_its_reports(
 
     kit.serve(worker)
     stream = await node.accept()
-    stream.welcome(reads_groups=True)
+    stream.welcome()
     await stream.credit(8, 0)
     stream.assign(kit.item("a/b/1", 41))
     reports = await stream.frame("completions")
     assert (reports.credit.slots, reports.credit.seen_assign_seq) == (8, 1)
     own_frames = [(credit.slots, credit.seen_assign_seq) for credit in stream.of_kind("credit")]
     assert own_frames == [(8, 0), (7, 1)]  # the second one acknowledges the assignment
-
-
-async def test_an_older_leader_is_sent_an_item_for_each_report_again(kit: Any) -> None:
-    """Reports that one leader did not answer go to the next one, in the form that it reads."""
-    node = await kit.node()
-    worker = Worker([node.address], slots=8)
-
-    @worker.handler
-    async def work(ctx: Context) -> str:
-        return "done"
-
-    served = kit.serve(worker)
-    first = await node.accept()
-    first.welcome(reads_groups=True)
-    runs = ["a/b/1", "a/b/2"]
-    group = Groups(common=common(41), runs=runs, job_uids=[7, 7])
-    first.send(assignments=worker_pb2.Assignments(seq=1, groups=[group]))
-    await first.until(
-        lambda: sum(len(each.successes.runs) for each in first.of_kind("completions")) == 2
-    )
-    first.end()
-
-    second = await node.accept()
-    kept = [worker_pb2.KeptLease(lease=lease) for lease in (await second.frame("hello")).held]
-    assert sorted(each.lease.run for each in kept) == runs
-    second.welcome(kept=kept)
-    for run in runs:
-        report = await second.report(run, 41)
-        assert (report.result, report.lease.attempt) == (b'"done"', 2)
-        second.acknowledge(report.lease)
-    assert not any(each.successes.runs for each in second.of_kind("completions"))
-    worker.drain()
-    await served.finished()

@@ -449,7 +449,7 @@ async def test_a_worker_takes_no_more_leases_than_a_hello_can_list(worker, node)
     stream = await welcomed(node)
     await report_of(stream, assign(stream, "echo"))
     await next_heartbeat(stream)
-    assert stream.of_kind("credit")[-1].slots < 10_000
+    assert stream.credits()[-1].slots < 10_000
 
 
 @pytest.mark.parametrize("is_kept", [True, False])
@@ -547,7 +547,7 @@ async def test_a_drain_is_repeated_to_the_next_leader(worker, node, stream):
     second = await welcomed(node, kept=kept(lease))
     await second.frame("drain")
     await second.frame("heartbeat")
-    assert not any(each.slots for each in second.of_kind("credit"))
+    assert not any(each.slots for each in second.credits())
 
 
 @pytest.mark.slow

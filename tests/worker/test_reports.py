@@ -119,7 +119,7 @@ async def test_slots_are_offered_again_only_with_their_reports(kit, patient):
 
     kit.serve(worker)
     stream = await node.accept()
-    stream.welcome(reads_groups=True)
+    stream.welcome()
     await stream.credit(8, 0)
     stream.assign(kit.item("a/b/1", 41), kit.item("a/b/2", 41))
     await first_ended.wait()
@@ -149,7 +149,7 @@ async def test_a_large_worker_does_not_offer_single_slots_between_reports(kit, m
 
     kit.serve(worker)
     stream = await node.accept()
-    stream.welcome(reads_groups=True)
+    stream.welcome()
     await stream.credit(64, 0)
     stream.assign(*(kit.item(f"a/b/{number}", 41) for number in range(60)))
     await stream.credit(4, 1)

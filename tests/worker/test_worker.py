@@ -31,8 +31,10 @@ from tocsin.worker._attempts._arguments import call_arguments
 from tocsin.worker._attempts._assigned import Assignment
 from tocsin.worker._attempts._attempt import Attempt, Environment, WorkerServices
 from tocsin.worker._attempts._executor import LoopQueue
+from tocsin.worker._attempts._reports import FEW_SLOTS
 from tocsin.worker._lease import Lease
 from tocsin.worker._link import _connection, _credit
+from tocsin.worker._link._credit import COALESCE, COALESCE_LITTLE, Credit
 from tocsin.worker._link._identity import Identity
 
 RUN = "default/report/20261129T070000Z"
@@ -89,7 +91,7 @@ async def test_sync_handlers_run_on_threads_and_reports_are_batched(kit: Any) ->
     assert {token: int(item.result) for (_, token), item in stream.reports().items()} == {
         n: n for n in range(1, 9)
     }
-    assert max(len(frame.items) for frame in stream.of_kind("completions")) <= 3
+    assert max(len(frame.successes.runs) for frame in stream.of_kind("completions")) <= 3
     await stream.credit(8, 1)
 
 
@@ -841,27 +843,12 @@ async def test_what_is_stopped_before_its_turn_is_never_called(kit: Any) -> None
     assert called == [41]
 
 
-async def test_little_room_is_told_later_than_much(
-    kit: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("tocsin.worker._link._credit.COALESCE_LITTLE", 3_600.0)
-    node = await kit.node()
-    worker = Worker([node.address], slots=8)
-
-    @worker.handler
-    async def work(ctx: Context) -> None:
-        pass
-
-    kit.serve(worker)
-    stream = await node.accept()
-    stream.welcome()
-    await stream.until(lambda: stream.of_kind("credit"))
-    stream.assign(kit.item("a/b/1", 41))  # the leader knows of seven free slots of eight
-    await stream.report("a/b/1", 41)
-    stream.assign(kit.item("a/b/2", 42), kit.item("a/b/3", 42), seq=2)  # then of six
-    await stream.until(lambda: len(stream.of_kind("credit")) > 3)
-    told = [(credit.slots, credit.seen_assign_seq) for credit in stream.of_kind("credit")]
-    assert told == [(8, 0), (7, 1), (6, 2), (8, 2)]
+def test_little_room_is_told_later_than_much() -> None:
+    credit = Credit()
+    credit.next_frame(7, now=0.0)
+    assert credit.due(8, is_shared=False, reports_follow=False) == COALESCE_LITTLE
+    credit.next_frame(6, now=0.0)
+    assert credit.due(8, is_shared=False, reports_follow=False) == COALESCE < COALESCE_LITTLE
 
 
 @pytest.mark.parametrize(
@@ -872,7 +859,7 @@ async def test_reports_gather_while_the_node_is_behind_and_heartbeats_do_not_wai
 ) -> None:
     monkeypatch.setattr(f"tocsin.worker._attempts._reports.{bound}", value)
     node = await kit.node()
-    worker = Worker([node.address], slots=8)
+    worker = Worker([node.address], slots=FEW_SLOTS + 1)  # A smaller one has other rules.
 
     @worker.handler
     async def work(ctx: Context) -> None:
@@ -894,7 +881,7 @@ async def test_reports_gather_while_the_node_is_behind_and_heartbeats_do_not_wai
     assert len(stream.of_kind("completions")) == 1
     stream.acknowledge(first.lease)
     await stream.report("a/b/3", 43)
-    assert [len(frame.items) for frame in stream.of_kind("completions")] == [1, 2]
+    assert [len(frame.successes.runs) for frame in stream.of_kind("completions")] == [1, 2]
 
 
 async def test_a_worker_whose_reports_wait_for_the_leader_takes_no_more_runs(

@@ -331,7 +331,7 @@ class JobCalls(RunCalls):
             await self._explain_empty_list(parent, filter)
 
     async def _brief_pages(self, filter: str) -> AsyncIterator[Sequence[job_pb2.Job]]:
-        """The pages of `ListJobsRequest.brief`. An older leader sends whole jobs."""
+        """The pages of `ListJobsRequest.brief`."""
         request = job_pb2.ListJobsRequest(filter=filter, page_size=PAGE_SIZE, brief=True)
         async for page in self._pages(lambda s: s.jobs.ListJobs, request):
             yield page.jobs

@@ -121,7 +121,7 @@ class RequireSchemaRequest(_message.Message):
 
     SCHEMA_FIELD_NUMBER: _builtins.int
     schema: _builtins.int
-    """Release 0.9.0 has schema 12. Default: 0, which every cluster supports."""
+    """Release 0.10.0 has schema 13. Default: 0, which every cluster supports."""
     def __init__(
         self,
         *,

@@ -801,9 +801,7 @@ class Welcome(_message.Message):
     incarnation.
     """
     reads_groups: _builtins.bool
-    """The node reads `Completions.successes` and `Completions.credit`. A node that does not set this
-    ignores them.
-    """
+    """The node reads `Completions.successes` and `Completions.credit`. Every node sets it."""
     sends_confirmations: _builtins.bool
     """The node answers credits with `Confirmed`. Set only if Hello sets `reads_confirmations`."""
     shard: _builtins.int
@@ -817,8 +815,8 @@ class Welcome(_message.Message):
     allows_prefetch: _builtins.bool
     """The node reads `Credit.prefetch`. Set only if Hello sets `prefetches`."""
     prefetches_first_attempts: _builtins.bool
-    """The node prefetches only the first attempt of a run that has at least three. Without this, it may
-    prefetch any attempt but the last. Set only with `allows_prefetch`.
+    """The node prefetches only the first attempt of a run that has at least three. It equals
+    `allows_prefetch`, and workers of release 0.10.0 read it instead.
     """
     reads_logs: _builtins.bool
     """The node reads `Completions.logs`, and has a log store."""

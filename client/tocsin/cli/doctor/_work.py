@@ -13,15 +13,12 @@ from tocsin.cli._options import Settings
 from tocsin.cli.doctor import _checks, _jobs
 from tocsin.cli.doctor._checks import Finding, Level, fix_for
 from tocsin.diagnostics import ProblemGroup
-from tocsin.errors import ApiError, NoLeader, NotAllowed, Unimplemented
+from tocsin.errors import ApiError, NoLeader, NotAllowed
 lazy from tocsin.client import Client
 
 LONG_SNOOZE = timedelta(days=1)
 SNOOZED_SHOWN = 5
 _T = TypeVar("_T")
-
-NEEDS_UPGRADE = "the checks of jobs need upgraded nodes, and this one has an earlier release"
-UPGRADE_FIX = "finish the upgrade; until then, that release's tocsin doctor checks the jobs"
 
 
 def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Finding]:
@@ -45,10 +42,7 @@ def survey_work(settings: Settings, *, for_team: bool = False) -> Iterator[Findi
     for check, error in errors.items():
         # Warnings fail no check, so neither does their absence.
         own_level = Level.SKIPPED if for_team and check != "setup" else Level.WARNING
-        if isinstance(error, Unimplemented):
-            yield Finding(check, "cluster", NEEDS_UPGRADE, own_level, UPGRADE_FIX)
-        else:
-            yield Finding(check, "cluster", error.message, own_level, fix_for(error))
+        yield Finding(check, "cluster", error.message, own_level, fix_for(error))
 
 
 def _answer(check: str, call: Callable[[], _T], errors: dict[str, ApiError]) -> _T | None:
@@ -60,7 +54,7 @@ def _answer(check: str, call: Callable[[], _T], errors: dict[str, ApiError]) -> 
 
 
 def _affects_every_scan(error: ApiError) -> bool:
-    return isinstance(error, NotAllowed | NoLeader | Unimplemented)
+    return isinstance(error, NotAllowed | NoLeader)
 
 
 def _fleet(client: Client, groups: list[ProblemGroup]) -> Iterator[Finding]:

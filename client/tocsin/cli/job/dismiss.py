@@ -3,7 +3,7 @@
 import contextlib
 import difflib
 import functools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from itertools import islice
 
@@ -14,7 +14,7 @@ from tocsin._specs.times import shown_instant
 from tocsin.cli import _complete, _output, _plan
 from tocsin.cli._json import as_json
 from tocsin.cli._options import Settings, global_options, pass_settings, range_options
-from tocsin.errors import ApiError, FailedPrecondition, NotFound
+from tocsin.errors import ApiError, NotFound
 from tocsin.types import Dismissal, Dismissed, Job, RunState, UndoneWork
 lazy from tocsin.client import Client
 
@@ -101,7 +101,7 @@ def dismiss(
             done = request(validate_only=True)
             _review(done, yes=True)
         else:
-            _review_if_possible(request, yes=yes)
+            _review(request(validate_only=True), yes=yes)
             done = request()
         is_empty = not (done.dismissed_count or done.repeated)
         has_succeeded = is_empty and _has_succeeded(client, run, part)
@@ -124,18 +124,6 @@ def dismiss(
         name=done.job.name,
         text=lambda: click.echo("\n".join(map(_output.safe, lines))),
     )
-
-
-def _review_if_possible(request: Callable[..., Dismissed], *, yes: bool) -> None:
-    try:
-        plan = request(validate_only=True)
-    except FailedPrecondition as error:
-        if error.reason != "SCHEMA_TOO_OLD":
-            raise
-        step = "dismiss the selected work; a list of it needs the cluster's upgrade to be finished"
-        _plan.review([step], yes=yes)
-    else:
-        _review(plan, yes=yes)
 
 
 def _review(plan: Dismissed, *, yes: bool) -> None:

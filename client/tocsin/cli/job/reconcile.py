@@ -29,8 +29,8 @@ def reconcile(settings: Settings, /, *, name: str, dry_run: bool, yes: bool) -> 
     cancels no triggered run, no run that has begun, and no run of a job that may be a renamed one.
     At a terminal it asks before it cancels. It is safe to repeat.
 
-    It also updates the waiting runs that have kept an earlier definition, as all do during an
-    upgrade. If it cannot, it names the run and exits with 1. During a pause, it then holds the job.
+    It also updates the waiting runs that have kept an earlier definition. If it cannot, it
+    names the run and exits with 1. During a pause, it then holds the job.
 
     It also names the runs that keep a list of parts. Check those if the deploy changed the code or
     data of a listing.
@@ -81,7 +81,7 @@ def _cancellations(plan: Reconciliation) -> Iterator[str]:
 
 
 def _is_retired(client: Client, job: str) -> bool:
-    """A removed job is not retired until an upgrade is complete, and its runs are not listed."""
+    """A job that a release before 0.10.0 removed is only paused, and its runs are not listed."""
     try:
         return client.get_job(job).retired
     except ApiError:

@@ -47,8 +47,7 @@ def _notes(rows: Sequence[UndoneWork]) -> Iterator[str]:
     fixes: dict[str, dict[Advice, None]] = {}
     for row in rows:
         if row.fix and not row.running:
-            # A node of 0.9.0 sends only the text.
-            fixes.setdefault(row.job, {})[row.advice or Advice(row.fix)] = None
+            fixes.setdefault(row.job, {})[row.advice] = None
     for job, own in fixes.items():
         commands = [fix.command for fix in own if fix.is_command]
         repairs = [command for command in commands if _advice.is_repair(job, command)]

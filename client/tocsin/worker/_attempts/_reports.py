@@ -53,14 +53,11 @@ class Reports:
             new stream sends all of them again.
 
     Attributes:
-        uses_groups: whether the leader accepts the compact frame format. It holds successes as
-            parallel lists of runs, tokens and results, and can also carry the number of free slots.
         logs: adds small logs to the frames. None if the worker keeps no logs.
     """
 
     def __init__(self, unacknowledged: Mapping[Key, Ended], slots: int) -> None:
         self.unsent = deque(unacknowledged.values())
-        self.uses_groups = False
         self.logs: ReportLogs | None = None
         self._is_small = slots <= FEW_SLOTS
         self.batch_max = BATCH_DEFAULT
@@ -74,7 +71,6 @@ class Reports:
 
     def welcomed(self, welcome: worker_pb2.Welcome, uploader: Uploader | None = None) -> None:
         self.batch_max = welcome.max_batch or BATCH_DEFAULT
-        self.uses_groups = welcome.reads_groups
         if uploader is not None:
             self.logs = ReportLogs(uploader, welcome)
 
@@ -150,7 +146,7 @@ class Reports:
             if unacknowledged.get(key) is not end:
                 continue
             sent.append(end)
-            if type(report) is bytes and self.uses_groups:
+            if type(report) is bytes:
                 size += len(report)
                 run, token = key
                 runs.append(run)

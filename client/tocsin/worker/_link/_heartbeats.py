@@ -48,7 +48,6 @@ class Heartbeats:
         self._shortest = 0.0  # at most the duration of the shortest lease
         # Seconds until a heartbeat lists a new lease. It stays 0 if the leader sends no Confirmed
         # frames, because only an acknowledged heartbeat can then confirm the lease.
-        self._name_after = 0.0
         self._seq = 0
         self._regular_time = -math.inf
         self._any_time = -math.inf
@@ -60,7 +59,6 @@ class Heartbeats:
             self._shortest = min((lease.duration for lease in self._new), default=math.inf)
         interval = _convert.seconds(welcome.heartbeat_interval)
         self._every = min(HEARTBEAT_EVERY, interval or HEARTBEAT_EVERY)
-        self._name_after = NAME_AFTER if welcome.sends_confirmations else 0.0
 
     def assigned(self, leases: Sequence[Lease]) -> None:
         """Records new leases, which have the same duration."""
@@ -106,7 +104,7 @@ class Heartbeats:
         due, new = self._regular_due(), self._new
         while new:
             if _awaits_confirmation(new[0]):
-                patience = PACED_NAME_AFTER if self.pace and self._name_after else self._name_after
+                patience = PACED_NAME_AFTER if self.pace else NAME_AFTER
                 return min(due, max(self._any_time, new[0].received) + patience)
             new.popleft()
         return due

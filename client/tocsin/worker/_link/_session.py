@@ -209,8 +209,7 @@ class Session(Leaseholder):
         if self.stopping.attempts or self._worker.stuck_count():
             self._heartbeats.hurry()
         self._reports.welcomed(welcome, self._worker.logs)
-        # A leader of 0.9.0 would also prefetch retries, and runs that have only two attempts.
-        self._credit.allows_prefetch = welcome.prefetches_first_attempts
+        self._credit.allows_prefetch = welcome.allows_prefetch
         self.table.proven(hello_sent)
         if self._incarnation and welcome.incarnation != self._incarnation:
             self._discard_incarnation()
@@ -405,7 +404,7 @@ class Session(Leaseholder):
                 return worker_pb2.SessionRequest(heartbeat=heartbeat)
         credit = self._credit
         if now >= self._reports_due() and (reports := self._reports.next_frame(now)) is not None:
-            if self._reports.uses_groups and credit.has_changed(slots := self._current_credit()):
+            if credit.has_changed(slots := self._current_credit()):
                 # A separate frame for the credit would take as much CPU time as several runs.
                 reports.credit.CopyFrom(credit.next_frame(slots, now))
             return worker_pb2.SessionRequest(completions=reports)

@@ -24,8 +24,5 @@ async def find(
 def risk(namespace: str, kind: str) -> Risk:
     where = f" in {namespace}" if namespace else ""
     message = f"jobs{where} have defaults from before 0.10.0, which their next deploy may change"
-    fix = (
-        "once the upgrade is finalized, deploy them again; tocsin job diff or "
-        "tocsin job sync --dry-run shows what changes"
-    )
+    fix = "deploy them again; tocsin job diff or tocsin job sync --dry-run shows what changes"
     return Risk(kind, namespace, message, Advice(fix))

@@ -6,7 +6,6 @@ from datetime import UTC, datetime, timedelta
 
 from starlette.responses import RedirectResponse, Response
 
-from tocsin.errors import Unimplemented
 from tocsin.v1 import job_pb2, overview_pb2, worker_pb2
 from tocsin_node.core.model import namespace_of
 from tocsin_node.web.pages import problems, undone
@@ -82,10 +81,7 @@ def _is_explained(
 
 async def _unwatched(view: View, namespace: str) -> Sequence[job_pb2.SetupWarning]:
     request = job_pb2.ListWarningsRequest(parent=namespace, kinds=["unwatched"])
-    try:
-        return list((await view.get(request)).warnings)
-    except Unimplemented:  # The leader has an earlier release.
-        return []
+    return list((await view.get(request)).warnings)
 
 
 async def forecast(view: View) -> Response:

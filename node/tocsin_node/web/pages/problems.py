@@ -7,7 +7,6 @@ other problem has an entry of its own.
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
-from tocsin.errors import Unimplemented
 from tocsin.v1 import job_pb2
 from tocsin_node.core.model import CHILD_MARK
 from tocsin_node.web.pages import undone, undone_buttons
@@ -57,10 +56,7 @@ async def read(view: View, namespace: str = "") -> job_pb2.ListProblemsResponse:
     if not (view.has("viewer") or view.has("monitor")):
         return job_pb2.ListProblemsResponse()
     request = job_pb2.ListProblemsRequest(parent=namespace)
-    try:
-        found: job_pb2.ListProblemsResponse = await view.get(request)
-    except Unimplemented:  # The leader has an earlier release.
-        return job_pb2.ListProblemsResponse()
+    found: job_pb2.ListProblemsResponse = await view.get(request)
     return found
 
 
