@@ -1,11 +1,13 @@
 """What all imports have in common: the options, the job files, the report and the handover."""
 
+import contextlib
+import functools
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import click
 
@@ -25,6 +27,7 @@ from tocsin.cli._options import Settings, global_options, pass_settings
 from tocsin.cli._values import Parsed, usage_errors
 from tocsin.cli.importing import _handover, _report
 from tocsin.cli.importing._report import Result
+from tocsin.errors import ConfigError, TocsinError
 from tocsin.workers.shell_mistakes import mistakes
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -32,6 +35,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 EXIT_REFUSED = 4  # as for `tocsin crontab import`
 TIMES_SHOWN = 3
 SKIPPED_SHOWN = 3
+ASKING_S = 5  # for the credential's namespace
 
 
 def _zone(text: str) -> str:
@@ -66,9 +70,7 @@ _OPTIONS = (
     click.option(
         "--namespace",
         type=_NAME,
-        default="default",
-        show_default=True,
-        help="Namespace for the jobs.",
+        help="Namespace for the jobs.  [default: a team's credential's own, or else default]",
     ),
     click.option("--queue", type=_NAME, help="Queue for the jobs."),
     click.option("--prefix", type=_NAME, metavar="TEXT", help="Prefix for job names."),
@@ -84,9 +86,48 @@ _OPTIONS = (
 
 def import_options(function: Function) -> Function:
     """Adds the options that `finish` takes, and passes the settings as the first argument."""
+
+    @functools.wraps(function)
+    def with_namespace(settings: Settings, /, **options: Any) -> None:
+        is_implied = options["namespace"] is None
+        if is_implied:
+            options["namespace"] = _own_namespace(settings) or "default"
+        function(settings, **options, is_namespace_implied=is_implied)
+
+    command: Any = with_namespace
     for option in reversed(_OPTIONS):
-        function = option(function)
-    return function
+        command = option(command)
+    return cast(Function, command)
+
+
+def _own_namespace(settings: Settings) -> str:
+    """An import needs no cluster, so it continues without an answer."""
+    try:
+        with replace(settings, timeout_s=ASKING_S).client() as client:
+            return client._own_namespace()
+    except ConfigError:
+        return ""
+    except TocsinError as error:
+        _output.note(
+            "warning: the jobs go to the namespace default, because the cluster did not name the "
+            f"credential's; pass --namespace to choose one ({error})"
+        )
+        return ""
+
+
+def job_name(name: str, options: Mapping[str, Any]) -> str:
+    """A job's full name.
+
+    Without --namespace, a job whose file says `default` stays there. Someone else may have applied
+    that file, and a second copy would do its work twice.
+    """
+    path = options["out"] / f"{name}.yaml"
+    with contextlib.suppress(OSError):
+        if options["is_namespace_implied"] and path.is_file():
+            lines = path.read_bytes().splitlines()
+            if f"job: default/{name}".encode() in lines:
+                return f"default/{name}"
+    return f"{options['namespace']}/{name}"
 
 
 @dataclass
@@ -152,7 +193,7 @@ def finish(
             remedy = "import it with another --prefix"
             detail = f"also defined in {first.where}; {remedy}"
             each.refuse("name", detail, cause=f"defined twice; {remedy}")
-        result = Result(each, f"{options['namespace']}/{name}", options["out"] / f"{name}.yaml")
+        result = Result(each, job_name(name, options), options["out"] / f"{name}.yaml")
         if each.verdict != "refused":
             _render(result, source, options["queue"] or "", start)
         results.append(result)
@@ -183,6 +224,7 @@ def finish(
         for note in notes:
             _output.note(f"note: {note}")
         _note_grants(options["namespace"], accepted)
+        _note_kept_in_default(options["namespace"], accepted)
         if written:
             _handover.print_steps(source, accepted, folder, start)
 
@@ -193,6 +235,14 @@ def _note_skipped(reasons: Mapping[str, str]) -> None:
         _output.note(f"warning: skipped {file}: {reasons[file]}")
     if others := files[SKIPPED_SHOWN:]:
         _output.note(f"warning: also skipped {some(others)}; the full report has the reasons")
+
+
+def _note_kept_in_default(namespace: str, results: Sequence[Result]) -> None:
+    if kept := [each.name for each in results if not each.name.startswith(f"{namespace}/")]:
+        _output.note(
+            f"warning: the files of {some(kept)} keep the namespace default. If nobody has applied "
+            f"them, import again with --namespace {namespace} --force"
+        )
 
 
 def _note_grants(namespace: str, results: Sequence[Result]) -> None:

@@ -172,7 +172,7 @@ def _worker(found: Found, options: Mapping[str, Any]) -> tuple[list[str], dict[s
         origins[job.name] = origin
         queues.append((job.queue, target))
     for name, (each, target) in accepted.items():
-        origins[f"{options['namespace']}/{name}"] = Origin.from_labels(each.job["labels"])
+        origins[_shared.job_name(name, options)] = Origin.from_labels(each.job["labels"])
         queues.append((options["queue"] or target.queue, target))
     _files.warn(duplicates(origins))
     placements = _placements(queues)
